@@ -34,10 +34,18 @@ exec "$@"
 
 
 def python() -> Path:
-    """Return the archive of the Dockerfile's base image. Its pip installs from files in the image."""
-    (tag,) = re.findall(r"(?m)^FROM (\S+)$", (REPOSITORY / "Dockerfile").read_text())
-    root = _python_root()
-    return _archive(f"docker.io/library/{tag}", root, lambda copy: link_tree(root, copy), Env=[PATH, *PIP])
+    """Return the archive of the Dockerfile's base image.
+
+    It has the requirements already, from the Dockerfile's own step in a chroot: emulated, that step takes too long.
+    """
+    base, dependencies = _python_root(), _dependencies()
+
+    def fill(root: Path) -> None:
+        link_tree(base, root)
+        host("rm", "-rf", root / "usr/local", *root.glob("wheels/*"))
+        link_tree(dependencies / "usr/local", root / "usr/local")
+
+    return _archive(f"docker.io/library/{_steps()[0][0][1]}", dependencies, fill, Env=[PATH, *PIP])
 
 
 def valkey(tag: str = "valkey/valkey:9-alpine") -> Path:
@@ -78,36 +86,47 @@ def prometheus(tag: str) -> Path:
 
 def product(folder: Path, tag: str = "rmb-peer:latest") -> Path:
     """Run the Dockerfile's steps on the working tree in a chroot, and return the image's archive, made in `folder`."""
-    text = (REPOSITORY / "Dockerfile").read_text().replace("\\\n", "")
-    steps = re.findall(r"(?m)^([A-Z]+) (.*)$", text)
-    slow = 1 + next(number for number, (_, rest) in enumerate(steps) if "--require-hashes" in rest)
-    source, root, base = folder / "source", folder / "root", _python_root()
+    source, root, (early, late) = folder / "source", folder / "root", _steps()
     image.copy_source(source)
-
-    def dependencies(copy: Path) -> None:
-        host("cp", "-aT", base, copy)
-        _build(copy, source, steps[:slow])
-        shutil.rmtree(copy / "wheels")
-        (copy / "wheels").mkdir()
-
-    host("cp", "-aT", cached("image-dependencies", (base, steps[:slow]), dependencies), root)
-    settings = _build(root, source, steps, done=slow)
+    host("cp", "-aT", _dependencies(), root)
+    settings = _build(root, source, early + late, done=len(early))
     _pack(root, folder / "rmb-peer.tar", f"docker.io/library/{tag}", settings)
     host("rm", "-rf", "--one-file-system", root, source)
     return folder / "rmb-peer.tar"
 
 
+def _steps() -> tuple[list[tuple[str, str]], list[tuple[str, str]]]:
+    """Return the Dockerfile's steps up to the installation of the requirements, and those after it."""
+    steps = re.findall(r"(?m)^([A-Z]+) (.*)$", (REPOSITORY / "Dockerfile").read_text().replace("\\\n", ""))
+    count = 1 + next(number for number, (_, rest) in enumerate(steps) if "--require-hashes" in rest)
+    return steps[:count], steps[count:]
+
+
+def _dependencies() -> Path:
+    base, steps = _python_root(), _steps()[0]
+
+    def build(root: Path) -> None:
+        host("cp", "-aT", base, root)
+        _build(root, REPOSITORY, steps)
+        host("rm", *root.glob("wheels/*"))
+
+    return cached("image-dependencies", (base, steps), build)
+
+
 def _build(root: Path, source: Path, steps: list[tuple[str, str]], done: int = 0) -> dict:
     """Apply the steps of a Dockerfile, of which `done` have changed `root` already. Return the image's settings."""
     settings: dict = {"WorkingDir": "/", "Env": [PATH]}
+
+    def inside(path: str) -> Path:
+        return root / Path(settings["WorkingDir"], path).relative_to("/")
+
     for number, (word, rest) in enumerate(steps):
-        here = root / settings["WorkingDir"].lstrip("/")
         match word:
             case "FROM":
                 pass
             case "WORKDIR":
                 settings["WorkingDir"] = rest
-                (root / rest.lstrip("/")).mkdir(exist_ok=True)
+                inside(rest).mkdir(exist_ok=True)
             case "USER":
                 settings["User"] = rest
             case "CMD":
@@ -116,7 +135,7 @@ def _build(root: Path, source: Path, steps: list[tuple[str, str]], done: int = 0
                 pass
             case "COPY":
                 *names, target = rest.split()
-                host("cp", "-a", *(source / name for name in names), here / target)
+                host("cp", "-a", *(source / name for name in names), inside(target))
             case "RUN":
                 chroot(root, f"export {' '.join(PIP)}; cd {settings['WorkingDir']}; {rest}")
             case _:

@@ -132,7 +132,7 @@ class Guest(Shell):
             try:
                 if self._channel is None:
                     self.connect()
-                list(self._execute("true", "", "", timeout=2))
+                list(self._execute("true", "", "", timeout=60))  # asking more often can overload a slow guest
             except (OSError, Silent, GuestStopped):
                 time.sleep(0.2)
             else:
