@@ -9,13 +9,16 @@ from pathlib import Path
 from relay.commands.installed_service import working_directories
 from relay.settings.config import DATA_FOLDER, RelayConfig
 from relay.settings.location import LOCATION_FILE, read_location
+from relay.settings.network import VARIABLES
+from relay.settings.parser import named_config
 from rmb_peer.runtime.ownership import planted
 from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.setting_values import plain
 from rmb_peer.runtime.settings import path_type
 
 LOCATOR_HELP = f"""\
-If no flag names a relay, the command uses ./{DATA_FOLDER}. If that does not exist, it uses the relay whose
-data directory is the current directory or directly inside it."""
+If no flag names a relay, the command uses RMB_RELAY_CONFIG and RMB_RELAY_REDIS, else ./{DATA_FOLDER}. If that
+does not exist, it uses the relay whose data directory is the current directory or directly inside it."""
 
 
 def add_locator_flags(parser: argparse.ArgumentParser) -> None:
@@ -33,6 +36,9 @@ def find_relay(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> Re
         SystemExit: the configuration file is invalid, or several relays were found (2).
     """
     redis = getattr(flags, "redis", None)
+    if not (redis or flags.config or flags.data):
+        flags.config = named_config()
+        redis = plain(os.environ.get(VARIABLES["redis"], "")) or None
     if flags.config is None:
         folder = flags.data or (DATA_FOLDER if redis else _folder_here(parser))
         config = RelayConfig(data_folder=folder)

@@ -59,6 +59,8 @@ def main(argv: list[str]) -> int:
     arguments = parser.parse_args(argv)
     named = arguments.config or arguments.data or arguments.redis
     find_relay(parser, arguments)
+    if arguments.replace and not named and (arguments.config or arguments.redis):
+        parser.error("--replace deletes data, so a variable is not enough: confirm the relay with --config or --redis")
     if arguments.replace and not named and arguments.data != DATA_FOLDER:
         parser.error(f"--replace deletes data: confirm the directory with --data {printable(str(arguments.data))}")
 

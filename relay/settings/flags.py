@@ -209,7 +209,7 @@ def build_parser(more_help: str = "") -> SettingsParser:
         type=_store_url,
         metavar="URL",
         help="Redis for mailboxes: redis://, rediss://, redis+sentinel:// or unix:// "
-        "(default: embedded Redis, in the data directory)",
+        "(variable: RMB_RELAY_REDIS; default: embedded Redis, in the data directory)",
     )
     store.add_argument("--redis-replicas", type=flag_type(read_replicas), metavar="N", help=REPLICAS_HELP)
     store.add_argument(

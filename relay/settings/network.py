@@ -11,7 +11,7 @@ from rmb_peer.runtime.setting_values import plain
 from rmb_peer.runtime.settings import DEFAULT, Settings, flag_type, path_type
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
-VARIABLES = {"network": "RMB_RELAY_NETWORK", "join": "RMB_RELAY_JOIN"}
+VARIABLES = {"network": "RMB_RELAY_NETWORK", "join": "RMB_RELAY_JOIN", "redis": "RMB_RELAY_REDIS"}
 
 _FILE_BYTES_MAX = 64 * 1024
 

@@ -6,6 +6,7 @@ the file accepts exactly what the flags accept, and this module needs no list of
 
 import argparse
 import difflib
+import os
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -15,6 +16,8 @@ from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.arguments import SuggestingParser
 from rmb_peer.runtime.setting_values import plain, several, switch, whole_number
 from rmb_peer.runtime.settings import Settings, merge_layers, path_type, read_flags, read_toml
+
+CONFIG_VARIABLE = "RMB_RELAY_CONFIG"
 
 _NOT_SETTINGS = frozenset({"config", "help", "version"})
 _REPEATABLE = ("_AppendAction", "_ExtendAction", "Several")
@@ -51,8 +54,14 @@ def add_config_flag(parser: argparse.ArgumentParser) -> None:
         "--config",
         type=path_type,
         metavar="FILE",
-        help="settings in TOML, with the names of these flags; a flag wins; SIGHUP reads the file again",
+        help="settings in TOML, with the names of these flags; a flag wins; SIGHUP reads the file again "
+        f"(variable: {CONFIG_VARIABLE})",
     )
+
+
+def named_config() -> Path | None:
+    """Return the configuration file that the environment names."""
+    return Path(text) if (text := plain(os.environ.get(CONFIG_VARIABLE, ""))) else None
 
 
 def read_settings(
@@ -76,7 +85,7 @@ def read_settings(
     """
     defaults = vars(parser.parse_args([]))
     flags = read_flags(parser, argv)
-    path = flags.get("config")
+    path = flags.get("config") or named_config()
     file = {} if path is None else _read_file(parser, path)
     return merge_layers(
         defaults, [("file", file), ("environment", read_flags(parser, variables)), ("flag", flags)], either_or
