@@ -103,6 +103,11 @@ def build_parser() -> argparse.ArgumentParser:
         action="store_true",
         help="use an embedded Redis without a TCP port, so that other users of this machine cannot reach it",
     )
+    parser.add_argument(
+        "--offline",
+        action="store_true",
+        help="only write the directory, and print its configuration file's path; the gateway registers when it starts",
+    )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     return parser
 
@@ -131,6 +136,11 @@ def main(argv: list[str]) -> int:
                 folder, invitation, arguments.redis, arguments.mnemonic_file,
                 is_named=named is not None, private_redis=arguments.private_redis,
             )  # fmt: skip
+            if arguments.offline:
+                site.save_identity()
+                site.save(arguments.name or (None if site.before or invitation.network_key else invitation.name))
+                print(json.dumps({"config": str(site.file)}) if arguments.json else site.file)
+                return EXIT_OK
             enrolment = accept(site, invitation, arguments.name)
             found = report.summary(site.file, load_site(site.file), invitation.relay, enrolment)
     except JoinFailed as error:
