@@ -1,7 +1,10 @@
 """The Helm chart: rendered by Helm itself, valid for Kubernetes, and right for our programs."""
 
+import argparse
+import os
 import re
 import subprocess
+import sys
 from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path
@@ -11,7 +14,13 @@ import pytest
 import yaml
 
 import rmb_peer
+from relay.commands.relay_locator import add_locator_flags, find_relay
+from relay.settings.flags import parse_arguments
+from relay.settings.location import location_of
 from rmb_peer.commands.check_config import check_bridge
+from rmb_peer.gateway.config import load_site
+from rmb_peer.protocol.invitation import Invitation
+from rmb_peer.protocol.secret import mnemonic_of
 from tests.support.command_lines import check_command_line
 from tests.support.processes import ROOT
 
@@ -30,6 +39,10 @@ EXTRAS = {
 BRIDGE = SECRET | {"enabled": True, "settings": SUBJECTS}
 GATEWAY = SECRET | {"enabled": True}
 REDIS = {"redisSecret": {"name": "redis"}}
+INVITED = {"enabled": True, "invitationSecret": {"name": "invitation"}}
+NETWORK = {"network": "acme", "domain": ""}
+JOINING = {"joinSecret": {"name": "join"}, "domain": "203.0.113.8:8080"}
+INGRESS = {"ingress": {"enabled": True}, "domain": "relay.example.org"}
 VALUES: dict[str, dict[str, Any]] = {
     "as it comes": {},
     "one relay": {"relay": {"replicas": 1, "args": ["--admission", "ticket"], "trustedProxies": ["10.0.0.0/8"]}},
@@ -47,6 +60,12 @@ VALUES: dict[str, dict[str, Any]] = {
         "relay": REDIS | {"redisReplicas": 1},
         "gateway": GATEWAY | REDIS | {"replicas": 2, "redisReplicas": 2},
         "bridge": BRIDGE | REDIS | {"replicas": 2},
+    },
+    "a network": {"relay": NETWORK | {"service": {"type": "NodePort", "nodePort": 30443}}, "gateway": INVITED},
+    "a further relay, and standbys that join": {
+        "relay": JOINING,
+        "gateway": INVITED | SECRET | REDIS,
+        "bridge": INVITED | BRIDGE,
     },
     "a bridge alone": {
         "relay": {"enabled": False},
@@ -73,6 +92,7 @@ def objects(request: pytest.FixtureRequest) -> list[dict[str, Any]]:
     return rendered(request.param)
 
 
+@pytest.mark.slow
 def test_kubernetes_takes_it(objects: list[dict[str, Any]]) -> None:
     """Each object has the form that the interface asks for; none comes twice."""
     kubernetes = pytest.importorskip("kubernetes_validate")
@@ -127,6 +147,7 @@ def test_the_relay_knows_itself_by_every_name() -> None:
     assert domains == ["relay.example.org", f"{deployment['metadata']['name']}:8080"]
 
 
+@pytest.mark.slow
 def test_the_bridge_understands_its_settings(tmp_path: Path) -> None:
     """The file that the chart writes around the user's text."""
     (secret,) = (one for one in rendered(VALUES["a bridge alone"]) if one["kind"] == "Secret")
@@ -143,12 +164,12 @@ def test_what_must_be_given_is_asked_for(part: str) -> None:
 
 def test_the_example_of_the_manual_works() -> None:
     """Its values are those of the chart, which knows each of them."""
-    page = (ROOT / "docs/operations/deployment.md").read_text(encoding="utf-8")
-    values = yaml.safe_load(re.search(r"```yaml\n(.*?)```", page, re.S)[1])
-    containers = [c for _, template in pods(rendered(values)) for c in template["spec"]["containers"]]
-    assert [c["name"] for c in containers] == ["gateway", "calc", "relay", "valkey"]
-    known = yaml.safe_load((CHART / "values.yaml").read_text())
-    assert all(set(part) <= set(known[name]) for name, part in values.items())
+    page = (ROOT / "docs/operations/kubernetes.md").read_text(encoding="utf-8")
+    known, found = yaml.safe_load((CHART / "values.yaml").read_text()), set()
+    for values in map(yaml.safe_load, re.findall(r"```yaml\n(.*?)```", page, re.S)):
+        found |= {c["name"] for _, template in pods(rendered(values)) for c in template["spec"]["containers"]}
+        assert all(set(part) <= set(known[name]) for name, part in values.items())
+    assert found == {"gateway", "calc", "relay", "valkey", "bridge"}
 
 
 def test_helm_has_no_complaint() -> None:
@@ -166,7 +187,7 @@ def pod_of(part, values):
 def test_each_part_gets_variables_volumes_and_a_service_account(part):
     template = pod_of(part, VALUES["all extras"])
     pod, container = template["spec"], template["spec"]["containers"][0]
-    assert container["env"][1:] == EXTRAS["env"]
+    assert container["env"][-1:] == EXTRAS["env"]
     assert container["envFrom"] == EXTRAS["envFrom"]
     assert (pod["volumes"][-1:], container["volumeMounts"][-1:]) == (EXTRAS["volumes"], EXTRAS["volumeMounts"])
     assert (pod["serviceAccountName"], template["metadata"]["annotations"]["team"]) == ("role", "a")
@@ -267,8 +288,76 @@ def test_a_single_pod_has_no_budget(part, values, has_standby):
         ({"relay": REDIS | {"redisReplicas": -1}}, "relay.redisReplicas: expected a whole number"),
         ({"bridge": BRIDGE | REDIS | {"redisReplicas": 1}}, "bridge.redisReplicas: remove it"),
         ({"bridge": BRIDGE | {"replicas": 2, "settings": "[bridge.s3]\n# [bridge.nats]"}}, "a server for their lease"),
+        ({"relay": NETWORK | JOINING}, "set either relay.network"),
+        ({"relay": NETWORK | {"network": "Acme Ltd"}}, "relay.network: expected a name"),
+        ({"relay": {"network": "acme"}}, "relay.domain: give HOST:PORT"),
+        ({"relay": {"ownTls": "own"}}, "expected true or false"),
+        ({"relay": INGRESS | {"ownTls": True}}, "relay.ownTls excludes"),
+        ({"relay": NETWORK | {"ownTls": True, "args": ["--tls-cert=/etc/cert"]}}, "relay.ownTls excludes"),
+        ({"relay": INGRESS | NETWORK}, "relay.ingress needs relay.domain"),
+        ({"relay": {"service": {"nodePort": 30443}}}, "needs relay.service.type"),
+        ({"valkey": {"enabled": False}}, "a relay needs a store"),
+        ({"relay": NETWORK, "gateway": GATEWAY}, "set gateway.invitationSecret.name"),
+        ({"relay": JOINING | INGRESS, "bridge": BRIDGE}, "set bridge.invitationSecret.name"),
+        ({"gateway": INVITED | {"relay": "wss://other"}}, "remove gateway.relay"),
+        ({"gateway": INVITED | REDIS}, "standbys share one identity"),
+        ({"gateway": INVITED, "bridge": INVITED | {"settings": SUBJECTS}}, "/data/site/me.mnemonic"),
+        ({"gateway": INVITED, "bridge": BRIDGE}, "the gateway's invitation"),
     ],
 )
 def test_values_that_do_not_go_together_are_rejected(values, error):
     with pytest.raises(helm.HelmError, match=error):
         rendered(values)
+
+
+@pytest.mark.parametrize(
+    ("relay", "has_tls"),
+    [({}, False), (NETWORK, True), (NETWORK | INGRESS | REDIS, False), (NETWORK | {"ownTls": False}, False)],
+)
+def test_subcommands_find_the_relay_without_flags(relay, has_tls, tmp_path, monkeypatch):
+    objects = rendered({"relay": relay})
+    (settings,) = (one["data"]["relay.toml"] for one in objects if one["kind"] == "ConfigMap")
+    (container,) = next(pods(objects))[1]["spec"]["containers"]
+    url = "redis://store:6379"
+    config = parse_arguments([word.replace("$(STORE_URL)", url) for word in container["args"]])
+    variables = {one["name"]: one["value"] for one in container["env"] if "value" in one}
+    assert str(Path(variables["RMB_RELAY_CONFIG"]).parent) in [one["mountPath"] for one in container["volumeMounts"]]
+    (tmp_path / "relay.toml").write_text(settings)
+    monkeypatch.setenv("RMB_RELAY_CONFIG", str(tmp_path / "relay.toml"))
+    monkeypatch.setenv("RMB_RELAY_REDIS", variables["RMB_RELAY_REDIS"].replace("$(STORE_URL)", url))
+    add_locator_flags(parser := argparse.ArgumentParser())
+    found = find_relay(parser, flags := parser.parse_args([]))
+    assert (flags.redis, config.limits.tls_own) == (config.redis_url, has_tls)
+    assert location_of(found, found.listen_port, found.operating.admin_port) == location_of(config, 8080, 9090)
+
+
+def test_a_further_relay_has_no_name_that_another_release_can_have():
+    assert pod_of("relay", {"relay": JOINING})["spec"]["containers"][0]["args"].count("--domain") == 1
+
+
+def test_a_site_that_joins_keeps_its_identity_in_the_volume():
+    (container,) = pod_of("gateway", {"gateway": INVITED})["spec"]["containers"]
+    assert {"name": "RMB_CONFIG", "value": "/data/site"} in container["env"]
+    assert {"name": "data", "mountPath": "/data"} in container["volumeMounts"]
+    assert "--relay" not in container["args"]
+
+
+@pytest.mark.slow
+def test_a_bridge_gets_its_site_from_the_secrets_while_the_relay_is_down(tmp_path):
+    objects = rendered({"relay": {"enabled": False}, "bridge": INVITED | BRIDGE})
+    (secret,) = (one for one in objects if one["kind"] == "Secret")
+    pod = next(pods(objects))[1]["spec"]
+    (preparing,) = pod["initContainers"]
+    for mount in preparing["volumeMounts"]:
+        (tmp_path / Path(mount["mountPath"]).name).mkdir()
+    invitation = Invitation("ws://127.0.0.1:1", bytes(32), (), "t" * 22, network_key=bytes(32))
+    (tmp_path / "rmb-secrets/invitation").write_text(invitation.text())
+    (tmp_path / "rmb-secrets/mnemonic").write_text(mnemonic_of(bytes(16)))
+    (tmp_path / "rmb-settings/bridge.toml").write_text(secret["stringData"]["bridge.toml"])
+    words = [word.replace("/run", str(tmp_path)) for word in preparing["command"]]
+    subprocess.run(words, check=True, env=os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.defpath}"})
+    file = Path(pod["containers"][0]["args"][1].replace("/run", str(tmp_path)))
+    check_bridge(file)
+    site = load_site(file)
+    assert (site.relay, site.data) == ((invitation.relay,), Path("/data/store"))
+    assert site.mnemonic_file.read_text().strip() == mnemonic_of(bytes(16))

@@ -8,13 +8,16 @@ imagePullSecrets: []
 # A relay: all replicas are one, on one store.
 relay:
   enabled: true
-  domain: relay.example.org    # where gateways outside the cluster connect
+  domain: relay.example.org    # HOST or HOST:PORT, where sites, relays and partners connect; "": only within the cluster
+  network: ""                  # create the named network of this name, or adopt this relay's twins into it
+  joinSecret: {name: "", key: invitation}  # instead, join a network: a secret with the output of `rmb-relay invite --relay`
+  ownTls: null                 # true: TLS with the relay's own key (--tls own); the default in a network without an ingress
   replicas: 2
   args: []                     # more flags of rmb-relay, such as ["--admission", "ticket"]
   trustedProxies: []           # addresses of your ingress, such as 10.0.0.0/8; else all clients count as one address
   redisSecret: {name: "", key: url}  # a secret with the URL of a store of your own, instead of valkey below
   redisReplicas: 0             # with redisSecret: replicas of that store that confirm each write (--redis-replicas)
-  service: {type: ClusterIP, port: 8080, annotations: {}}
+  service: {type: ClusterIP, port: 8080, nodePort: null, externalTrafficPolicy: "", annotations: {}}
   keySecret: {name: "", key: key}    # a secret with the relay's key (--key-file); by default the key is in the store
   ingress:
     enabled: false
@@ -48,8 +51,9 @@ gateway:
   redisSecret: {name: "", key: url}  # a secret with a redis:// or redis+sentinel:// URL; give it to your services too
   redisReplicas: 0             # with redisSecret: replicas of that Redis that confirm each write (--redis-replicas)
   replicas: 1                  # with redisSecret: one pod is active, and the others are standbys
+  invitationSecret: {name: "", key: invitation}  # join with it; without mnemonicSecret, a new identity is kept in the volume
   mnemonicSecret: {name: "", key: mnemonic}  # kubectl create secret generic NAME --from-file=mnemonic=me.mnemonic
-  relay: ""                    # the relay above, by its name within the cluster; with other relays give wss://DOMAIN
+  relay: ""                    # without an invitation: wss://DOMAIN; by default the relay above, within the cluster
   args: []                     # more flags of rmb-peer
   containers: []               # as in a pod: [{name: calc, image: example/calc}]; they run as their image's user
   env: []
@@ -69,6 +73,7 @@ bridge:
   standby: false               # run with --standby even with one replica, so that more can be added safely
   redisSecret: {name: "", key: url}  # a Redis for positions and the lease; without one, the lease is in NATS
   mnemonicSecret: {name: "", key: mnemonic}
+  invitationSecret: {name: "", key: invitation}  # that gateway's invitation, if it has one
   settings: ""                 # the table [bridge], as text; kept in a secret, since it may hold logins
   relay: ""
   args: []                     # more flags of rmb-peer bridge, such as ["--iroh-relay", "https://iroh.example.org"]

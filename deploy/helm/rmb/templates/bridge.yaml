@@ -1,7 +1,13 @@
 {{- if .Values.bridge.enabled }}
 {{- $name := printf "%s-bridge" (include "rmb.name" .) }}
 {{- $part := dict "root" . "part" "bridge" }}
-{{- $secret := required "bridge.mnemonicSecret.name: make an identity with rmb-peer keys new, and a secret of it" .Values.bridge.mnemonicSecret.name }}
+{{- $secret := required (printf "bridge.mnemonicSecret.name: a bridge needs a secret with its gateway's identity. %s" (include "rmb.identityAdvice" .)) .Values.bridge.mnemonicSecret.name }}
+{{- $prepared := (.Values.bridge.invitationSecret | default dict).name }}
+{{- $config := ternary "/run/rmb-site/site/gateway.toml" "/etc/rmb/bridge.toml" (not (empty $prepared)) }}
+{{- if and .Values.gateway.enabled (.Values.gateway.invitationSecret | default dict).name (not $prepared) (not .Values.bridge.relay) }}
+{{- fail "set bridge.invitationSecret.name to the gateway's invitation, or bridge.relay for the bridge of another site" }}
+{{- end }}
+{{- include "rmb.checkSite" $part }}
 {{- $relay := .Values.bridge.relay | default (include "rmb.relayUrl" .) }}
 {{- /* The port of `http = "HOST:PORT"` in the settings, if they have one. */}}
 {{- $http := regexFind `(?m)^\s*http\s*=\s*["'][^"']*` (.Values.bridge.settings | default "") | regexFind `\d+$` | default "9090" }}
@@ -19,7 +25,9 @@ metadata:
   labels: {{- include "rmb.labels" $part | nindent 4 }}
 stringData:
   bridge.toml: |
+    {{- if not $prepared }}
     relay = {{ $relay | quote }}
+    {{- end }}
     redis = "embedded"
     data = "/data/store"
     {{- required "bridge.settings: what to share and to subscribe, see docs/guides/nats-bridge.md" .Values.bridge.settings | nindent 4 }}
@@ -52,6 +60,9 @@ spec:
       {{- if $standby }}
       {{- include "rmb.spread" $part | nindent 6 }}
       {{- end }}
+      {{- if $prepared }}
+      {{- include "rmb.prepareSite" $part | nindent 6 }}
+      {{- end }}
       containers:
         - name: bridge
           image: {{ include "rmb.image" . }}
@@ -59,7 +70,7 @@ spec:
           command: [rmb-peer, bridge]
           args:
             - --config
-            - /etc/rmb/bridge.toml
+            - {{ $config }}
             - --http
             - "0.0.0.0:{{ $http }}"
             - --log-format
@@ -75,8 +86,11 @@ spec:
             - {{ . | quote }}
             {{- end }}
           env:
+            - {name: RMB_CONFIG, value: {{ $config }}}
+            {{- if not $prepared }}
             - name: RMB_MNEMONIC
               valueFrom: {secretKeyRef: {name: {{ $secret }}, key: {{ .Values.bridge.mnemonicSecret.key }}}}
+            {{- end }}
             {{- include "rmb.redisVariable" .Values.bridge | nindent 12 }}
             {{- include "rmb.extra" .Values.bridge.env | nindent 12 }}
           {{- include "rmb.envFrom" .Values.bridge | nindent 10 }}
@@ -99,11 +113,18 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
+            {{- if $prepared }}
+            - {name: rmb-site, mountPath: /run/rmb-site}
+            {{- else }}
             - {name: settings, mountPath: /etc/rmb/bridge.toml, subPath: bridge.toml}
+            {{- end }}
             {{- include "rmb.extra" .Values.bridge.volumeMounts | nindent 12 }}
       volumes:
         - {name: tmp, emptyDir: {}}
         - {name: settings, secret: {secretName: {{ $name }}}}
+        {{- if $prepared }}
+        {{- include "rmb.siteVolumes" .Values.bridge | nindent 8 }}
+        {{- end }}
         {{- include "rmb.extra" .Values.bridge.volumes | nindent 8 }}
   volumeClaimTemplates: {{- include "rmb.claim" .Values.bridge | nindent 4 }}
 ---

@@ -1,10 +1,19 @@
 {{- if .Values.gateway.enabled }}
 {{- $name := printf "%s-gateway" (include "rmb.name" .) }}
 {{- $part := dict "root" . "part" "gateway" }}
-{{- $secret := required "gateway.mnemonicSecret.name: make an identity with rmb-peer keys new, and a secret of it" .Values.gateway.mnemonicSecret.name }}
+{{- $secret := .Values.gateway.mnemonicSecret.name }}
+{{- $invitation := .Values.gateway.invitationSecret | default dict }}
+{{- $prepared := and $secret $invitation.name }}
 {{- $external := (.Values.gateway.redisSecret | default dict).name }}
 {{- $replicas := int (include "rmb.replicas" .Values.gateway) }}
 {{- include "rmb.check" $part }}
+{{- if not (or $secret $invitation.name) }}
+{{- fail "set gateway.invitationSecret.name to a secret with an invitation, or gateway.mnemonicSecret.name to one with an identity from rmb-peer keys new" }}
+{{- end }}
+{{- if and $external (not $secret) }}
+{{- fail (printf "gateway.redisSecret needs gateway.mnemonicSecret.name: standbys share one identity, and have no volume. %s" (include "rmb.identityAdvice" .)) }}
+{{- end }}
+{{- include "rmb.checkSite" $part }}
 {{- $args := .Values.gateway.args | default list | join " " }}
 {{- if and (not $external) (or (gt $replicas 1) (regexMatch `(^| )--standby( |$)` $args)) }}
 {{- fail "gateway.replicas above 1 and --standby need gateway.redisSecret.name: standbys share one Redis" }}
@@ -40,6 +49,9 @@ spec:
       {{- if $external }}
       {{- include "rmb.spread" $part | nindent 6 }}
       {{- end }}
+      {{- if $prepared }}
+      {{- include "rmb.prepareSite" $part | nindent 6 }}
+      {{- end }}
       containers:
         - name: gateway
           image: {{ include "rmb.image" . }}
@@ -55,8 +67,10 @@ spec:
             {{- end }}
             - --data
             - /data/store
+            {{- if not $invitation.name }}
             - --relay
             - {{ .Values.gateway.relay | default (include "rmb.relayUrl" .) | quote }}
+            {{- end }}
             - --http
             - "0.0.0.0:9090"
             - --log-format
@@ -65,8 +79,16 @@ spec:
             - {{ . | quote }}
             {{- end }}
           env:
+            {{- if $prepared }}
+            - {name: RMB_CONFIG, value: /run/rmb-site/site}
+            {{- else if $secret }}
             - name: RMB_MNEMONIC
               valueFrom: {secretKeyRef: {name: {{ $secret }}, key: {{ .Values.gateway.mnemonicSecret.key }}}}
+            {{- else }}
+            - {name: RMB_CONFIG, value: /data/site}
+            - name: RMB_INVITATION
+              valueFrom: {secretKeyRef: {{ include "rmb.invitation" $invitation }}}
+            {{- end }}
             {{- include "rmb.redisVariable" .Values.gateway | nindent 12 }}
             {{- include "rmb.extra" .Values.gateway.env | nindent 12 }}
           {{- include "rmb.envFrom" .Values.gateway | nindent 10 }}
@@ -81,6 +103,9 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
+            {{- if $prepared }}
+            - {name: rmb-site, mountPath: /run/rmb-site}
+            {{- end }}
             {{- include "rmb.extra" .Values.gateway.volumeMounts | nindent 12 }}
         {{- with .Values.gateway.containers }}
         {{- toYaml . | nindent 8 }}
@@ -89,6 +114,9 @@ spec:
         - {name: tmp, emptyDir: {}}
         {{- if $external }}
         - {name: data, emptyDir: {}}
+        {{- end }}
+        {{- if $prepared }}
+        {{- include "rmb.siteVolumes" .Values.gateway | nindent 8 }}
         {{- end }}
         {{- include "rmb.extra" .Values.gateway.volumes | nindent 8 }}
   {{- if not $external }}

@@ -4,6 +4,26 @@
 {{- include "rmb.check" $part }}
 {{- $key := .Values.relay.keySecret | default dict }}
 {{- $ownStore := and .Values.valkey.enabled (not .Values.relay.redisSecret.name) }}
+{{- $join := .Values.relay.joinSecret | default dict }}
+{{- $ownTls := include "rmb.ownTls" . }}
+{{- include "rmb.checkRelay" . }}
+# Tells the subcommands of rmb-relay where the relay is, so that `kubectl exec` needs no flags.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}
+  labels: {{- include "rmb.labels" $part | nindent 4 }}
+data:
+  relay.toml: |
+    listen = ":8080"
+    admin-listen = ":9090"
+    data = "/run/rmb-relay/data"
+    {{- if $ownTls }}
+    tls = "own"
+    {{- else if include "rmb.tlsOff" . }}
+    tls = "off"
+    {{- end }}
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -52,9 +72,23 @@ spec:
           command: [rmb-relay]
           args:
             - --domain
-            - {{ .Values.relay.domain | quote }}
+            - {{ include "rmb.domain" . | quote }}
+            {{- if not $join.name }}
+            {{- /* The names of a network's relays must differ, and a release in another cluster may have this one. */}}
             - --domain
             - {{ $name }}:{{ .Values.relay.service.port }}
+            {{- end }}
+            {{- with .Values.relay.network }}
+            - --network
+            - {{ . | quote }}
+            {{- end }}
+            {{- if $ownTls }}
+            {{- /* Redis holds the key, so all replicas share it and need no volume. */}}
+            - --tls=own
+            - --data=/run/rmb-relay/data
+            {{- else if include "rmb.tlsOff" . }}
+            - --tls=off
+            {{- end }}
             - --listen
             - ":8080"
             - --admin-listen
@@ -82,16 +116,23 @@ spec:
             {{- range .Values.relay.args }}
             - {{ . | quote }}
             {{- end }}
-          {{- if or .Values.relay.redisSecret.name .Values.relay.env }}
           env:
+            - {name: RMB_RELAY_CONFIG, value: /run/rmb-settings/relay.toml}
             {{- with .Values.relay.redisSecret }}
             {{- if .name }}
             - name: STORE_URL
               valueFrom: {secretKeyRef: {name: {{ .name }}, key: {{ .key }}}}
+            - {name: RMB_RELAY_REDIS, value: $(STORE_URL)}
             {{- end }}
+            {{- end }}
+            {{- if $ownStore }}
+            - {name: RMB_RELAY_REDIS, value: "redis://{{ include "rmb.name" . }}-valkey:6379"}
+            {{- end }}
+            {{- if $join.name }}
+            - name: RMB_RELAY_JOIN
+              valueFrom: {secretKeyRef: {{ include "rmb.invitation" $join }}}
             {{- end }}
             {{- include "rmb.extra" .Values.relay.env | nindent 12 }}
-          {{- end }}
           {{- include "rmb.envFrom" .Values.relay | nindent 10 }}
           ports:
             - {name: relay, containerPort: 8080}
@@ -101,6 +142,10 @@ spec:
             httpGet: {path: /readyz, port: admin}
             periodSeconds: 10
             timeoutSeconds: 8
+          startupProbe:
+            tcpSocket: {port: relay}
+            periodSeconds: 5
+            failureThreshold: 720
           # Not /healthz: a store that is away is no reason to start relays again.
           livenessProbe:
             tcpSocket: {port: relay}
@@ -110,12 +155,16 @@ spec:
           {{- include "rmb.container" . | nindent 10 }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
+            - {name: rmb-relay, mountPath: /run/rmb-relay}
+            - {name: rmb-settings, mountPath: /run/rmb-settings}
             {{- if $key.name }}
             - {name: key, mountPath: /run/rmb, readOnly: true}
             {{- end }}
             {{- include "rmb.extra" .Values.relay.volumeMounts | nindent 12 }}
       volumes:
         - {name: tmp, emptyDir: {}}
+        - {name: rmb-relay, emptyDir: {medium: Memory}}
+        - {name: rmb-settings, configMap: {name: {{ $name }}}}
         {{- if $key.name }}
         - {name: key-secret, secret: {secretName: {{ $key.name | quote }}}}
         - {name: key, emptyDir: {medium: Memory}}
@@ -133,7 +182,16 @@ metadata:
 spec:
   type: {{ .Values.relay.service.type }}
   selector: {{- include "rmb.selector" $part | nindent 4 }}
-  ports: [{name: relay, port: {{ .Values.relay.service.port }}, targetPort: relay}]
+  {{- with .Values.relay.service.externalTrafficPolicy }}
+  externalTrafficPolicy: {{ . }}
+  {{- end }}
+  ports:
+    - name: relay
+      port: {{ .Values.relay.service.port }}
+      targetPort: relay
+      {{- with .Values.relay.service.nodePort }}
+      nodePort: {{ . }}
+      {{- end }}
 {{- include "rmb.budget" $part }}
 {{- with .Values.relay.ingress }}
 {{- if .enabled }}

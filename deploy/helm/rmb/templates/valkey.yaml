@@ -32,6 +32,8 @@ spec:
             - {{ .Values.valkey.maxMemory | quote }}
             - --maxmemory-policy
             - noeviction
+            - --protected-mode
+            - "no"
           ports: [{name: redis, containerPort: 6379}]
           readinessProbe:
             exec: {command: [valkey-cli, -e, ping]}  # -e: fails while it reads its data

@@ -1,0 +1,125 @@
+"""A real API server admits the chart's pods at the Pod Security level `restricted`, also after an upgrade.
+
+There is no node, so the pods are created and never started.
+"""
+
+from pathlib import Path
+
+from tests.deployment import image
+from tests.deployment.cluster import RESTRICTED, Cluster
+from tests.deployment.host import Failure
+from tests.deployment.lab import Lab
+
+EARLIER = "963c9577"
+MNEMONIC = {"enabled": True, "mnemonicSecret": {"name": "me"}}
+INVITATION = {"enabled": True, "invitationSecret": {"name": "invitation"}}
+REDIS = {"redisSecret": {"name": "redis"}}
+SETTINGS = {"settings": '[bridge.nats]\nserver = "nats://nats:4222"'}
+SERVICE = {"name": "calc", "image": "calc"}
+INGRESS = {"ingress": {"enabled": True, "className": "nginx", "tlsSecret": "tls"}}
+
+SHAPES = {
+    "defaults": {},
+    "primary": {
+        "relay": {
+            "network": "acme",
+            "domain": "203.0.113.7:8080",
+            "service": {"type": "LoadBalancer", "externalTrafficPolicy": "Local"},
+        },
+        "gateway": INVITATION | {"containers": [SERVICE | {"securityContext": RESTRICTED}]},
+    },
+    "further-relay": {"relay": INGRESS | REDIS | {"joinSecret": {"name": "join"}, "keySecret": {"name": "key"}}},
+    "standbys": {
+        "relay": {"enabled": False},
+        "gateway": INVITATION | MNEMONIC | REDIS | {"replicas": 2},
+        "bridge": INVITATION | MNEMONIC | SETTINGS | {"replicas": 2, "directPort": 4711},
+    },
+}
+EARLIER_SHAPES = {
+    "earlier": {"gateway": MNEMONIC, "bridge": MNEMONIC | SETTINGS},
+    "earlier-standbys": {
+        "relay": INGRESS | REDIS,
+        "gateway": MNEMONIC | REDIS | {"replicas": 2},
+        "bridge": MNEMONIC | SETTINGS | REDIS | {"replicas": 2},
+    },
+}
+
+
+def run(lab: Lab) -> None:
+    lab.step("start the control plane")
+    (cluster := Cluster(lab)).start()
+    for name, values in SHAPES.items():
+        lab.step(f"install: {name}")
+        install(cluster, name, values)
+        admitted(cluster, name)
+
+    lab.step("a container without a security context, and the node's network, are rejected")
+    too_open = {
+        "gateway": MNEMONIC | {"containers": [SERVICE]},
+        "bridge": MNEMONIC | SETTINGS | {"hostNetwork": True},
+    }
+    for part, values in too_open.items():
+        install(cluster, part, {"relay": {"enabled": False}, part: values})
+        rejected("violates PodSecurity", admitted, cluster, part)
+
+    image.copy_source(lab.folder / "earlier", EARLIER)
+    for name, values in EARLIER_SHAPES.items():
+        lab.step(f"upgrade from {EARLIER}: {name}")
+        upgrade(cluster, name, values, lab.folder / "earlier/deploy/helm/rmb")
+
+    lab.step("adopt the upgraded relay's twins into a network")
+    network = {"network": "acme", "domain": ""}
+    rejected("set relay.ownTls to false", cluster.helm, "upgrade", "earlier", {"relay": network})
+    cluster.helm("upgrade", "earlier", {"relay": network | {"ownTls": False}}, "--reuse-values")
+    admitted(cluster, "earlier")
+    cluster.helm("upgrade", "primary", SHAPES["primary"])
+    lab.note(cluster.kubectl("version").splitlines()[-1])
+
+
+def install(cluster: Cluster, namespace: str, values: dict, **options: Path) -> None:
+    cluster.namespace(namespace)
+    cluster.helm("install", namespace, values, **options)
+
+
+def upgrade(cluster: Cluster, namespace: str, values: dict, earlier: Path) -> None:
+    def kept() -> set[str]:
+        found = cluster.get(namespace, "persistentvolumeclaims,services,statefulsets,deployments")
+        return {one["metadata"]["uid"] for one in found}
+
+    install(cluster, namespace, values, chart=earlier)
+    admitted(cluster, namespace)
+    before = kept()
+    for given, flags in (({}, ["--reuse-values"]), (values, [])):
+        cluster.helm("upgrade", namespace, given, *flags)
+        # A StatefulSet replaces its pods by itself only once they are ready.
+        cluster.kubectl("delete", "pods", "--all", "--namespace", namespace)
+        admitted(cluster, namespace)
+    assert kept() == before, "the upgrade has replaced or added a volume, service or workload"
+
+
+def admitted(cluster: Cluster, namespace: str) -> None:
+    """Wait until each workload has a pod of its current template. Fail if one is forbidden."""
+
+    def outcome() -> list[str] | bool:
+        found = cluster.get(namespace, "events,deployments,statefulsets")
+        if forbidden := [one["message"] for one in found if "violates PodSecurity" in one.get("message", "")]:
+            return forbidden
+        workloads = [one for one in found if one["kind"] in ("Deployment", "StatefulSet")]
+        return bool(workloads) and all(
+            one["status"].get("observedGeneration") == one["metadata"]["generation"]
+            and one["status"].get("updatedReplicas")
+            for one in workloads
+        )
+
+    if (result := cluster.until(f"the pods in {namespace}", outcome, 300)) is not True:
+        raise Failure(result[0])
+
+
+def rejected(reason: str, action, *arguments: object) -> None:
+    try:
+        action(*arguments)
+    except Failure as error:
+        if reason not in str(error):
+            raise
+    else:
+        raise Failure(f"expected a rejection with {reason!r}")
