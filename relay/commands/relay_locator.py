@@ -6,11 +6,12 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from relay.commands.installed_service import working_directories
 from relay.settings.config import DATA_FOLDER, RelayConfig
 from relay.settings.location import LOCATION_FILE, read_location
 from relay.settings.network import VARIABLES
 from relay.settings.parser import named_config
+from rmb_peer.embedded.valkey import STORE_FOLDER
+from rmb_peer.runtime.installed_units import RELAY, data_in, service_data
 from rmb_peer.runtime.ownership import planted
 from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.setting_values import plain
@@ -50,14 +51,13 @@ def find_relay(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> Re
 
 
 def _folder_in_use(folder: Path, flags: argparse.Namespace) -> Path:
-    """Return `folder`, unless no relay has run there and a service has its data where the flags lead."""
-    if read_location(folder) is not None:
+    """Return `folder`, or the data directory of the systemd service that the flags lead to."""
+    if flags.data is None:
+        return folder if flags.config is None else service_data(RELAY, flags.config, folder)
+    if os.path.lexists(folder / STORE_FOLDER) or read_location(folder) is not None:
         return folder
-    if flags.data is not None:
-        others = [folder / DATA_FOLDER]
-    else:
-        others = [] if flags.config is None else [one / folder for one in working_directories(flags.config)]
-    return next((one for one in others if read_location(one) is not None and not planted(one)), folder)
+    inner = folder / DATA_FOLDER
+    return inner if read_location(inner) is not None and not planted(inner) else data_in(RELAY, folder, DATA_FOLDER)
 
 
 def _read_config(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> RelayConfig:

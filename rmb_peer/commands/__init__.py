@@ -10,7 +10,7 @@ GROUPS = {
         "run": "run the gateway (the default command)",
         "join": "accept an invitation to a relay and set up a gateway for it",
         "dev": "start a whole network on this machine and send a message through it",
-        "service": "run a gateway, bridge or relay as a systemd service",
+        "service": "run a gateway, relay or other program as a systemd service",
         "check-config": "validate the configuration and print the effective settings",
         "completion": "print a shell completion script",
     },

@@ -1,12 +1,15 @@
 """`rmb-peer backup`: backs up a gateway's Redis database to a file."""
 
 import argparse
+import os
 from pathlib import Path
 
 from rmb_peer.bridges.positions import LEASE_KEY
 from rmb_peer.commands.shared.command_line import add_redis_flag, make_parser
 from rmb_peer.embedded.backup_commands import add_backup_flags, back_up_command
+from rmb_peer.embedded.valkey import STORE_FOLDER
 from rmb_peer.queues.keys import FORMAT, STANDBY, TOPIC_NUMBERS
+from rmb_peer.runtime import installed_units
 from rmb_peer.runtime.settings import path_type
 from rmb_peer.sdk.site_redis import EmbeddedUrl
 from rmb_peer.store.backup import BackupScope
@@ -55,6 +58,7 @@ def add_place_flags(parser: argparse.ArgumentParser) -> None:
 
 def place_of(arguments: argparse.Namespace) -> tuple[str | None, Path]:
     """Return the Redis URL (None for the embedded Redis) and the data directory that the flags select."""
-    if isinstance(arguments.redis, EmbeddedUrl):
-        return None, arguments.data or arguments.redis.data
-    return (arguments.redis, DATA_DEFAULT) if arguments.data is None else (None, arguments.data)
+    if (data := arguments.data) is not None:
+        is_store = os.path.lexists(data / STORE_FOLDER)
+        return None, data if is_store else installed_units.data_in(installed_units.GATEWAY, data, DATA_DEFAULT)
+    return (None, arguments.redis.data) if isinstance(arguments.redis, EmbeddedUrl) else (arguments.redis, DATA_DEFAULT)

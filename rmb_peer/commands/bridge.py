@@ -1,6 +1,8 @@
 """`rmb-peer bridge`: replicates NATS streams and S3 buckets between sites."""
 
 import argparse
+import os
+from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
 from rmb_peer.commands import bridge_control
@@ -147,9 +149,13 @@ def main(argv: list[str]) -> int:
     from rmb_peer.bridges.fields import BadSetting
     from rmb_peer.commands.bridge_file import BridgeFile
     from rmb_peer.protocol.errors import BadRequest, LocalError
+    from rmb_peer.runtime.output_files import for_directory_owner
 
     try:
-        return _execute(arguments, BridgeFile(arguments.config, vars(arguments)))
+        file = BridgeFile(arguments.config, vars(arguments))
+        is_sudo = "SUDO_UID" in os.environ and os.geteuid() == 0
+        with for_directory_owner(file.named.outline()[0].data) if is_sudo else nullcontext():
+            return _execute(arguments, file)
     except (BadSetting, BadRequest) as error:
         complain(PROG, str(error))
         return EXIT_USAGE

@@ -20,8 +20,10 @@ from rmb_peer.protocol.groups import Groups, is_in_network
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.site_names import IdOf, is_site_name
 from rmb_peer.registry.live_groups import LiveGroups
+from rmb_peer.runtime.installed_units import BRIDGE
 from rmb_peer.runtime.settings import read_toml
-from rmb_peer.runtime.site_files import with_resolved_paths
+from rmb_peer.runtime.site_files import with_resolved_paths, with_service_data
+from rmb_peer.store.url import DATA_DEFAULT
 
 _OF_GATEWAY = ("metered", "data", "redis_replicas")
 _OF_BRIDGE = ("http", "direct_listen", "iroh_relay", "relay_bytes", "compression", "standby")
@@ -68,7 +70,8 @@ class BridgeFile:
 
     def _read(self) -> dict[str, Any]:
         try:
-            return with_resolved_paths(read_toml(self._path), self._path)
+            values = with_resolved_paths(read_toml(self._path), self._path)
+            return with_service_data(values, self._path, DATA_DEFAULT, BRIDGE)
         except OSError as error:
             raise BadSetting(f"cannot read {self._path}: {error.strerror}") from None
         except ValueError as error:

@@ -138,7 +138,9 @@ def main(argv: list[str]) -> int:
     limits = Limits(arguments.requests_max, arguments.body_max, arguments.timeout, arguments.client_timeout)
     try:
         run_until_signalled(
-            lambda: Proxy(arguments.redis, host, port, token, limits, token_file=arguments.token_file), "proxy"
+            lambda: Proxy(arguments.redis, host, port, token, limits, token_file=arguments.token_file),
+            "proxy",
+            ready=lambda proxy: proxy.listening,
         )
     except OSError as error:
         complain(PROG, f"cannot listen on {address}: {error.strerror}. Choose another address with --listen")

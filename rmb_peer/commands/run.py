@@ -14,7 +14,7 @@ from rmb_peer.runtime.arguments import DiscreetParser
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.setting_values import variable
 from rmb_peer.runtime.settings import path_type, read_flags
-from rmb_peer.runtime.site_files import named_config
+from rmb_peer.runtime.site_files import config_file, named_config, with_service_data
 
 if TYPE_CHECKING:
     from rmb_peer.gateway.config import GatewayConfig
@@ -177,9 +177,10 @@ def layers_of(flags: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
         BadRequest: the file cannot be read.
     """
     from rmb_peer.gateway.config import read_config_file
+    from rmb_peer.store.url import DATA_DEFAULT
 
     path = flags.get("config")
-    file = {} if path is None else read_config_file(path)
+    file = {} if path is None else with_service_data(read_config_file(path), config_file(path), DATA_DEFAULT)
     given = {name: value for name, value in flags.items() if name != "config"}
     return [(str(path), file), ("environment", from_environment()), ("arguments", given)]
 

@@ -166,8 +166,8 @@ def build_parser() -> argparse.ArgumentParser:
     return parser
 
 
-def main(argv: list[str]) -> int:
-    """Run `rmb-peer serve` and return its exit code; the help lists the codes."""
+def parse_arguments(argv: list[str]) -> tuple[argparse.Namespace, list[str]]:
+    """Return the flags, and the program with its arguments. Exit on wrong usage."""
     parser = build_parser()
     split = argv.index("--") if "--" in argv else len(argv)  # by hand: argparse versions differ on "--"
     arguments, program = parser.parse_args(argv[:split]), argv[split + 1 :]
@@ -178,7 +178,13 @@ def main(argv: list[str]) -> int:
         parser.error("specify the program to run: -- PROGRAM [ARGS...], or an HTTP service: --http URL")
     elif arguments.spare_workers is not None:
         parser.error("--spare-workers needs --http")
-    elif not _check_program(program[0]):
+    return arguments, program
+
+
+def main(argv: list[str]) -> int:
+    """Run `rmb-peer serve` and return its exit code; the help lists the codes."""
+    arguments, program = parse_arguments(argv)
+    if program and not _check_program(program[0]):
         return EXIT_USAGE
     if arguments.workers is None:
         arguments.workers = 1 if program else HTTP_WORKERS_DEFAULT
@@ -229,13 +235,19 @@ def _program_service(arguments: argparse.Namespace, program: list[str]) -> "Serv
 
 
 def _serve(arguments: argparse.Namespace, program: list[str]) -> int:
+    import asyncio
+
     from rmb_peer.queues.keys import command_list
     from rmb_peer.runtime.logs import event, get_logger
+    from rmb_peer.runtime.service_manager import READY, send_keepalives, tell
 
     normal_url(arguments.redis)  # validate the URL before logging "serving"
     service = _program_service(arguments, program) if program else _http_service(arguments)
+    keepalives = []  # the event loop cancels the task when it ends
 
     def begun() -> None:
+        keepalives.append(asyncio.create_task(send_keepalives()))
+        tell(READY)  # also without Redis, in which the requests wait
         event(
             get_logger("serve"), logging.INFO, "serving", command=arguments.command,
             list=command_list(arguments.command), redis=public_url(arguments.redis), workers=arguments.workers,

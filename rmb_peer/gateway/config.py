@@ -30,7 +30,7 @@ from rmb_peer.runtime.memory import memory_bytes
 from rmb_peer.runtime.relay_trust import RelayTrust
 from rmb_peer.runtime.setting_values import listen_address, plain
 from rmb_peer.runtime.settings import merge_layers
-from rmb_peer.runtime.site_files import config_file
+from rmb_peer.runtime.site_files import config_file, with_service_data
 from rmb_peer.runtime.site_files import read_config_file as read_config_file
 from rmb_peer.store.replica_setting import split_replicas, with_replicas
 from rmb_peer.store.url import DATA_DEFAULT, FORMS, embedded_port, is_embedded, normal_url
@@ -383,7 +383,8 @@ def load_site(path: Path) -> GatewayConfig:
     Raises:
         BadRequest: the file is unreadable or invalid.
     """
-    return config_of([(str(config_file(path)), read_config_file(path))])
+    file = config_file(path)
+    return config_of([(str(file), with_service_data(read_config_file(file), file, DATA_DEFAULT))])
 
 
 def _checked(settings: Mapping[str, Any], origin: str) -> dict[str, Any]:

@@ -197,7 +197,7 @@ def _run(arguments: list[str]) -> int:
             os.open(os.devnull, os.O_RDWR)
     setup_logging(parsed.debug)
     try:
-        run_until_signalled(lambda: Node(settings), "px", Node.reload)
+        run_until_signalled(lambda: Node(settings), "px", Node.reload, ready=lambda node: node.listening)
     except FolderDeleted as deleted:
         _complain(f"{settings.data} was deleted; restarting to fetch the log from the other members", OK)
         again = [sys.executable, "-P", "-m", "rmb_peer.px", *arguments, "--from", str(deleted.printed + 1)]

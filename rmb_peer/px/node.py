@@ -84,6 +84,8 @@ class Node:
         card = pb.Card(application=application.name if application is not None else "", reader=settings.reader)
         card.life, card.compression = secrets.randbits(62), settings.compression != "off"
         self._links = Links(settings, card, self._on_peer_event, self._join)
+        self.listening = self._links.listening
+        """Set once the member listens for the other members."""
         self._coalescer = Coalescer(self._links.send)
         self._journal = Journal(settings.data, settings.name, card.application)
         try:

@@ -87,8 +87,10 @@ def replacing(path: Path, mode: int = 0o600) -> Iterator[Path]:
         part.unlink(missing_ok=True)
 
 
-def create_file(path: Path, content: bytes) -> None:
+def create_file(path: Path, content: bytes, *, owner: os.stat_result | None = None) -> None:
     """Write a new file with mode 0600, and sync it. After a power cut it is complete or absent.
+
+    When run as root, the file gets the user and group of `owner`.
 
     Raises:
         OSError: the file exists already, or cannot be written.
@@ -99,6 +101,9 @@ def create_file(path: Path, content: bytes) -> None:
         descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         try:
             with os.fdopen(descriptor, "wb") as file:
+                if owner is not None and owner.st_uid and os.geteuid() == 0:
+                    with suppress(PermissionError):  # as in `replacing`
+                        os.fchown(descriptor, owner.st_uid, owner.st_gid)
                 file.write(content)
                 file.flush()
                 os.fsync(descriptor)

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Protocol, TypeVar
 
 from rmb_peer.runtime.malloc_tuning import reuse_memory
-from rmb_peer.runtime.service_manager import kept_alive
+from rmb_peer.runtime.service_manager import kept_alive, report_ready
 from rmb_peer.runtime.signals import watch_signals
 
 GARBAGE_OBJECTS = 20_000
@@ -32,7 +32,13 @@ class Stoppable(Protocol):
 S = TypeVar("S", bound=Stoppable)
 
 
-def run_until_signalled(make: Callable[[], S], log_name: str, reload: Callable[[S], None] | None = None) -> None:
+def run_until_signalled(
+    make: Callable[[], S],
+    log_name: str,
+    reload: Callable[[S], None] | None = None,
+    *,
+    ready: Callable[[S], asyncio.Event] | None = None,
+) -> None:
     """Build a server inside an event loop and run it until SIGINT or SIGTERM; a second signal ends it at once.
 
     Uses uvloop when it is installed.
@@ -41,6 +47,7 @@ def run_until_signalled(make: Callable[[], S], log_name: str, reload: Callable[[
         make: builds the server; called inside the loop.
         log_name: the logger for received signals.
         reload: reloads the server's settings on SIGHUP; if None, SIGHUP is ignored.
+        ready: returns the event after which systemd is told that the server is ready, unless the server tells it.
     """
 
     async def serve() -> None:
@@ -48,8 +55,13 @@ def run_until_signalled(make: Callable[[], S], log_name: str, reload: Callable[[
         server = make()
         collect_seldom()
         watch_signals(log_name, server.stop, None if reload is None else partial(reload, server))
-        async with kept_alive():
-            await server.run()
+        reporting = None if ready is None else asyncio.create_task(report_ready(ready(server)))
+        try:
+            async with kept_alive():
+                await server.run()
+        finally:
+            if reporting is not None:
+                reporting.cancel()
 
     with asyncio.Runner(loop_factory=event_loop_factory()) as runner:
         runner.run(serve())

@@ -15,8 +15,11 @@ READY, STOPPING, ALIVE = "READY=1", "STOPPING=1", "WATCHDOG=1"
 WATCHDOG_SHARE = 3
 """Number of keepalive notifications sent to systemd within one period of its watchdog timeout (`WatchdogSec`)."""
 
-START_S = 90
-"""Seconds that systemd waits for the service to start. `extend_start` resets this timeout while Redis is loading."""
+START_S = 300
+"""Seconds that systemd waits for the service to start. `extend_start` resets this timeout while Redis is loading.
+
+At boot, all services of a slow machine share its processor. If they timed out, they would start again together.
+"""
 
 REGISTRY_WAIT_S = 5.0
 """Maximum seconds that waiting for the twin registry at startup delays the "ready" notification to systemd.
@@ -88,16 +91,21 @@ def watchdog_s() -> float | None:
 @asynccontextmanager
 async def kept_alive() -> AsyncIterator[None]:
     """Send systemd watchdog keepalives from the event loop while the block runs."""
-    period_s = watchdog_s()
-
-    async def send_keepalives(period_s: float) -> None:
-        while True:
-            tell(ALIVE)
-            await asyncio.sleep(period_s)
-
-    keepalives = None if period_s is None else asyncio.create_task(send_keepalives(period_s))
+    keepalives = asyncio.create_task(send_keepalives())
     try:
         yield
     finally:
-        if keepalives is not None:
-            keepalives.cancel()
+        keepalives.cancel()
+
+
+async def send_keepalives() -> None:
+    """Send systemd watchdog keepalives until cancelled. Return at once if the watchdog is off."""
+    while (period_s := watchdog_s()) is not None:
+        tell(ALIVE)
+        await asyncio.sleep(period_s)
+
+
+async def report_ready(listening: asyncio.Event) -> None:
+    """Tell systemd that the service is ready, once the event is set."""
+    await listening.wait()
+    tell(READY)

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.runtime.installed_units import GATEWAY, service_data
 from rmb_peer.runtime.ownership import foreign_control
 from rmb_peer.runtime.setting_values import file_path, plain, variable
 from rmb_peer.runtime.settings import read_toml
@@ -90,6 +91,17 @@ def read_config_file(path: Path) -> dict[str, Any]:
         raise BadRequest(f"{path}: put the mnemonic into a file of its own and name it with mnemonic-file")
     settings.pop("bridge", None)  # belongs to `rmb-peer bridge`, which shares the file
     return with_resolved_paths(settings, path)
+
+
+def with_service_data(settings: dict[str, Any], file: Path, default: Path, purpose: str = GATEWAY) -> dict[str, Any]:
+    """Return the settings read from `file`, with the data directory of the systemd service that runs with it, if any.
+
+    `default` is the program's default data directory, and `purpose` the description of its unit.
+    """
+    if (data := _relative_path("data", settings.get("data", str(default)))) is None:
+        return settings
+    found = service_data(purpose, file, data)
+    return settings if found == data else settings | {"data": str(found)}
 
 
 def with_resolved_paths(settings: Mapping[str, Any], file: Path) -> dict[str, Any]:

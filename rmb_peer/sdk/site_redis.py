@@ -10,7 +10,7 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues.redis_url import REDIS_VARIABLE, default_redis
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.setting_values import file_path, plain, variable
-from rmb_peer.runtime.site_files import named_config, nearby_config, read_config_file
+from rmb_peer.runtime.site_files import named_config, nearby_config, read_config_file, with_service_data
 from rmb_peer.store.replica_setting import REPLICAS_VARIABLE, has_replicas, read_replicas, with_replicas
 from rmb_peer.store.url import DATA_DEFAULT, embedded_port, is_embedded
 
@@ -64,7 +64,7 @@ def site_redis(redis_url: str | None = None, config: str | Path | None = None, r
     try:
         named = named_config(config)
         path = named or nearby_config()
-        settings = {} if path is None else read_config_file(path)
+        settings = {} if path is None else with_service_data(read_config_file(path), path, DATA_DEFAULT)
     except BadRequest as error:
         raise ValueError(without_wire_prefix(str(error))) from None
     own = _text(settings, "redis", path)

@@ -11,6 +11,8 @@ import pytest
 
 from rmb_peer.commands import service
 from rmb_peer.commands.shared.unit_file import Unit, quoted
+from rmb_peer.commands.systemd import units
+from rmb_peer.commands.systemd.programs import KINDS, Kind
 
 ME = pwd.getpwuid(os.geteuid()).pw_name
 AS_ME = ("--user", ME) if os.geteuid() == 0 else ()
@@ -51,10 +53,12 @@ def analyzed(tmp_path: Path, unit: Unit, *words: str) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("user", [ME, None])
-@pytest.mark.parametrize("kind", service._KINDS.values(), ids=service._KINDS)
-def test_systemd_understands_every_line(kind: service._Kind, user: str | None, tmp_path: Path) -> None:
+@pytest.mark.parametrize("kind", [KINDS["relay"], KINDS["gateway"], KINDS["serve"]], ids=lambda kind: kind.name)
+def test_systemd_understands_every_line(kind: Kind, user: str | None, tmp_path: Path) -> None:
     """For the machine and for one user; the checker has no complaint."""
-    unit = Unit(kind.name, kind.purpose, ("/bin/true", "a b%$"), user, kind.low_ports, writable=Path("/etc/a b%$"))
+    odd = Path("/etc/a b%$\\")
+    own = {"directory": odd, "search_path": str(odd), "gateway": "x"} if kind is KINDS["serve"] else {}
+    unit = Unit(kind.name, kind.purpose, ("/bin/true", "a b%$"), user, kind.low_ports, writable=odd, **own)
     said = analyzed(tmp_path, unit, *(() if user else ("--user",)), "verify")
     assert [line for line in said.splitlines() if unit.name in line] == []
 
@@ -68,11 +72,11 @@ def test_the_sandbox_holds(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_the_unit_runs_the_settings_that_were_checked(settings: Path) -> None:
     """As another user; homes are out of sight unless something lies there."""
-    kind = service._KINDS["relay"]
+    kind = KINDS["relay"]
     text = service.unit_for(kind, "rmb-relay", settings / "relay.toml", ME, is_root=True).text()
     assert f"rmb-relay --config {settings}/relay.toml\nExecReload=/bin/kill -HUP" in text
     assert f"User={ME}\n" in text
-    kind = service._KINDS["gateway"]
+    kind = KINDS["gateway"]
     text = (settings / "gateway.toml").read_text()
     (settings / "gateway.toml").write_text(text + 'data = "/home/me/data"\n')
     assert "ProtectHome" not in service.unit_for(kind, "x", settings / "gateway.toml", ME, is_root=True).text()
@@ -88,7 +92,7 @@ def test_settings_that_cannot_start_are_not_installed(text: str, words: str, set
     """The reason is that of check-config."""
     (settings / "gateway.toml").write_text(text)
     with pytest.raises(service.CannotServe, match=words):
-        service.unit_for(service._KINDS["gateway"], "x", settings / "gateway.toml", ME, is_root=True)
+        service.unit_for(KINDS["gateway"], "x", settings / "gateway.toml", ME, is_root=True)
 
 
 def test_install_and_remove(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -156,7 +160,7 @@ def test_control_characters_never_reach_a_unit(char, tmp_path, capsys):
 
 def test_a_unit_neither_blocks_the_boot_nor_removes_shared_memory_of_its_user():
     lines = Unit("x", "x", ("/bin/true",), ME).text().splitlines()
-    assert "TimeoutStartSec=90" in lines
+    assert "TimeoutStartSec=300" in lines
     assert "After=network-online.target time-sync.target" in lines
     assert not any(line.startswith("RemoveIPC") for line in lines)
 
@@ -178,12 +182,12 @@ def test_homes_are_hidden_only_if_nothing_there_is_needed(text, python, hidden, 
     (settings / "link").symlink_to("/home/me/ca.pem")
     (settings / "gateway.toml").write_text(text.replace("FOLDER", str(settings)))
     account = pwd.struct_passwd(("me", "x", 1000, 1000, "", "/home/me", "/bin/sh"))
-    monkeypatch.setattr(service, "_account", lambda user: account)
-    monkeypatch.setattr(service, "_check", lambda words, account: "")
+    monkeypatch.setattr(units, "account_of", lambda user: account)
+    monkeypatch.setattr(units, "_check", lambda *_: "")
     monkeypatch.setattr(sys, "executable", "/opt/rmb/bin/python")
     monkeypatch.setattr(sys, "base_prefix", python)
-    monkeypatch.setattr(service, "__file__", "/opt/rmb/lib/service.py")
-    unit = service.unit_for(service._KINDS["bridge"], "x", settings / "gateway.toml", "me", is_root=True)
+    monkeypatch.setattr(units, "__file__", "/opt/rmb/lib/service.py")
+    unit = service.unit_for(KINDS["bridge"], "x", settings / "gateway.toml", "me", is_root=True)
     assert ("ProtectHome=yes" in unit.text()) == hidden
 
 
@@ -192,7 +196,7 @@ def test_the_check_has_the_groups_and_the_environment_of_the_service(monkeypatch
     account = pwd.struct_passwd(("me", "x", 54321, 54321, "", "/home/me", "/bin/sh"))
     monkeypatch.setattr(os, "getgrouplist", lambda name, group: [group, 54322])
     monkeypatch.setenv("AWS_PROFILE", "of-the-shell")
-    output = service._check(["/bin/sh", "-c", 'echo $(id -G) "$HOME" "$AWS_PROFILE"'], account)
+    output = units._check(["/bin/sh", "-c", 'echo $(id -G) "$HOME" "$AWS_PROFILE"'], account)
     assert output.split() == ["54321", "54322", "/home/me"]
 
 
@@ -201,8 +205,9 @@ def test_the_check_has_the_groups_and_the_environment_of_the_service(monkeypatch
     [("/etc/rmb/my $store%", 'ReadWritePaths="-/etc/rmb/my $store%%"\n'), ("/srv/store", ""), ("rmb-data", "")],
 )
 def test_a_data_directory_that_the_sandbox_protects_stays_writable(data, line, settings, monkeypatch):
-    monkeypatch.setattr(service, "_check", lambda words, account: f'data = "{data}"  # file\n')
-    text = service.unit_for(service._KINDS["gateway"], "x", settings / "gateway.toml", ME, is_root=True).text()
+    monkeypatch.setattr(units, "_check", lambda *_: "")
+    (settings / "gateway.toml").write_text(f'redis = "embedded"\ndata = "{data}"\n')
+    text = service.unit_for(KINDS["gateway"], "x", settings / "gateway.toml", ME, is_root=True).text()
     assert "".join(one for one in text.splitlines(True) if one.startswith("ReadWritePaths")) == line
 
 

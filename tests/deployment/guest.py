@@ -21,6 +21,12 @@ LIFETIME_S = 3 * 3600
 # Without mitigations and address randomisation, the emulator reuses the code that it has translated.
 KERNEL = "root=/dev/vda ro console=ttyS0 panic=-1 mitigations=off norandmaps nokaslr cryptomgr.notests quiet"
 
+OWN_CLOCK = ("-icount", "shift=0")
+"""While the guest computes, its clock counts a nanosecond per instruction. It needs a single virtual processor.
+
+A slow host then causes no timeouts in the guest, and periodic work cannot take up all of its time.
+"""
+
 
 @dataclass(frozen=True)
 class Result:
@@ -105,13 +111,16 @@ class Shell:
 class Guest(Shell):
     """Boots from `root.qcow2` and `opt.img` in its folder, which keep their content from one start to the next."""
 
-    def __init__(self, folder: Path, base: Path, *, accelerator: str, memory_mib: int, processors: int) -> None:
+    def __init__(
+        self, folder: Path, base: Path, *, accelerator: str, memory_mib: int, processors: int, own_clock: bool = False
+    ) -> None:
         super().__init__(folder)
         emulated = accelerator == "tcg"
         self._process: subprocess.Popen | None = None
         self._arguments = [
             *("timeout", str(LIFETIME_S), "qemu-system-x86_64", "-nodefaults", "-display", "none"),
             *("-accel", accelerator, "-cpu", "Westmere" if emulated else "host", "-nic", "none", "-no-reboot"),
+            *(OWN_CLOCK if own_clock and emulated else ()),
             *("-m", str(memory_mib), "-smp", str(processors)),
             *("-kernel", f"{base}/vmlinuz", "-initrd", f"{base}/initrd", "-append", KERNEL),
             *("-drive", "file=root.qcow2,format=qcow2,if=virtio", "-drive", "file=opt.img,format=raw,if=virtio"),

@@ -40,12 +40,19 @@ class Lab:
         """Run a script with the guest's files at native speed. It may write only below /opt."""
         return chroot(image.base() / "root", script, self.opt)
 
-    def boot(self, *, memory_mib: int = 3072, processors: int = 1) -> Guest:
+    def boot(self, *, memory_mib: int = 3072, processors: int = 1, own_clock: bool = False) -> Guest:
         """Start a guest with a new disk. Docker, containerd, Valkey and NATS are installed, but not enabled."""
         base = image.base()
         image.disk(self.opt, self.folder / "opt.img")
         host("qemu-img", "create", "-f", "qcow2", "-F", "raw", "-b", base / "disk.img", self.folder / "root.qcow2")
-        guest = Guest(self.folder, base, accelerator=self._accelerator, memory_mib=memory_mib, processors=processors)
+        guest = Guest(
+            self.folder,
+            base,
+            accelerator=self._accelerator,
+            memory_mib=memory_mib,
+            processors=processors,
+            own_clock=own_clock,
+        )
         self.guests.append(guest)
         guest.start()
         return guest

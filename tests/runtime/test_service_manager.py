@@ -133,7 +133,7 @@ async def test_the_start_timeout_is_extended_while_the_embedded_store_loads(hear
 
     monkeypatch.setattr(EmbeddedValkey, "_ask", loading_once)
     await (await EmbeddedValkey.start(tmp_path / "data")).stop()
-    assert heard.recv(100) == b"EXTEND_TIMEOUT_USEC=90000000"
+    assert heard.recv(100) == b"EXTEND_TIMEOUT_USEC=300000000"
 
 
 @pytest.mark.slow

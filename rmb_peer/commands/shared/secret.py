@@ -16,6 +16,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.output_files import check_file_name, create_file
 from rmb_peer.runtime.setting_values import secret_text
 from rmb_peer.runtime.settings import path_type
+from rmb_peer.runtime.site_files import CONFIG_NAME
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
 SECRET_VARIABLE = "RMB_MNEMONIC"  # noqa: S105 - the name of a variable, not what it holds
@@ -77,11 +78,14 @@ def read_secret(mnemonic: str | None, mnemonic_file: Path | None) -> str:
 def write_secret(path: Path, secret: str) -> None:
     """Write a secret to a new file with mode 600, and sync it.
 
+    If root writes it into a site directory, it goes to that directory's owner, whose gateway must read it.
+
     Raises:
         OSError: the file exists already, or cannot be written.
     """
     check_file_name(path)
-    create_file(path, f"{secret}\n".encode())
+    is_in_site = os.path.lexists(path.parent / CONFIG_NAME)
+    create_file(path, f"{secret}\n".encode(), owner=path.parent.stat() if is_in_site else None)
 
 
 def _not_empty(text: str, source: str) -> str:

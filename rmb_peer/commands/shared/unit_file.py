@@ -1,8 +1,8 @@
-"""Generation of the systemd unit file for a gateway, bridge or relay."""
+"""Generation of the systemd unit file for one of this package's programs."""
 
 import re
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections.abc import Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass, field
 from pathlib import Path
 
 from rmb_peer.runtime.service_manager import START_S
@@ -22,28 +22,35 @@ This is enough for a relay to disconnect its sessions with the default `--drain-
 _FORBIDDEN = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\ud800-\udfff]")
 """Characters that must not appear in a unit file: controls except tab, and a file name's non-UTF-8 bytes."""
 
-_SYSTEM = """\
-User={user}
-StateDirectory={name}
-StateDirectoryMode=0700
-WorkingDirectory=%S/{name}
+_MACHINE = """\
 ProtectSystem=full
-PrivateTmp=yes
-PrivateDevices=yes
-ProtectClock=yes
 ProtectControlGroups=yes
-ProtectHostname=yes
-ProtectKernelLogs=yes
 ProtectKernelModules=yes
 ProtectKernelTunables=yes
-ProtectProc=invisible
-RestrictNamespaces=yes
 CapabilityBoundingSet={capabilities}
 AmbientCapabilities={capabilities}
 """
-_OF_USER = """\
-StateDirectory={name}
-WorkingDirectory=%S/{name}
+"""Keeps a system service from changing the machine."""
+
+_VIEW = """\
+PrivateDevices=yes
+ProtectClock=yes
+ProtectHostname=yes
+ProtectKernelLogs=yes
+ProtectProc=invisible
+RestrictNamespaces=yes
+"""
+"""Hides what this package's own programs do not need. Only the system's manager can do that."""
+
+_CALLS = """\
+UMask=0077
+LockPersonality=yes
+RestrictRealtime=yes
+RestrictSUIDSGID=yes
+RestrictAddressFamilies=AF_UNIX AF_INET AF_INET6 AF_NETLINK
+SystemCallArchitectures=native
+SystemCallFilter=@system-service
+SystemCallErrorNumber=EPERM
 """
 
 
@@ -59,6 +66,14 @@ class Unit:
         low_ports: whether it may listen on ports below 1024.
         sees_homes: whether it needs files below /home or /root.
         writable: a directory that it writes to, and that the sandbox would make read-only.
+        sees_tmp: whether it needs the machine's /tmp.
+        directory: its working directory; None for a state directory with the unit's name.
+        gateway: the name of the gateway's unit, after which it starts.
+        search_path: if it runs the user's programs, their PATH. The sandbox then only protects the machine.
+        reloads: whether SIGHUP reloads its settings.
+        may_finish: whether it stays stopped after exit code 0.
+        data: its data directory, for the user's information.
+        secrets: the content of private files that it needs, by path. They are not part of the unit file.
     """
 
     name: str
@@ -67,29 +82,38 @@ class Unit:
     user: str | None
     low_ports: bool = False
     sees_homes: bool = False
-    writable: Path | None = field(default=None, kw_only=True)
+    _: KW_ONLY
+    writable: Path | None = None
+    sees_tmp: bool = False
+    directory: Path | None = None
+    gateway: str | None = None
+    search_path: str | None = None
+    reloads: bool = True
+    may_finish: bool = False
+    data: Path | None = None
+    secrets: Mapping[Path, str] = field(default_factory=dict, repr=False, compare=False)
 
     def text(self) -> str:
-        """Return the content of the unit file."""
-        place = (_OF_USER if self.user is None else _SYSTEM).format(
-            name=self.name, user=self.user, capabilities="CAP_NET_BIND_SERVICE" if self.low_ports else ""
-        )
-        if self.user is not None and not self.sees_homes:
-            place += "ProtectHome=yes\n"
-        if self.writable is not None:  # unlike a command line, a path setting expands no variables
-            place += f"ReadWritePaths={quoted(f'-{self.writable}').replace('$$', '$')}\n"
+        """Return the content of the unit file.
+
+        Raises:
+            ValueError: see `check_word`.
+        """
+        after = "" if self.gateway is None else f"After={self.gateway}.service\n"
+        reload = "ExecReload=/bin/kill -HUP $MAINPID\n" if self.reloads else ""
         return f"""\
 [Unit]
 Description={self.purpose}
 Wants=network-online.target
 After=network-online.target time-sync.target
+{after}\
 StartLimitIntervalSec=0
 
 [Service]
 Type=notify
 ExecStart={" ".join(map(quoted, self.words))}
-ExecReload=/bin/kill -HUP $MAINPID
-Restart=always
+{reload}\
+Restart={"on-failure" if self.may_finish else "always"}
 RestartSec=5
 # Exit code 2 means invalid settings, which a restart does not fix.
 RestartPreventExitStatus=2
@@ -97,23 +121,41 @@ RestartPreventExitStatus=2
 TimeoutStartSec={START_S}
 TimeoutStopSec={STOP_S}
 WatchdogSec={WATCHDOG_S}
-# The program stops its embedded Redis, after everything else.
+# The program stops its child processes, after everything else.
 KillMode=mixed
 LimitNOFILE=524288
-UMask=0077
-{place}\
-NoNewPrivileges=yes
-LockPersonality=yes
-RestrictRealtime=yes
-RestrictSUIDSGID=yes
-RestrictAddressFamilies=AF_UNIX AF_INET AF_INET6 AF_NETLINK
-SystemCallArchitectures=native
-SystemCallFilter=@system-service
-SystemCallErrorNumber=EPERM
+{self._place()}\
+{self._sandbox()}\
 
 [Install]
 WantedBy={"default.target" if self.user is None else "multi-user.target"}
 """
+
+    def _place(self) -> str:
+        text = "" if self.user is None else f"User={self.user}\n"
+        if self.directory is None:
+            return f"{text}StateDirectory={self.name}\nStateDirectoryMode=0700\nWorkingDirectory=%S/{self.name}\n"
+        check_word(directory := str(self.directory))
+        # This setting takes no quotes. The final slash protects a blank or backslash at the end.
+        return f"{text}WorkingDirectory={directory.replace('%', '%%').rstrip('/')}/\n"
+
+    def _sandbox(self) -> str:
+        text, is_own = "NoNewPrivileges=yes\n", self.search_path is None
+        if self.user is not None:
+            text += _MACHINE.format(capabilities="CAP_NET_BIND_SERVICE" if self.low_ports else "")
+        if self.user is not None and is_own:
+            text += _VIEW + "PrivateTmp=yes\n" * (not self.sees_tmp) + "ProtectHome=yes\n" * (not self.sees_homes)
+        if self.writable is not None:
+            text += f"ReadWritePaths={_value(f'-{self.writable}')}\n"
+        if is_own:
+            return text + _CALLS
+        # If the kernel kills a program for lack of memory, only its request fails.
+        return f"{text}Environment={_value(f'PATH={self.search_path}')}\nOOMPolicy=continue\n"
+
+
+def _value(text: str) -> str:
+    """Quote the value of a setting which, unlike a command line, expands no variables."""
+    return quoted(text).replace("$$", "$")
 
 
 def check_word(word: str) -> None:

@@ -117,6 +117,7 @@ class Links:
         self._wanted: tuple[str, Message | None] = ("", None)
         self._unauthenticated = 0
         self._refusal, self._refusal_due_s = "", 0.0
+        self.listening = asyncio.Event()
         self._peers_changed = asyncio.Event()
         self._back: dict[str, asyncio.Event] = {}
         self._spares: set[str] = set()
@@ -261,6 +262,7 @@ class Links:
                     stack.callback(await carrier.listen(accept))
                 except OSError as error:
                     event(_log, logging.WARNING, "cannot listen on TCP", reason=str(error))
+            self.listening.set()
             while True:
                 for name in self._peers.keys() - self._back.keys():
                     self._back[name] = asyncio.Event()

@@ -4,9 +4,9 @@ import argparse
 
 import pytest
 
-from relay.commands import installed_service
 from relay.commands.relay_locator import add_locator_flags, find_relay
 from rmb_peer.commands.shared.unit_file import Unit
+from rmb_peer.runtime import installed_units
 
 
 def data_of(*words):
@@ -25,8 +25,8 @@ def ran_in(directory):
 @pytest.fixture
 def config(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(installed_service, "SYSTEM_UNITS", tmp_path / "units")
-    monkeypatch.setattr(installed_service, "SYSTEM_STATE", tmp_path / "lib")
+    monkeypatch.setattr(installed_units, "SYSTEM_UNITS", tmp_path / "units")
+    monkeypatch.setattr(installed_units, "SYSTEM_STATE", tmp_path / "lib")
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "own"))
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     (path := tmp_path / "100% my $relay.toml").write_text("")
@@ -47,12 +47,22 @@ def test_the_configuration_file_is_enough(config, tmp_path, units, state, user):
     assert data_of("--config", config) == tmp_path / state / "b/rmb-relay-data"
 
 
-def test_a_relay_in_the_current_directory_and_a_named_directory_come_first(config, tmp_path):
+def test_a_named_directory_comes_first_then_a_running_service_then_the_current_directory(config, tmp_path):
     install(tmp_path / "units", "a", config, "rmb")
     ran_in(tmp_path / "lib/a")
     assert data_of("--config", config, "--data", "rmb-relay-data") == tmp_path / "rmb-relay-data"
     here = ran_in(tmp_path)
     assert data_of("--config", config) == here
+    (tmp_path / "lib/a/rmb-relay-data/valkey.sock").touch()
+    assert data_of("--config", config) == tmp_path / "lib/a/rmb-relay-data"
+
+
+def test_lost_data_is_restored_where_the_service_looks_for_it(config, tmp_path):
+    install(tmp_path / "units", "a", config, "rmb")
+    state = tmp_path / "lib/a"
+    assert data_of("--config", config) == data_of("--data", state) == state / "rmb-relay-data"
+    config.write_text(f'data = "{state}"')
+    assert data_of("--config", config) == data_of("--data", state) == state
 
 
 def test_the_state_directory_stands_for_the_data_directory_in_it(config, tmp_path):

@@ -1,0 +1,188 @@
+"""Checks a program's settings as the service's user, and builds its unit with what these settings need."""
+
+import os
+import pwd
+import re
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+from rmb_peer.commands.check_config import UNNAMED
+from rmb_peer.commands.shared.unit_file import Unit, check_word
+from rmb_peer.commands.systemd.directories import data_of, working_directory
+from rmb_peer.commands.systemd.hand_run import Process
+from rmb_peer.commands.systemd.manager import CannotServe, account_of, rights_of
+from rmb_peer.commands.systemd.programs import BRIDGE, GATEWAY, PROXY, PX, RELAY, SERVE, Kind, Program
+from rmb_peer.embedded.valkey import url_in
+from rmb_peer.px.settings import read_settings
+from rmb_peer.runtime.installed_units import installed_units, read_unit, take_flag, unit_directories
+from rmb_peer.runtime.settings import read_toml
+
+_HOMES = ("/home/", "/root/", "/run/user/")
+"""The home directories, which systemd's `ProtectHome` option hides from a service (systemd.exec(5))."""
+
+_TEMPORARY = ("/tmp/", "/var/tmp/")  # noqa: S108
+"""The directories that `PrivateTmp` replaces."""
+
+_PROTECTED = ("/etc/", "/usr/", "/boot/", "/efi/")
+"""The directories that `ProtectSystem=full` makes read-only."""
+
+_SEARCH_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+_PASSWORD = re.compile(r"://[^/\s]*:[^/\s]*@|rediss?\S*://\S*@|[?&;]\w*password=|^--(password|secret|token)(=|$)")
+"""An argument that gives away a password."""
+
+
+def unit_for(
+    kind: Kind,
+    name: str,
+    config: Path | None,
+    user: str | None,
+    *,
+    is_root: bool,
+    words: Sequence[str] = (),
+    running: Process | None = None,
+) -> Unit:
+    """Validate a program's settings and return the systemd unit that runs it.
+
+    `words` are its arguments besides the configuration file. `running` is the process that the service replaces.
+
+    Raises:
+        CannotServe: the settings are invalid, the user does not exist, or the service would not get its data.
+    """
+    account = account_of(user) if is_root else None
+    if not is_root and user is not None:
+        raise CannotServe("--user requires root: use sudo, or leave it out")
+    program = Program(kind, config and config.expanduser().absolute(), tuple(words))
+    executable = str(Path(sys.executable).with_name(kind.words[0]))
+    units, states = unit_directories(is_root=is_root)
+    try:
+        for word in (executable, *take_flag(program.command(), "--join")[1]):
+            if _PASSWORD.search(word):
+                raise CannotServe("an argument holds a password, and every user can read a unit: put it into a file")
+            check_word(word)
+        data, previous = data_of(program), read_unit(units / f"{name}.service", states)
+        place = working_directory(program, data, states / name, previous, running.directory if running else None)
+        is_own = place == states / name or (previous and previous.is_own_directory and place == previous.directory)
+        data = data and place / data
+        if account is not None and not is_own:
+            _check_owner(data, account)
+        settled = _validate(program, executable, account, Path("/") if is_own else place)
+        program, secrets = _without_invitation(program, data)
+        gateways = [unit for unit in installed_units(GATEWAY.purpose) if config and unit.uses(config)]
+        paths = [*([] if is_own else [place]), *(unit.directory for unit in gateways), *filter(None, [data])]
+        paths_text = _paths(program, account.pw_dir if account else "", paths)
+        unit = Unit(
+            name,
+            kind.purpose,
+            (executable, *program.command()[1:]),
+            account and account.pw_name,
+            kind.low_ports,
+            sees_homes=any(hidden in f"{text}/" for hidden in _HOMES for text in (settled, *paths_text)),
+            sees_tmp=any(f"{text}/".startswith(_TEMPORARY) for text in paths_text),
+            writable=_protected(place if kind is SERVE else data) if account else None,
+            directory=None if is_own else place,
+            gateway=next((unit.name for unit in gateways), GATEWAY.name) if kind in (SERVE, PROXY) else None,
+            search_path=_search_path(running, is_root=is_root) if kind is SERVE and "--" in words else None,
+            reloads=kind not in (SERVE, PROXY),
+            may_finish=kind is PX,  # a member that was removed from its cluster
+            data=data,
+            secrets=secrets,
+        )
+        unit.text()
+    except ValueError as error:
+        raise CannotServe(str(error)) from None
+    return unit
+
+
+def _check_owner(data: Path | None, account: pwd.struct_passwd) -> None:
+    if data is None or account.pw_uid == 0 or not os.path.lexists(data / "lock"):
+        return
+    if (owner := (data / "lock").lstat().st_uid) != account.pw_uid and not (data / "lock").stat().st_mode & 0o020:
+        name = str(owner)
+        with suppress(KeyError):
+            name = pwd.getpwuid(owner).pw_name
+        raise CannotServe(
+            f"the data in {data} belongs to {name}: add --user {name}, or stop its program and run "
+            f"chown -R {account.pw_name}: {data}"
+        )
+
+
+def _validate(program: Program, executable: str, account: pwd.struct_passwd | None, directory: Path) -> str:
+    """Return the effective settings as text, if the program has a `check-config` that may run beside it."""
+    if program.kind in (GATEWAY, BRIDGE, RELAY):
+        arguments = program.command()[len(program.kind.words) :]
+        return _check([executable, "check-config", *arguments], account, directory)
+    return ""
+
+
+def _check(words: Sequence[str], account: pwd.struct_passwd | None, directory: Path = Path("/")) -> str:
+    """Run `check-config` as the service's user and in `directory`, so that it fails where the service would."""
+    env = {name: value for name, value in os.environ.items() if not name.startswith(("RMB_", "AWS_"))}
+    if account is not None:
+        env |= {"HOME": account.pw_dir, "USER": account.pw_name, "LOGNAME": account.pw_name}
+    try:
+        checked = subprocess.run(  # noqa: S603
+            words, capture_output=True, text=True, check=False, cwd=directory, env=env, **rights_of(account)
+        )
+    except OSError as error:
+        who = "you" if account is None else account.pw_name
+        raise CannotServe(
+            f"{who} cannot run {words[0]} ({error.strerror}): install it where the user of the service may read it"
+        ) from None
+    if checked.returncode or UNNAMED in checked.stderr:  # a service has no terminal to prompt for the mnemonic
+        reason = checked.stderr.strip().splitlines()[-1:] or [f"exit code {checked.returncode}"]
+        raise CannotServe(f"the settings are invalid for a service: {reason[0].rpartition(' check-config: ')[2]}")
+    return str(checked.stdout)
+
+
+def _without_invitation(program: Program, data: Path | None) -> tuple[Program, dict[Path, str]]:
+    """Move the invitation in a relay's `--join` into a private file. Return the program, and that file's content."""
+    invitation, rest = take_flag(program.words, "--join")
+    if program.kind is not RELAY or invitation is None:
+        return program, {}
+    if data is None or not os.path.lexists(data):
+        raise CannotServe("every user can read a unit: give the invitation with --join-file")
+    file = data / "invitation"
+    return replace(program, words=(*rest, "--join-file", str(file))), {file: invitation}
+
+
+def _search_path(running: Process | None, *, is_root: bool) -> str:
+    """Return the user's PATH. `sudo` has replaced it, so then it is known only from a running process."""
+    variables = running.variables if running else {} if is_root else os.environ
+    return variables.get("PATH") or f"{Path(sys.executable).parent}:{_SEARCH_PATH}"
+
+
+def _protected(directory: Path | None) -> Path | None:
+    """Return the directory, if the unit's sandbox would make it read-only."""
+    return directory.resolve() if directory and f"{directory.resolve()}/".startswith(_PROTECTED) else None
+
+
+def _paths(program: Program, home: str, directories: Sequence[Path]) -> list[str]:
+    """Return the paths that the service may need, also behind symbolic links, among other texts of its settings."""
+    values: dict[str, object] = {}
+    if program.config and program.kind is PX:
+        member = read_settings(program.config)
+        files = (member.certificate, member.key, member.roots, member.socket, member.output, *member.inputs)
+        values = {"files": [str(file) for file in (*files, *(peer.roots for peer in member.peers))]}
+    elif program.config:
+        values = read_toml(program.config)
+    paths = [sys.executable, sys.base_prefix, __file__, str(program.config), *map(str, directories)]
+    paths += [url_in(directory) for directory in directories[-1:]]  # the socket of a long path is in /tmp
+    texts = [*_strings(values), *(word.rpartition("=")[2] for word in program.words)]
+    paths += [home + text[1:] if text.startswith("~/") else text for text in texts]
+    if program.kind is BRIDGE and {"s3", "buckets"} & set(_strings(values.get("bridge"))):
+        paths.append(f"{home}/.aws")
+    paths = [path.removeprefix("unix://") for path in paths]
+    return paths + [os.path.realpath(path) for path in paths if path.startswith("/") and "\0" not in path]
+
+
+def _strings(value: object) -> Iterator[str]:
+    """Yield all keys and string values of a TOML document."""
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, dict | list):
+        for item in [*value, *value.values()] if isinstance(value, dict) else value:
+            yield from _strings(item)

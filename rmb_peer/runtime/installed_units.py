@@ -1,0 +1,145 @@
+"""Reads the units that `rmb-peer service install` has written, so that commands find a service's data.
+
+A relative data directory, as the default ones are, is relative to the unit's working directory.
+"""
+
+import os
+import pwd
+import re
+import shlex
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from rmb_peer.runtime.settings import read_toml
+
+SYSTEM_UNITS, SYSTEM_STATE = Path("/etc/systemd/system"), Path("/var/lib")
+
+GATEWAY, BRIDGE, RELAY = "RMB message gateway", "RMB bridge", "RMB relay"
+"""The descriptions of the units. They tell the programs apart, also in the units of earlier releases."""
+
+_UNIT = re.compile(r"^Description=(RMB .*?)$.*^ExecStart=(.*?)$.*^WorkingDirectory=(.*?)$", re.M | re.S)
+
+
+@dataclass(frozen=True, slots=True)
+class InstalledUnit:
+    """A unit file, read back.
+
+    Attributes:
+        name: the unit's name without `.service`.
+        purpose: its description.
+        words: the program and its arguments.
+        directory: the working directory.
+        is_own_directory: whether systemd creates that directory, as the unit's `StateDirectory`.
+    """
+
+    name: str
+    purpose: str
+    words: tuple[str, ...]
+    directory: Path
+    is_own_directory: bool
+
+    @property
+    def config(self) -> Path | None:
+        """The program's configuration file, if it has one."""
+        named = take_flag(self.words, "--config")[0]
+        return None if named is None else Path(named)
+
+    def uses(self, config: Path) -> bool:
+        """Return whether the unit's program reads this configuration file."""
+        return is_same_file(self.config, config)
+
+
+def is_same_file(one: Path | None, other: Path | None) -> bool:
+    """Return whether both paths are given and lead to the same existing file."""
+    try:
+        return one is not None and other is not None and one.samefile(other)
+    except (OSError, ValueError):
+        return False
+
+
+def take_flag(words: Sequence[str], flag: str) -> tuple[str | None, tuple[str, ...]]:
+    """Return the last value of a flag in a command line, and the other words. Nothing after `--` is a flag."""
+    value, rest, remaining = None, [], iter(words)
+    for word in remaining:
+        if word == flag:
+            value = next(remaining, "")
+        elif word.startswith(f"{flag}="):
+            value = word.partition("=")[2]
+        else:
+            rest += [word, *remaining] if word == "--" else [word]
+    return value, tuple(rest)
+
+
+def installed_units(purpose: str) -> Iterator[InstalledUnit]:
+    """Yield the units of one program: the system's, this user's, and those of the user who ran `sudo`."""
+    places = [unit_directories(is_root=True), unit_directories(is_root=False)]
+    if os.geteuid() == 0:
+        with suppress(KeyError):
+            home = Path(pwd.getpwnam(os.environ["SUDO_USER"]).pw_dir)
+            places.append((home / ".config/systemd/user", home / ".local/state"))
+    for units, state in places:
+        with suppress(OSError):
+            found = (read_unit(path, state) for path in sorted(units.glob("*.service")))
+            yield from (unit for unit in found if unit is not None and unit.purpose == purpose)
+
+
+def unit_directories(*, is_root: bool) -> tuple[Path, Path]:
+    """Return the directories of the units and of their state, for the system or for this user."""
+    if is_root:
+        return SYSTEM_UNITS, SYSTEM_STATE
+    home = Path(os.path.expanduser("~"))  # noqa: PTH111 (`Path.home` fails for a container's user)
+    units = Path(os.environ.get("XDG_CONFIG_HOME") or home / ".config") / "systemd/user"
+    return units, Path(os.environ.get("XDG_STATE_HOME") or home / ".local/state")
+
+
+def read_unit(path: Path, state: Path) -> InstalledUnit | None:
+    """Read a unit whose manager keeps state in `state`. Return None if it is missing or another program's."""
+    try:
+        found = _UNIT.search(path.read_text(encoding="utf-8"))
+        if found is None:
+            return None
+        words = tuple(word.replace("%%", "%").replace("$$", "$") for word in shlex.split(found[2]))
+    except (OSError, ValueError):
+        return None
+    if not found[3].startswith("%S/"):
+        return InstalledUnit(path.stem, found[1], words, Path(found[3].replace("%%", "%")), False)
+    directory = state / found[3].removeprefix("%S/")
+    former = path.parent.parent.parent / directory.name  # before systemd 254, a user's state is in ~/.config
+    if state != SYSTEM_STATE and not os.path.lexists(directory) and os.path.lexists(former):
+        directory = former
+    return InstalledUnit(path.stem, found[1], words, directory, True)
+
+
+def service_data(purpose: str, config: Path, data: Path) -> Path:
+    """Return the directory that the setting `data` in the file `config` means.
+
+    That is the directory of the service that runs with the file, if there is one. But while that service is stopped, an
+    existing directory below the current one is preferred.
+    """
+    if data.is_absolute():
+        return data
+    places = [unit.directory / data for unit in installed_units(purpose) if unit.uses(config)]
+    if running := next(filter(_has_socket, places), None):
+        return running
+    return places[0] if places and not os.path.lexists(data) else data
+
+
+def data_in(purpose: str, directory: Path, default: Path) -> Path:
+    """Return the data directory that `--data DIRECTORY` means: for a service's state directory, `default` in it.
+
+    That also holds if the service's data is lost, so that a backup is restored where the service looks for it.
+    """
+    for unit in installed_units(purpose):
+        if unit.is_own_directory and unit.config and os.path.realpath(directory) == os.path.realpath(unit.directory):
+            with suppress(OSError, ValueError):
+                if "data" not in read_toml(unit.config):
+                    return directory / default
+    return directory
+
+
+def _has_socket(directory: Path) -> bool:
+    with suppress(OSError):
+        return any(directory.glob("*.sock"))
+    return False

@@ -1,0 +1,214 @@
+"""A service continues with the settings and the data of what it replaces, and commands find that data."""
+
+import os
+import pwd
+import shutil
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from relay.settings.config import DATA_FOLDER
+from rmb_peer.commands import backup, bridge, service
+from rmb_peer.commands.bridge_file import BridgeFile
+from rmb_peer.commands.run import layers_of
+from rmb_peer.commands.shared.secret import write_secret
+from rmb_peer.commands.systemd import units
+from rmb_peer.gateway.config import config_of, load_site
+from rmb_peer.px.cli import main as px
+from rmb_peer.runtime import installed_units
+from rmb_peer.runtime.ports import free_port
+from rmb_peer.sdk.site_redis import site_redis
+
+AS_ME = ("--user", "root") if os.geteuid() == 0 else ()
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file to another user")
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="systemd")
+
+
+class Machine:
+    """Unit files in a temporary directory, without a systemd that starts them."""
+
+    def __init__(self, root, capsys):
+        self.root, self.state, self.capsys, self.processes = root, root / "state", capsys, []
+        self.units = installed_units.unit_directories(is_root=os.geteuid() == 0)[0]
+
+    def install(self, *words, code=0):
+        assert service.main(["install", *AS_ME, *map(str, words)]) == code, self.capsys.readouterr()
+        return "".join(self.capsys.readouterr())
+
+    def unit(self, name):
+        return installed_units.read_unit(self.units / f"{name}.service", self.state)
+
+    def by_hand(self, *words, cwd, **variables):
+        """Start a process that has the command line of a program."""
+        (script := self.root / "bin" / words[0]).parent.mkdir(exist_ok=True)
+        script.write_text("print(flush=True); input()")
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        process = subprocess.Popen([sys.executable, script, *words[1:]], cwd=cwd, env=variables, **pipes)
+        self.processes.append(process)
+        process.stdout.readline()
+        return process
+
+    def directory(self, name, *inner):
+        for path in (self.root / name / one for one in ("", *inner)):
+            path.mkdir(parents=True, exist_ok=True)
+        return self.root / name
+
+    def site(self, name, text='data = "store"\n'):
+        directory = self.directory(name, "rmb-gateway") / "rmb-gateway"
+        (directory / "me.mnemonic").write_text("0x" + "11" * 32)
+        (directory / "gateway.toml").write_text(f'mnemonic-file = "me.mnemonic"\nredis = "embedded:socket"\n{text}')
+        return directory / "gateway.toml"
+
+
+@pytest.fixture
+def machine(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(installed_units, "SYSTEM_UNITS", tmp_path / "units")
+    monkeypatch.setattr(installed_units, "SYSTEM_STATE", tmp_path / "state")
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "own"))
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    monkeypatch.setattr(service.Manager, "_systemctl", lambda *_: "")
+    monkeypatch.setattr(units, "_check", lambda *_: "")
+    yield (machine := Machine(tmp_path, capsys))
+    for process in machine.processes:
+        process.kill()
+        process.communicate()
+
+
+def test_a_running_relay_hands_over_its_flags_and_data_but_its_invitation_stays_private(machine):
+    here = machine.directory("my 100% relay\\", DATA_FOLDER)
+    relay = machine.by_hand("rmb-relay", "--join", "the-secret", "--domain", "a:1", cwd=here)
+    others = [machine.by_hand("rmb-relay", "status", cwd=here), machine.by_hand("rmb-relay", cwd=machine.root)]
+    os.chdir(here)
+    assert str(here / DATA_FOLDER) in machine.install("relay")
+    assert relay.poll() is not None and [other.poll() for other in others] == [None, None]
+    unit, file = machine.unit("rmb-relay"), here / DATA_FOLDER / "invitation"
+    assert (unit.words[1:], unit.directory) == (("--domain", "a:1", "--join-file", str(file)), here)
+    assert (file.read_text(), file.stat().st_mode & 0o777) == ("the-secret", 0o600)
+
+
+def test_a_relay_does_not_come_up_empty(machine):
+    flags, here = ("--network", "acme", "--domain", str(machine.root)), machine.directory("here", DATA_FOLDER)
+    assert "no relay runs" in machine.install("relay", code=2)
+    assert "where the relay has run" in machine.install("relay", *flags, code=1)
+    machine.by_hand("rmb-relay", *flags, cwd=here)
+    machine.install("relay", *flags)
+    assert machine.unit("rmb-relay").directory == here
+    os.chdir(machine.directory("there", DATA_FOLDER))
+    assert "--name" in machine.install("relay", *flags, code=1)
+    os.chdir(machine.root)
+    (config := here / "relay.toml").write_text("")
+    machine.install("relay", "--config", config, "--name", "beside-its-file")
+    assert machine.unit("beside-its-file").directory == here
+    (config := machine.root / "relay.toml").write_text("")
+    machine.directory("state/restored", "appendonlydir")
+    assert "set `data`" in machine.install("relay", "--config", config, "--name", "restored", code=1)
+
+
+def test_an_installation_keeps_its_data_directory(machine):
+    (config := machine.root / "relay.toml").write_text("")
+    machine.install("relay", "--config", config)
+    machine.directory("state/rmb-relay", DATA_FOLDER)
+    os.chdir(machine.directory("stale", DATA_FOLDER))
+    machine.install("relay", "--config", config)
+    assert machine.unit("rmb-relay").directory == machine.state / "rmb-relay"
+
+
+@pytest.mark.parametrize(
+    ("words", "variables", "reason"),
+    [(("--deny", "7"), {}, "with flags"), ((), {"RMB_MNEMONIC": "hidden"}, "RMB_MNEMONIC in its environment")],
+)
+def test_a_process_with_settings_that_the_service_would_lack_keeps_running(machine, words, variables, reason):
+    config = machine.site("lisbon")
+    gateway = machine.by_hand("rmb-peer", "--config", config, *words, cwd="/", **variables)
+    output = machine.install("--config", config, code=1)
+    assert reason in output and "hidden" not in output
+    assert gateway.poll() is None and machine.unit("rmb-peer") is None
+
+
+@pytest.mark.slow
+def test_two_sites_and_their_programs(machine):
+    lisbon, ghent = (machine.site(name).parents[1] for name in ("lisbon", "ghent"))
+    first, second = (machine.by_hand("rmb-peer", cwd=site) for site in (lisbon, ghent))
+    greet = ("serve", "a.greet", "--lease", "3", "--", "sh", "greet.sh", "--config", "--name", "$1 %h", ";")
+    worker = machine.by_hand("rmb-peer", *greet, cwd=ghent, PATH="/my bin")
+    os.chdir(lisbon)
+    machine.install()
+    assert first.poll() is not None and second.poll() is None
+    os.chdir(ghent)
+    assert "--name" in machine.install(code=1)
+    machine.install("--name", "ghent")
+    machine.install(*greet)
+    assert second.poll() is not None and worker.poll() is not None
+    unit, text = machine.unit("rmb-serve-a_greet"), (machine.units / "rmb-serve-a_greet.service").read_text()
+    assert (unit.words[4:], unit.config, unit.directory) == (greet[1:], ghent / "rmb-gateway/gateway.toml", ghent)
+    assert "\nAfter=ghent.service\n" in text and '\nEnvironment="PATH=/my bin"\n' in text
+    assert not any(line in text for line in ("ProtectHome", "PrivateTmp", "SystemCallFilter"))
+    assert "--name" in machine.install("serve", "a_greet", "--", "cat", code=1)
+    assert "PrivateTmp" not in (machine.units / "ghent.service").read_text() or not str(ghent).startswith("/tmp/")
+    assert service.main(["remove", "serve", "a.greet"]) == 0
+    assert machine.unit("rmb-serve-a_greet") is None
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("relay", "--redis", "redis://:hidden@localhost"),
+        ("proxy", "--redis=unix:///a.sock?password=hidden"),
+        ("serve", "a", "--", "curl", "https://me:hidden@localhost"),
+        ("relay", "--data", "/new", "--join", "hidden"),
+    ],
+)
+def test_no_secret_reaches_a_unit(machine, words):
+    output = machine.install(*words, code=1)
+    assert "every user can read a unit" in output and "hidden" not in output
+
+
+def test_commands_find_the_data_of_a_gateway_and_a_bridge(machine):
+    config = machine.site("lisbon", '[bridge.nats]\nserver = "nats://localhost:4222"\n')
+    machine.install("--config", config)
+    machine.install("bridge", "--config", config)
+    data = machine.state / "rmb-peer/rmb-data"
+    assert site_redis(config=config).data == load_site(config).data == data
+    assert config_of(layers_of({"config": config})).data == data
+    assert backup.place_of(backup.build_parser().parse_args(["x", "--data", str(data.parent)])) == (None, data)
+    assert BridgeFile(config).named.outline()[0].data == machine.state / "rmb-bridge/rmb-data"
+
+
+@needs_root
+def test_sudo_leaves_a_site_its_files(machine, monkeypatch):
+    config, owner = machine.site("lisbon", 'data = "store"\n[bridge.nats]\n'), pwd.getpwnam("nobody").pw_uid
+    shutil.chown(config.parent, owner)
+    write_secret(key := config.with_name("working.key"), "x")
+    monkeypatch.setenv("SUDO_UID", "1000")
+    monkeypatch.setattr(bridge, "_execute", lambda *_: config.with_name("store").mkdir())
+    bridge.main(["sync", "--config", str(config)])
+    assert key.stat().st_uid == config.with_name("store").stat().st_uid == owner
+
+
+@needs_root
+def test_data_of_another_user_is_rejected(machine):
+    (machine.directory(DATA_FOLDER) / "lock").touch(0o600)
+    assert "belongs to root" in machine.install("relay", "--debug", "--user", "nobody", code=1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["serve", "proxy", "px"])
+def test_the_command_of_a_unit_reports_readiness_and_feeds_the_watchdog(machine, kind):
+    port, config = free_port(), machine.site("lisbon")
+    words = {"serve": ("a", "--", "cat"), "proxy": ("--listen", port), "px": ("cluster/a.json",)}[kind]
+    if kind == "px":
+        px(["certs", "new", "cluster", f"a=127.0.0.1:{port}"])
+    machine.install(kind, "--name", "x", *(() if kind == "px" else ("--config", config)), *words)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(f"\0rmb-test-{port}-{os.getpid()}")
+        manager.settimeout(120)
+        variables = os.environ | {"NOTIFY_SOCKET": f"@rmb-test-{port}-{os.getpid()}", "WATCHDOG_USEC": "300000"}
+        machine.processes.append(subprocess.Popen(machine.unit("x").words, cwd=Path("/"), env=variables))
+        assert b"READY=1" in (manager.recv(100) for _ in range(600))
+        assert manager.recv(100) == b"WATCHDOG=1"
+    if kind == "proxy":
+        socket.create_connection(("127.0.0.1", port)).close()

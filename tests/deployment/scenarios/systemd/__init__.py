@@ -1,0 +1,36 @@
+"""Services under real systemd: the tutorial turned into services, failures, a reboot, an upgrade and backups."""
+
+from tests.deployment import image
+from tests.deployment.lab import Lab
+from tests.deployment.scenarios.systemd import tutorial, upgrade
+
+STEPS = (
+    tutorial.start_a_relay_by_hand,
+    tutorial.start_a_site_by_hand,
+    tutorial.hand_over,
+    tutorial.add_a_second_site,
+    tutorial.add_a_user_service,
+    tutorial.fail_to_install,
+    tutorial.freeze_the_proxy,
+    tutorial.administer_with_sudo,
+    tutorial.reload,
+    tutorial.wait_for_the_watchdog,
+    tutorial.reboot,
+    tutorial.use_the_sites,
+    tutorial.remove_the_services,
+    upgrade.install_the_earlier_release,
+    upgrade.upgrade_and_install_again,
+    upgrade.back_up_lose_and_restore,
+    upgrade.deliver_what_waited,
+)
+
+
+def run(lab: Lab) -> None:
+    image.install_product(lab.opt)
+    image.install_product(lab.opt / "earlier", upgrade.RELEASE)
+    guest = lab.boot(own_clock=True)
+    for step in STEPS:
+        lab.step(step.__name__.replace("_", " "))
+        step(guest)
+    lab.note("all programs share one machine; the upgrade replaces the virtual environment instead of running pip")
+    lab.note("a drop-in for user@.service stands in for pam_systemd")
