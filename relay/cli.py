@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from importlib import import_module
 
 from relay.commands import COMMANDS, module_of
-from rmb_peer.runtime.command import run_command
+from rmb_peer.runtime.command import exit_quickly, run_command, start_quickly
 from rmb_peer.runtime.core_dumps import write_no_core_dumps
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.init_process import leave_process_1
@@ -24,6 +24,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     """
     if argv is None:
         leave_process_1()
+        start_quickly()
+        exit_quickly()
         write_no_core_dumps()
     words = sys.argv[1:] if argv is None else list(argv)
     name, rest = (words[0], words[1:]) if words and words[0] in COMMANDS else ("run", words)

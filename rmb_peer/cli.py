@@ -4,9 +4,12 @@ import sys
 from importlib import import_module
 
 from rmb_peer.commands import COMMANDS
-from rmb_peer.runtime.command import run_command
+from rmb_peer.runtime.command import exit_quickly, run_command, start_quickly
 from rmb_peer.runtime.core_dumps import write_no_core_dumps
 from rmb_peer.runtime.init_process import leave_process_1
+
+_COLLECT_OFTEN = ("serve", "topic", "order", "bao")
+"""Commands that handle payloads for a long time, and whose memory use is known only with Python's default collector."""
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -18,9 +21,12 @@ def main(argv: list[str] | None = None) -> int:
     Returns:
         the exit code: 0 success, 1 failure, 2 usage, and what a subcommand documents.
     """
+    arguments = sys.argv[1:] if argv is None else argv
+    name, rest = (arguments[0], arguments[1:]) if arguments and arguments[0] in COMMANDS else ("run", arguments)
     if argv is None:
         leave_process_1()
         write_no_core_dumps()
-    arguments = sys.argv[1:] if argv is None else argv
-    name, rest = (arguments[0], arguments[1:]) if arguments and arguments[0] in COMMANDS else ("run", arguments)
+        exit_quickly()
+        if name not in _COLLECT_OFTEN:
+            start_quickly()
     return run_command(lambda: int(import_module(f"rmb_peer.commands.{name.replace('-', '_')}").main(rest)))

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_USAGE, complain, make_parser
-from rmb_peer.runtime.command import run_command
+from rmb_peer.runtime.command import exit_quickly, run_command, start_quickly
 from rmb_peer.runtime.init_process import leave_process_1
 from rmb_peer.runtime.setting_values import variable
 from rmb_peer.runtime.settings import path_type
@@ -76,6 +76,8 @@ def main(argv: list[str] | None = None) -> int:
     """Run `rhio` and return its exit code; the help lists the codes."""
     if argv is None:
         leave_process_1()
+        start_quickly()
+        exit_quickly()
     arguments = build_parser().parse_args(sys.argv[1:] if argv is None else argv)
     return run_command(lambda: _run(arguments))
 

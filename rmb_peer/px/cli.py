@@ -12,7 +12,7 @@ from typing import Any
 from rmb_peer.px.commands.certs import add_actions
 from rmb_peer.px.settings import COMPRESSIONS, read_settings
 from rmb_peer.runtime.arguments import DiscreetParser
-from rmb_peer.runtime.command import run_command
+from rmb_peer.runtime.command import exit_quickly, run_command, start_quickly
 from rmb_peer.runtime.core_dumps import write_no_core_dumps
 from rmb_peer.runtime.init_process import leave_process_1
 from rmb_peer.runtime.logs import setup_logging
@@ -79,6 +79,8 @@ def main(argv: list[str] | None = None) -> int:
     """Run one command. Returns the exit code."""
     if argv is None:
         leave_process_1()
+        start_quickly()
+        exit_quickly()
         write_no_core_dumps()
     arguments = sys.argv[1:] if argv is None else argv
     if not arguments or arguments[0] in ("-h", "--help"):

@@ -13,7 +13,7 @@ from rmb_peer.remaphore.core import command_line, configuration, subjects
 from rmb_peer.remaphore.core.command_line import Flag, Parsed, Usage
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.diagnostics import StderrWriter
-from rmb_peer.runtime.command import run_command
+from rmb_peer.runtime.command import exit_quickly, run_command
 from rmb_peer.runtime.core_dumps import write_no_core_dumps
 from rmb_peer.runtime.init_process import leave_process_1
 
@@ -61,6 +61,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     """
     if argv is None:
         leave_process_1()
+        exit_quickly()
         write_no_core_dumps()
     arguments = list(sys.argv[1:] if argv is None else argv)
     notes = StderrWriter(os.path.basename(sys.argv[0]) or "remaphore")  # noqa: PTH119 - text, not a path

@@ -1,6 +1,8 @@
 """Clean exits for command-line programs after Ctrl-C, a closed output pipe or a full disk."""
 
+import atexit
 import errno
+import gc
 import os
 import sys
 from collections.abc import Callable
@@ -11,8 +13,24 @@ INTERRUPTED, NO_READER = 130, 141
 """The exit codes after Ctrl-C and after a broken output pipe: as in shells, 128 plus the number of SIGINT or SIGPIPE.
 """
 
+GARBAGE_OBJECTS = 20_000
+"""Number of object allocations, less deallocations, after which Python's garbage collector runs.
+
+The value is an estimate: processing one batch of envelopes allocates a few thousand objects.
+"""
+
 _DISK_FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _STDOUT = 1
+
+
+def start_quickly() -> None:
+    """Collect garbage less often. By default, a program's imports trigger hundreds of collections that free little."""
+    gc.set_threshold(GARBAGE_OBJECTS, 20, 50)
+
+
+def exit_quickly() -> None:
+    """Spare the garbage collections at the end of the process, each of which scans every loaded module."""
+    atexit.register(gc.freeze)
 
 
 def run_command(run: Callable[[], int]) -> int:

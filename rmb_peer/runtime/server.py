@@ -6,15 +6,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Protocol, TypeVar
 
+from rmb_peer.runtime.command import GARBAGE_OBJECTS
 from rmb_peer.runtime.malloc_tuning import reuse_memory
 from rmb_peer.runtime.service_manager import kept_alive, report_ready
 from rmb_peer.runtime.signals import watch_signals
-
-GARBAGE_OBJECTS = 20_000
-"""Number of object allocations, less deallocations, after which Python's garbage collector runs.
-
-The value is an estimate: processing one batch of envelopes allocates a few thousand objects.
-"""
 
 
 class Stoppable(Protocol):

@@ -9,6 +9,21 @@ import pytest
 _RUN = "import sys; from rmb_peer.runtime.command import run_command; sys.exit(run_command({}))"
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("program", "server"), [("rmb_peer", "rmb_peer.gateway.app"), ("relay", "relay.app")])
+def test_a_start_needs_few_garbage_collections(program: str, server: str) -> None:
+    code = (
+        f"import contextlib, gc, {program}.cli\n"
+        "count = lambda: sum(one['collections'] for one in gc.get_stats())\n"
+        "before = count()\n"
+        f"with contextlib.suppress(SystemExit): {program}.cli.main()\n"
+        f"import {server}\n"
+        "print(count() - before)"
+    )
+    ended = subprocess.run([sys.executable, "-c", code, "--version"], capture_output=True, check=True)
+    assert int(ended.stdout.split()[-1]) < 30
+
+
 def test_a_reader_that_has_gone_is_no_error() -> None:
     """Whether the output fills the pipe, or is written at the end only."""
     for lines in (1, 100_000):
