@@ -27,7 +27,7 @@ from tests.support.command_lines import parser_of
 from tests.support.nats import connected, make_stream, nats_server
 from tests.support.processes import background, run_here, start_peer
 from tests.support.relay_process import RelayProcess
-from tests.support.waiting import until
+from tests.support.waiting import until, until_slowly
 
 UID = "0c9a2f6e-3d6f-4a53-9a71-0c5d7c6f1c11"
 PORTO_IN_CHAT = r"chat +2 .* porto \(twin 2\)"
@@ -272,17 +272,17 @@ async def test_every_command_takes_a_name_the_site_directory_and_a_working_key(n
     shutil.copy(key, site / "me.mnemonic")  # from now on the root key is offline
     await net.start(f"bridge --config {porto}", "")
     await net.start("bridge --mnemonic-file gateway.key", "")
-    await until(lambda: net.run("bridge rewind --to all"), equals=(0, "stream OUT2 is now copied from: all\n"))
-    await until(lambda: _has(net, "bridge status", "OUT2:0"))
+    await until_slowly(lambda: net.run("bridge rewind --to all"), equals=(0, "stream OUT2 is now copied from: all\n"))
+    await until_slowly(lambda: _has(net, "bridge status", "OUT2:0"))
     await net.start(f"topic listen chat --peer lisbon --config {porto}", "")
     await net.start("topic listen chat --peer porto", "")
     await net.start("serve echo -- cat", "echo")
     await net.must("send faro note")
-    await until(lambda: _has(net, "queues", r"faro \(twin 3\)"))
+    await until_slowly(lambda: _has(net, "queues", r"faro \(twin 3\)"))
     await net.must("call porto rmb.version")
-    await until(lambda: _has(net, "where", "to porto"))
+    await until_slowly(lambda: _has(net, "where", "to porto"))
     await net.start("proxy --listen 0", "127.0.0.1")
-    await until(lambda: _has(net, "topic peers", PORTO_IN_CHAT))
+    await until_slowly(lambda: _has(net, "topic peers", PORTO_IN_CHAT))
 
     commands, user = _site_commands(), "--user root" if os.geteuid() == 0 else ""
     for place, flags in ((site.parent, ""), (net.root, f"--config {site}"), (site, f"--mnemonic-file {key}")):
@@ -302,7 +302,7 @@ async def test_every_command_takes_a_name_the_site_directory_and_a_working_key(n
 
     monkeypatch.chdir(site.parent)
     uid = json.loads(await net.must("send porto note --wait delivered --json"))["uid"]
-    await until(lambda: _has(net, f"where {uid}", r"with porto \(twin 2\)"))
+    await until_slowly(lambda: _has(net, f"where {uid}", r"with porto \(twin 2\)"))
     await net.expect("status", r"for faro \(twin 3\)")
     await net.expect("invite --list", r"porto \(twin 2\)", "rmb-relay")
     for flags, pattern in SETTINGS_BY_NAME.values():
@@ -353,5 +353,5 @@ async def test_the_key_of_another_twin_does_not_run_the_site_nearby(network):
 
     shutil.copy("root.mnemonic", own_key)
     await network.must("twins suspend 1", "rmb-relay")
-    await until(lambda: _has(network, "twin show 1", "suspended|not admitted"))
+    await until_slowly(lambda: _has(network, "twin show 1", "suspended|not admitted"))
     assert await uses_site("next.key"), "it would start with the default relay and Redis, and without the site's rules"

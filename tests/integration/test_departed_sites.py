@@ -34,7 +34,7 @@ async def net(tmp_path_factory):
         await theirs.site("warehouse", "--allow", "*@globex:*")
         await run(ours, "partner", "share", "acme", "purchasing")
         await run(theirs, "partner", "share", "globex", "warehouse")
-        await until(lambda: globex.live.directory.partners.guests)
+        await until(lambda: all(relay.live.directory.partners.guests for relay in (acme, globex)))
         yield SimpleNamespace(ours=ours, purchasing=purchasing, faro=faro, start=start, stop=online.aclose)
 
 

@@ -21,7 +21,7 @@ from tests.support.nats import make_stream
 from tests.support.processes import run_peer
 from tests.support.programs import new_secret, site
 from tests.support.topics import HTTP, joined, subscribe, until_counted
-from tests.support.waiting import PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until, until_slowly
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
@@ -62,7 +62,7 @@ async def test_an_empty_group_is_reported(net):
         status = json.loads((await run_peer("status", "--json", "--redis", net.hub.store.url)).out)
         return any("@shops has no members" in problem["text"] for problem in status["problems"])
 
-    await until(is_shown)
+    await until_slowly(is_shown)
 
 
 @pytest.mark.parametrize("payload", [b"1", os.urandom(400_000)], ids=["small", "large"])

@@ -20,7 +20,7 @@ from tests.support.processes import run_peer
 from tests.support.programs import payload
 from tests.support.s3 import contents, login_of, s3_server, s3_store
 from tests.support.topics import heard, joined, publish, subscribe, until_counted
-from tests.support.waiting import PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until, until_slowly
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
@@ -55,7 +55,7 @@ async def until_shown(place, text):
         status = json.loads((await run_peer("status", "--json", "--redis", place.store.url)).out)
         return text in " ".join(f"{problem['text']} {problem['advice']}" for problem in status["problems"])
 
-    await until(is_shown)
+    await until_slowly(is_shown)
 
 
 async def test_a_site_without_rules_rejects_a_partner_and_both_sides_learn_what_to_do(net):

@@ -46,9 +46,9 @@ async def run(network, *words):
     assert code == 0, errors
 
 
-async def error_of(net, site=WAREHOUSE):
+async def error_of(net, site=WAREHOUSE, timeout_s=2):
     try:
-        await net.client.call(site, "rmb.commands", timeout_s=2)
+        await net.client.call(site, "rmb.commands", timeout_s=timeout_s)
     except CallError as error:
         return f"{error.code} {error.text}"
     return ""
@@ -89,7 +89,7 @@ async def diagnosis(net):
 
 
 async def test_each_missing_step_is_named(net):
-    assert "103 this network has no partner named initech" in await error_of(net, "warehouse@initech")
+    assert "103 this network has no partner named initech" in await error_of(net, "warehouse@initech", PATIENCE_S)
     assert "acme shares no site named warehouse" in await diagnosis(net)
     await run(net.theirs, "partner", "share", "globex", "warehouse")
     await until_error(net, "403 site")
@@ -214,7 +214,7 @@ async def test_peers_follows_a_rename_and_a_removal(net):
         return {one.name for one in (await net.client.peers()).peers} - {WAREHOUSE}
 
     await net.ours.relay.join("faro")
-    assert await names() == {"purchasing", "faro"}
+    await until(names, equals={"purchasing", "faro"})
     await run(net.ours, "remove", "faro")
     await until(names, equals={"purchasing"})
     await run(net.ours, "rename", "purchasing", "buying")
@@ -239,4 +239,4 @@ async def test_durable_messages_wait_for_an_offline_partner_until_the_partnershi
     assert json.loads(await output(net, cancel.main, "--site", WAREHOUSE, "--dry-run", "--json"))["cancelled"] == 1
     await run(net.ours, "partner", "end", "acme")
     assert "the partnership with acme has ended" in (await net.purchasing.pop("waits"))["err"]["message"]
-    assert await error_of(net) == "403 the partnership with acme has ended"
+    assert await error_of(net, timeout_s=PATIENCE_S) == "403 the partnership with acme has ended"

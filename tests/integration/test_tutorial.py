@@ -17,7 +17,7 @@ from tests.support.ports import server_port
 from tests.support.processes import ROOT, environment
 from tests.support.s3 import s3_server
 from tests.support.terminal import Terminal
-from tests.support.waiting import until
+from tests.support.waiting import until_slowly
 
 STEP = re.compile(
     r"On \*\*(?P<machine>\w+)\*\*|Stop everything on \*\*(?P<stop>\w+)\*\*|```sh\n(?P<lines>.*?)```", re.S
@@ -64,7 +64,7 @@ class Machines:
             )
 
         with suppress(TimeoutError, AssertionError):
-            if await (until(is_kept) if promise["soon"] else is_kept()):
+            if await (until_slowly(is_kept) if promise["soon"] else is_kept()):
                 return
         pytest.fail(f"{machine}: {terminals[-1]}")
 

@@ -11,7 +11,7 @@ from tests.manual.placeholders import substitute
 from tests.manual.world import HOME, SITES
 from tests.support import certificates
 from tests.support.processes import ROOT
-from tests.support.waiting import until
+from tests.support.waiting import until_slowly
 
 FILES = {
     "order.json": '{"article": 17}',
@@ -139,7 +139,7 @@ class Reader:
             return await (await self.start("command", line)).end() == 0
 
         try:
-            await until(succeeds)
+            await until_slowly(succeeds)
         except TimeoutError:
             raise AssertionError(str(self.terminals["command"])) from None
         return self.terminals["command"]

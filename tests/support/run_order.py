@@ -21,12 +21,15 @@ _WHOLLY_SLOW = re.compile(r"^pytestmark = [^#\n]*pytest\.mark\.(slow|long_simula
 
 SLOW_FIRST = (
     "manual",
+    "direct/test_on_loopback.py",
+    "integration/test_tutorial.py",
+    "integration/combinations",
     "integration/test_end_to_end.py",
     "integration",
+    "commands/test_every_command.py",
     "commands/test_operator.py",
     "commands/test_run.py",
     "commands/test_twin_chain.py",
-    "direct/test_on_loopback.py",
     "testing",
     "runtime/test_service_manager.py",
     "faults",
@@ -34,11 +37,17 @@ SLOW_FIRST = (
     "registry/tfchain",
     "relay/test_process.py",
     "monitoring/status_page/test_in_browser.py",
+    "bridges",
+    "px",
+    "order",
     "remaphore",
     "commands",
     "simulation",
     "relay",
     "sdk",
+    "http",
+    "contracts",
+    "gateway",
 )
 """Files and folders whose tests start real processes or compute long, roughly by what they cost. A worker takes a whole
 file at a time (`--dist loadfile`), so what takes 20 s must not be what the last worker finds at the end."""

@@ -4,6 +4,7 @@ import asyncio
 import inspect
 import os
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 FACTOR = float(os.environ.get("RMB_TEST_PATIENCE", "1"))
@@ -22,7 +23,9 @@ _ANY_TRUE_VALUE = object()
 _PAUSE_S_MIN, _PAUSE_S_MAX = 0.002, 0.02
 
 
-async def until(condition: Callable[[], Any], timeout_s: float | None = PATIENCE_S, *, equals=_ANY_TRUE_VALUE) -> Any:
+async def until(
+    condition: Callable[[], Any], timeout_s: float | None = PATIENCE_S, *, equals=_ANY_TRUE_VALUE, pause_s: float = 0
+) -> Any:
     """Poll `condition`, which may be async, and return its first result that is true, or that equals `equals`."""
     __tracebackhide__ = True
     now_s = asyncio.get_running_loop().time
@@ -35,12 +38,16 @@ async def until(condition: Callable[[], Any], timeout_s: float | None = PATIENCE
                 if value if equals is _ANY_TRUE_VALUE else value == equals:
                     return value
                 last = f"its last result was {value!r}"
-                await asyncio.sleep(min(_PAUSE_S_MIN + (now_s() - began_s) / 20, _PAUSE_S_MAX))
+                await asyncio.sleep(pause_s or min(_PAUSE_S_MIN + (now_s() - began_s) / 20, _PAUSE_S_MAX))
     except TimeoutError:
         if not timeout.expired():
             raise
     wanted = "true" if equals is _ANY_TRUE_VALUE else repr(equals)
     raise TimeoutError(f"`{_source(condition)}` was not {wanted} within {timeout_s:g} s; {last}")
+
+
+until_slowly = partial(until, pause_s=0.4)
+"""For a condition that runs a command or lists a bucket: polled without a pause, it would occupy a whole core."""
 
 
 def _source(condition: Callable[[], Any]) -> str:

@@ -26,7 +26,7 @@ from rmb_peer.http.service import HttpService
 from rmb_peer.sdk import Call, CallError, DirectClient, RelayUnavailable, SyncClient
 from tests.integration.combinations.machines import CommandFailed, serve
 from tests.support.s3 import contents
-from tests.support.waiting import NEVER_S, PATIENCE_S, until
+from tests.support.waiting import NEVER_S, PATIENCE_S, until, until_slowly
 
 LATE = "late"
 REMOVED = "removed|deleted"
@@ -166,7 +166,7 @@ async def topic(net, shop):
             await _is_heard(net.office, at_office, shop)
             await _is_heard(shop, at_shop, net.office)
         yield
-        await until(lambda: _has_no_link(net.office, shop, "neighbors"))
+        await until_slowly(lambda: _has_no_link(net.office, shop, "neighbors"))
         for name, (at_office, at_shop) in zip(net.topics, pairs, strict=True):
             await at_shop.say(text(LATE).encode())
             await at_office.say((secret := text()).encode())
@@ -242,7 +242,7 @@ async def _objects_are_copied(net, shop):
     async def have_arrived():
         return [(await _copies(net, *way)).get(key) for way in both_ways(net, shop)]
 
-    await until(have_arrived, equals=[shop.name.encode(), net.office.name.encode()])
+    await until_slowly(have_arrived, equals=[shop.name.encode(), net.office.name.encode()])
 
 
 async def s3_bridge(net, shop):
@@ -292,13 +292,13 @@ async def direct_links(net, shop):
 
     await net.start_bridges()
     async with _listening(net.office, "open") as at_office, _listening(shop, "open") as at_shop:
-        await until(links, equals=[True, True])
+        await until_slowly(links, equals=[True, True])
         await _is_heard(net.office, at_office, shop)
         await _is_heard(shop, at_shop, net.office)
         for source, target in both_ways(net, shop):
             await _message_is_copied(source, target)
         yield
-        await until(links, equals=[False, False])
+        await until_slowly(links, equals=[False, False])
         await at_shop.say(text(LATE).encode())
         await at_office.say((secret := text()).encode())
         await _no_message_is_copied(net, shop)
@@ -435,7 +435,7 @@ async def backup_and_restore(net, shop):
     async def listed():
         return shop.name in await relay.run("sites")
 
-    await until(listed, equals=False)
+    await until_slowly(listed, equals=False)
 
 
 async def everything_stops_with_the_partnership(net):
@@ -460,8 +460,8 @@ async def everything_stops_with_the_partnership(net):
                 await asyncio.wait_for(anext(opened), PATIENCE_S)
         await until(lambda: not any(site.streams for site in net.sites))
         for site, other in ways:
-            await until(partial(_has_no_link, site, other, "neighbors"))
-            await until(partial(_subscriptions_that_ended, site), equals=[True, True])
+            await until_slowly(partial(_has_no_link, site, other, "neighbors"))
+            await until_slowly(partial(_subscriptions_that_ended, site), equals=[True, True])
         for site in net.sites:
             await topics[site].say(text(LATE).encode())
             await site.nats.say(f"from.{site.name}", text(LATE).encode())
@@ -477,7 +477,7 @@ async def everything_stops_with_the_partnership(net):
         for site in net.sites:  # a restarted bridge asks again, and both poll the buckets meanwhile
             assert await site.bridge.stop() == 0
             await site.start_bridge()
-            await until(partial(_subscriptions_that_ended, site), equals=[True, True])
+            await until_slowly(partial(_subscriptions_that_ended, site), equals=[True, True])
         for site, other in ways:
             assert [one for one in site.received if one.startswith(LATE)] == []
             assert sum(one.startswith(LATE) for one in await _in_stream(site)) == 1, "only its own"

@@ -18,7 +18,7 @@ from tests.support.px_members import cluster_files, member
 from tests.support.s3 import s3_server, s3_store
 from tests.support.services import valkey
 from tests.support.topics import DIRECT
-from tests.support.waiting import until
+from tests.support.waiting import until, until_slowly
 
 NETWORK = ("--network", "acme")
 
@@ -164,7 +164,7 @@ async def primary_down(net):
     """The sites have never talked when the primary stops, and their bridges have never run."""
     await two_relays(net)
     primary = net.relays.pop(0)
-    await until(lambda: _records_that_list(net.relays[0]), equals=[True] * len(net.sites))
+    await until_slowly(lambda: _records_that_list(net.relays[0]), equals=[True] * len(net.sites))
     await primary.program.stop()
 
 
@@ -200,7 +200,7 @@ async def two_networks(net):
     net.shop.configure({"allow": ["office@acme:*"]})
     await net.start_sites()
     for site, other in (net.sites, reversed(net.sites)):
-        await until(partial(_knows, site, other))
+        await until_slowly(partial(_knows, site, other))
 
 
 async def _knows(site, other):

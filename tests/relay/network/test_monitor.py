@@ -89,6 +89,7 @@ async def test_a_running_relay_shows_its_network(tmp_path, monkeypatch, capsys):
             return capsys.readouterr().out
 
         assert await contact() == (None, False, False)
+        await until(metrics)  # the page shows the second problem only after an attempt to reach that relay
         client = relay.client(porto)
         client.user_agent_header = "rmb-peer/3.1 (directory)"
         async with client:

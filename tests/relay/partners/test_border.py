@@ -70,7 +70,8 @@ async def test_envelopes_arrive_in_order_by_either_relay_and_errors_find_the_cal
                 assert await serving.receive_uids(50) == uids
                 await serving.send(*(response(server, caller, uid) for uid in uids))
                 assert await calling.receive_uids(50) == uids
-            assert there.relays[1].app.federation.relays.success == {there.relays[0].name: 50}
+            counted = there.relays[1].app.federation.relays  # when the acknowledgements arrive
+            await until(lambda: counted.success, equals={there.relays[0].name: 50})
 
         async with session(there.relays[0], there.site, partners=False) as old:
             _prefer(there.relays[1], caller, here.relays[1])  # which has not sent the request

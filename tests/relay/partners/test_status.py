@@ -96,7 +96,11 @@ async def test_a_running_relay_shows_its_partner(tmp_path, monkeypatch, capsys):
         async with acme.client(porto) as client:
             await client.send(request(porto.id, guest.id, "waits").SerializeToString())
             await until(lambda: has_metrics(up=0, waiting=1, problems=1))
-        assert "cannot be reached" in (await listed("last_error"))[0]
+
+        async def is_unreachable():
+            return "cannot be reached" in ((await listed("last_error"))[0] or "")
+
+        await until(is_unreachable)
 
         await LinkStates(acme.redis).set_not_imported_there(globex.live.network.key, [porto.id])
         async with aiohttp.request("GET", f"{admin}/page/events") as response:
