@@ -10,6 +10,8 @@ import pytest
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.positions import FilePositions
 from rmb_peer.commands.shared.secret import write_secret
+from rmb_peer.commands.shared.unit_file import Unit
+from rmb_peer.commands.systemd.manager import Manager
 from rmb_peer.px.storage.file_sets import new_directory
 from rmb_peer.px.storage.writer import Journal
 from tests.commands.test_written_files import INVITATION, prepare
@@ -62,6 +64,18 @@ def test_a_new_directory_survives(tmp_path, lost, create):
 async def test_the_directory_of_an_embedded_redis_survives(tmp_path, lost):
     async with valkey(tmp_path / "new" / "data"):
         assert lost(tmp_path / "new" / "data" / "appendonlydir") == []
+
+
+def test_a_service_stays_enabled(tmp_path, lost, monkeypatch):
+    """`systemctl enable` does not sync its link."""
+    link = tmp_path / "units" / "default.target.wants" / "rmb-peer.service"
+    (systemctl := tmp_path / "systemctl").write_text(
+        f'#!/bin/sh\n[ "$2" != enable ] || {{ mkdir {link.parent}; ln -s ../{link.name} {link}; }}\n'
+    )
+    systemctl.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    Manager(is_root=False, folder=tmp_path / "units").install(Unit("rmb-peer", "RMB x", ("/bin/true",), None))
+    assert lost(link) == []
 
 
 def test_a_secret_survives(tmp_path, lost):

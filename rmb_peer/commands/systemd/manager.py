@@ -13,7 +13,7 @@ from typing import Any
 from rmb_peer.commands.shared.unit_file import STOP_S, Unit
 from rmb_peer.commands.systemd.hand_run import Process
 from rmb_peer.runtime.installed_units import unit_directories
-from rmb_peer.runtime.output_files import check_output, replacing
+from rmb_peer.runtime.output_files import check_output, make_directory, replacing, sync_directory
 from rmb_peer.runtime.printable import printable
 
 _LOG_LINES = 8
@@ -92,12 +92,15 @@ class Manager:
         if loaded := self._systemctl("show", "--property=FragmentPath", "--value", unit.name):
             _check_ours(Path(loaded))  # ours would override a unit of the distribution
         previous = path.read_text(encoding="utf-8") if path.exists() else ""
-        self.folder.mkdir(parents=True, exist_ok=True)
+        make_directory(self.folder, 0o777)
         _prepare_files(unit)
         began_s, stopped = time.time(), ""
         try:
             self._write(path, unit.text())
             self._systemctl("enable", unit.name)
+            for link in self.folder.glob(f"*.wants/{path.name}"):
+                sync_directory(link.parent)
+                sync_directory(self.folder)
             if replaces is not None:
                 stopped = f", and process {replaces.pid} was told to stop: start it again by hand"
                 if not replaces.stop(STOP_S):

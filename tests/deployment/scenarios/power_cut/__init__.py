@@ -29,7 +29,7 @@ STRICT_EXP_S, DEFAULT_EXP_S = 1800, 120
 def run(lab: Lab) -> None:
     image.install_product(lab.opt)
     lab.step("start a relay, join two sites, and cut the power at once")
-    guest = lab.boot(memory_mib=2048)
+    guest = lab.boot(memory_mib=2048, own_clock=True)
     network.join(guest)
     guest.cut()
     lab.step("install the gateways, bridges and px as services")
