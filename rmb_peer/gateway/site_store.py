@@ -27,6 +27,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import unless_stopped
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.data_format import check_format
+from rmb_peer.store.errors import Refused
 from rmb_peer.store.fence import Fence
 from rmb_peer.store.library import open_redis
 from rmb_peer.store.server import when_confirmed
@@ -112,6 +113,8 @@ async def connect_site(url: str, name: str | None = None, fence: Fence | None = 
     """
     try:
         return await connect(url, name, fence=fence)
+    except Refused as error:
+        raise RedisUnavailable(str(error)) from None
     except (ConnectionError, ValueError) as error:
         raise RedisUnavailable(f"no Redis at {public_url(url)} ({error}): start one, or give --redis") from None
     except OtherError as error:

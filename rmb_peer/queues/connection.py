@@ -12,7 +12,7 @@ from redis.asyncio import Redis
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.connection import ANSWER_S_MAX
-from rmb_peer.store.errors import reason_of
+from rmb_peer.store.errors import Refused, is_refusal, reason_of
 from rmb_peer.store.fence import Fence
 from rmb_peer.store.library import open_redis
 from rmb_peer.store.server import ask_server, when_confirmed
@@ -52,6 +52,8 @@ async def connect(url: str, client_name: str | None = None, fence: Fence | None 
             return await connect(url)  # the server may reject only the client name
     except (exceptions.RedisError, TimeoutError) as error:
         await redis.aclose()
+        if is_refusal(str(error)):
+            raise Refused(f"cannot use Redis at {public_url(url)}: {reason_of(error)}") from None
         silent = str(error) in ("", "no answer")
         raise ConnectionError("it does not respond" if silent else str(error)) from None
     await redis.aclose()

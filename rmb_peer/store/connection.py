@@ -16,7 +16,7 @@ from hiredis import Reader, pack_command
 from redis import exceptions
 
 from rmb_peer.store.address import Command
-from rmb_peer.store.errors import DEMOTED, error_of
+from rmb_peer.store.errors import DEMOTED, error_of, is_refusal
 
 ANSWER_S_MAX = 30.0
 """Default reply timeout. A server that rewrites its append-only file on a slow disk can stall for seconds."""
@@ -99,6 +99,7 @@ class StoreConnection(asyncio.Protocol):
             protocolError=exceptions.InvalidResponse, replyError=self._error_of, notEnoughData=_INCOMPLETE
         )
         self._demoted: exceptions.RedisError | None = None
+        self._refusal = ""
         self._transport: asyncio.Transport | None = None
         self._ended = self._loop.create_future()
         self._capacity_waiter: asyncio.Future[None] | None = None
@@ -196,7 +197,9 @@ class StoreConnection(asyncio.Protocol):
         except (exceptions.InvalidResponse, MemoryError, ValueError) as error:
             self._fail(exceptions.ConnectionError(f"the server does not speak the Redis protocol: {error}"))
             return
-        if self._demoted:
+        if self._refusal:
+            self._fail(exceptions.ConnectionError(self._refusal))
+        elif self._demoted:
             self._fail(self._demoted)
             self._on_demoted()
         elif self._reply_bytes > ANSWER_BYTES_MAX:
@@ -210,13 +213,16 @@ class StoreConnection(asyncio.Protocol):
         error = error_of(text)
         if isinstance(error, DEMOTED):
             self._demoted = error
+        elif is_refusal(text):  # it concerns the connection, not the command whose reply it seems to be
+            self._refusal = str(error)
+            return exceptions.ConnectionError(self._refusal)
         return error
 
     def _enqueue(
         self, pieces: Packed, waiting: Sequence[tuple[asyncio.Future[Any] | None, float, list[Any] | None]]
     ) -> None:
         if self.lost:
-            raise exceptions.ConnectionError("the connection is closed")
+            raise exceptions.ConnectionError(self._refusal or "the connection is closed")
         self._pending.extend(waiting)
         for piece in pieces:
             self._unsent.append(piece)

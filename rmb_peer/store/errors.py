@@ -23,6 +23,9 @@ Redis 7.2 and later use the first, Redis 7.0 and earlier the second.
 _NO_LOGIN = ("Authentication required", "HELLO must be called with the client already authenticated")
 """Prefixes of the error that a password-protected server returns to an unauthenticated client."""
 
+_PROTECTED = re.compile(r"DENIED (Redis is r|R)unning in protected mode")
+_TOO_MANY_CLIENTS = re.compile(r"max number of clients (\+ cluster connections )?reached")
+
 _NO_DATA_COMMANDS = re.compile(
     r"unknown command ['`](SELECT|[HM]?GET|HMGET|HGETALL|H?SET|H?EXISTS|SCAN|TYPE|TIME|DBSIZE|MULTI|EVAL(SHA)?"
     r"|SCRIPT|[LR]PUSH|B?[LR](POP|MOVE)|[LX](LEN|RANGE)|ZRANGE|ZCARD|SMEMBERS)['`]",
@@ -35,6 +38,15 @@ _IN_SCRIPT = re.compile(
     rf"|(?={'|'.join(_NOT_ALLOWED)})"
 )
 """Pattern for the prefix that Redis 6.2 and earlier add to errors raised in a Lua script. Later versions add none."""
+
+
+class Refused(ConnectionError):
+    """A running server has rejected the connection. The text is a complete message."""
+
+
+def is_refusal(text: str) -> bool:
+    """Return whether an error's text is one that a server sends to a new connection before it closes it."""
+    return bool(_PROTECTED.match(text) or _TOO_MANY_CLIENTS.match(text.removeprefix("ERR ")))
 
 
 def error_of(text: str) -> exceptions.RedisError:
@@ -56,8 +68,15 @@ def unwrapped(error: exceptions.RedisError) -> exceptions.RedisError:
 
 
 def reason_of(error: BaseException) -> str:
-    """Describe a Redis error for users, with advice for authentication failures and for a Sentinel's address."""
+    """Describe a Redis error for users, with advice for a rejected connection or login, and for a Sentinel."""
     text = str(error)
+    if _PROTECTED.search(text):
+        return (
+            "it is in protected mode, and accepts only clients on its own machine: set its requirepass and use "
+            "redis://:PASSWORD@HOST:PORT, or on a trusted network set its protected-mode to no"
+        )
+    if full := _TOO_MANY_CLIENTS.search(text):
+        return f"{full[0]}: raise its maxclients, or stop other clients"
     if isinstance(error, exceptions.AuthenticationError):
         if text.startswith(_NO_LOGIN):
             return "it requires a password, as in redis://:PASSWORD@HOST:PORT"

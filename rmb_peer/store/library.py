@@ -19,6 +19,7 @@ from rmb_peer.store import demotion
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.confirmed_library import confirmed
 from rmb_peer.store.errors import DEMOTED, unwrapped
+from rmb_peer.store.refusal import BlockingRefusal, Refusal
 from rmb_peer.store.replica_setting import split_replicas
 from rmb_peer.store.url import FORMS, Primary, split_primary
 from rmb_peer.store.watch import SILENT_S
@@ -84,7 +85,7 @@ class _RetryPolicy(Retry):
         return await super().call_with_retry(once, *arguments, **options)
 
 
-class _Connection(AbstractConnection):
+class _Connection(Refusal):
     """A mixin for redis-py connections that prevents reconnecting after the client is closed.
 
     It also re-raises asyncio task cancellations that redis-py has swallowed.
@@ -121,6 +122,11 @@ class _Connection(AbstractConnection):
 @cache
 def _guarded(kind: type[AbstractConnection]) -> type[_Connection]:
     return type(kind.__name__, (_Connection, kind), {})
+
+
+@cache
+def _blocking(kind: type) -> type:
+    return type(kind.__name__, (BlockingRefusal, kind), {})
 
 
 class _Pool(BlockingConnectionPool):
@@ -227,6 +233,7 @@ def open_synchronous_redis(url: str, *, answer_s_max: float) -> "synchronous.Red
     _check(redis.connection_pool)
     if primary is not None and primary.name:
         redis.connection_pool.connection_class = watched(redis.connection_pool.connection_class, primary)
+    redis.connection_pool.connection_class = _blocking(redis.connection_pool.connection_class)
     return redis
 
 

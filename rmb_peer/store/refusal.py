@@ -1,0 +1,79 @@
+"""Mixins for redis-py connections that find out why a server has closed a new connection.
+
+Such a server sends an error first, but redis-py loses it if one of the handshake's writes fails. A second connection
+that writes only once always gets to read it.
+"""
+
+import asyncio
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from redis import exceptions
+from redis.asyncio.connection import AbstractConnection
+from redis.connection import AbstractConnection as BlockingConnection
+
+from rmb_peer.store.errors import is_refusal
+
+ANSWER_S_MAX = 1.0
+"""Timeout of the second connection. A server that rejects it responds at once."""
+
+_CUT = re.compile(r"Connection closed by server|Error .*while (writing to|reading from)")
+
+
+class Refusal(AbstractConnection):
+    """For asyncio connections."""
+
+    async def on_connect_check_health(self, check_health: bool = True) -> None:
+        """Do the handshake. If the server rejects the connection, raise its error."""
+        try:
+            await super().on_connect_check_health(check_health)
+        except exceptions.ConnectionError as error:
+            if _CUT.match(str(error)):
+                with _only_refusals():
+                    await self._ask_again()
+            raise
+
+    async def _ask_again(self) -> None:
+        await self.disconnect(nowait=True)
+        try:
+            async with asyncio.timeout(ANSWER_S_MAX):
+                await self._connect()  # type: ignore[no-untyped-call]
+                self._parser.on_connect(self)  # type: ignore[no-untyped-call]
+                await self.send_command("PING", check_health=False)
+                await self.read_response()
+        finally:
+            await self.disconnect(nowait=True)  # it has had no handshake
+
+
+class BlockingRefusal(BlockingConnection):
+    """For blocking connections, which have a timeout of their own."""
+
+    def on_connect_check_health(self, check_health: bool = True) -> None:
+        """Do the handshake. If the server rejects the connection, raise its error."""
+        try:
+            super().on_connect_check_health(check_health)
+        except exceptions.ConnectionError as error:
+            if _CUT.match(str(error)):
+                with _only_refusals():
+                    self._ask_again()
+            raise
+
+    def _ask_again(self) -> None:
+        self.disconnect()  # type: ignore[no-untyped-call]
+        try:
+            self._sock = self._connect()  # type: ignore[no-untyped-call]
+            self._parser.on_connect(self)
+            self.send_command("PING", check_health=False)  # type: ignore[no-untyped-call]
+            self.read_response()
+        finally:
+            self.disconnect()  # type: ignore[no-untyped-call]
+
+
+@contextmanager
+def _only_refusals() -> Iterator[None]:
+    try:
+        yield
+    except (exceptions.RedisError, OSError) as error:
+        if is_refusal(str(error)):
+            raise exceptions.ConnectionError(str(error)) from None
