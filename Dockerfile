@@ -10,6 +10,7 @@ COPY pyproject.toml README.md LICENSE ./
 COPY rmb_peer rmb_peer
 COPY relay relay
 RUN pip install --no-cache-dir --no-deps --no-build-isolation . && rm -rf /src/*
+COPY deploy/probe /usr/local/bin/
 
 # Data folders, where a command keeps one, are made here: mount a volume to keep them.
 RUN mkdir /data && chown rmb:rmb /data

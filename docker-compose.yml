@@ -1,14 +1,14 @@
-# A relay, two gateways and an echo service on one Valkey.
+# A demonstration: a relay, the sites peer-a and peer-b, and an echo service, on one Valkey. Needs Docker 25 or later.
 #
-#   export RMB_MNEMONIC_A="..." RMB_MNEMONIC_B="..."      two identities: rmb-peer keys new
-#   docker compose up --build --detach --wait
-#   docker compose run --rm ask                           one message from A to B and back
+#   docker compose up --build --wait
+#   docker compose run --rm ask                           one message from peer-a to peer-b and back
 #
-# More with a profile, as in docker compose --profile monitoring up --detach --wait:
+# More with a profile, as in docker compose --profile monitoring up --wait:
 #   monitoring   Prometheus, and Grafana with our dashboard on http://127.0.0.1:3000
-#   bridge       a NATS server on 127.0.0.1:4222; what its stream DEMO holds of demo.> is shared with gateway B
+#   bridge       a NATS server on 127.0.0.1:4222; what its stream DEMO holds of demo.> is shared with peer-b
 #
-# Gateway A registers first, so on fresh volumes A is twin 1 and B is twin 2. Needs Docker 25 or later.
+# Each site creates its identity at its first start, unless RMB_MNEMONIC_A or RMB_MNEMONIC_B holds one, and keeps it in
+# its volume. For production, see examples/compose.
 
 name: rmb
 
@@ -36,40 +36,67 @@ services:
       <<: *health
       test: ["CMD", "valkey-cli", "-e", "ping"]  # -e: fails while it reads its data
 
-  # Stores mailboxes and the registry in database 0. In front of it a public relay needs a web server that adds TLS.
+  # Stores mailboxes and the network's directory in database 0. It admits whoever reaches it, so keep it on 127.0.0.1.
   relay:
     <<: *image
     build: .
     command:
-      [rmb-relay, --domain, "relay:8080", --listen, "0.0.0.0:8080", --redis, "redis://valkey:6379/0", --log-format, json]
+      [rmb-relay, --network, demo, --admission, open, --tls, "off", --domain, "relay:8080", --listen, "0.0.0.0:8080",
+       --redis, "redis://valkey:6379/0", --log-format, json]
     ports: ["127.0.0.1:8080:8080"]
     depends_on:
       valkey: {condition: service_healthy}
     healthcheck:
       <<: *health
-      test: ["CMD", "python", "-c", "from urllib.request import urlopen; urlopen('http://127.0.0.1:8080/healthz', timeout=8)"]
+      test: [CMD, probe, "8080", /healthz]
+
+  # Does the operator's part once: writes an invitation for each site, and exits. In a volume from before the network,
+  # the sites exist as twins 1 and 2, so they get their names, and an invitation with only the network's address.
+  invite:
+    <<: *image
+    restart: "no"
+    command:
+      - sh
+      - -ec
+      - |
+        relay() { rmb-relay "$$@" --redis redis://valkey:6379/0; }
+        invite() {
+          [ ! -s $$1 ] || return 0
+          relay rename $$2 $$1 2>/dev/null || true
+          relay invite --for $$1 --once --expires never --relay ws://relay:8080 > $$1.part ||
+            relay invite --address --relay ws://relay:8080 > $$1.part
+          mv $$1.part $$1
+        }
+        invite peer-a 1
+        invite peer-b 2
+    volumes: ["invitations:/data"]
+    depends_on:
+      relay: {condition: service_healthy}
 
   # Each gateway has a database of its own: the lists of the Redis API have the same names everywhere.
   peer-a:
     <<: *image
-    command:
-      [rmb-peer, --redis, "redis://valkey:6379/1", --relay, "ws://relay:8080", --http, "0.0.0.0:8080", --log-format, json]
+    command: [rmb-peer, --redis, "redis://valkey:6379/1", --http, "0.0.0.0:8080", --log-format, json]
     environment:
-      RMB_MNEMONIC: ${RMB_MNEMONIC_A:?make an identity with rmb-peer keys new}
-    depends_on:
-      relay: {condition: service_healthy}
+      RMB_CONFIG: /data
+      RMB_INVITATION_FILE: /invitations/peer-a
+      RMB_MNEMONIC: ${RMB_MNEMONIC_A:-}
+    volumes: ["peer-a:/data", "invitations:/invitations:ro"]
+    depends_on: &invited
+      invite: {condition: service_completed_successfully}
     healthcheck: &ready
       <<: *health
-      test: ["CMD", "python", "-c", "from urllib.request import urlopen; urlopen('http://127.0.0.1:8080/readyz', timeout=8)"]
+      test: [CMD, probe, "8080", /readyz]
 
   peer-b:
     <<: *image
-    command:
-      [rmb-peer, --redis, "redis://valkey:6379/2", --relay, "ws://relay:8080", --http, "0.0.0.0:8080", --log-format, json]
+    command: [rmb-peer, --redis, "redis://valkey:6379/2", --http, "0.0.0.0:8080", --log-format, json]
     environment:
-      RMB_MNEMONIC: ${RMB_MNEMONIC_B:?make another identity with rmb-peer keys new}
-    depends_on:
-      peer-a: {condition: service_healthy}
+      RMB_CONFIG: /data
+      RMB_INVITATION_FILE: /invitations/peer-b
+      RMB_MNEMONIC: ${RMB_MNEMONIC_B:-}
+    volumes: ["peer-b:/data", "invitations:/invitations:ro"]
+    depends_on: *invited
     healthcheck: *ready
 
   echo:
@@ -83,7 +110,7 @@ services:
     <<: *image
     profiles: [ask]
     restart: "no"
-    command: [rmb-peer, call, "2", echo, '"hello"', --timeout, "20", --redis, "redis://valkey:6379/1"]
+    command: [rmb-peer, call, peer-b, echo, '"hello"', --timeout, "20", --redis, "redis://valkey:6379/1"]
     depends_on:
       peer-a: {condition: service_healthy}
       echo: {condition: service_started}
@@ -93,8 +120,7 @@ services:
     <<: *image
     profiles: [bridge]
     command: [rmb-peer, bridge, --config, /etc/rmb/bridge.toml, --log-format, json]
-    environment:
-      RMB_MNEMONIC: ${RMB_MNEMONIC_A:?make an identity with rmb-peer keys new}
+    volumes: ["peer-a:/site:ro"]
     configs: [{source: bridge, target: /etc/rmb/bridge.toml}]
     depends_on:
       peer-a: {condition: service_healthy}
@@ -133,6 +159,7 @@ services:
 configs:
   bridge:
     content: |
+      mnemonic-file = "/site/me.mnemonic"
       relay = "ws://relay:8080"
       redis = "redis://valkey:6379/1"
 
@@ -142,7 +169,7 @@ configs:
       [[bridge.publish.subjects]]
       subject = "demo.>"
       stream = "DEMO"
-      readers = [2]
+      readers = ["peer-b"]
   prometheus:
     content: |
       scrape_configs:
@@ -161,6 +188,9 @@ configs:
         - {name: rmb, type: file, options: {path: /etc/rmb}}
 
 volumes:
+  invitations:
   nats:
+  peer-a:
+  peer-b:
   prometheus:
   valkey:

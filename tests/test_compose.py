@@ -1,9 +1,9 @@
 """docker-compose.yml and Dockerfile refer only to what exists: files, commands, flags, services, variables."""
 
-import ast
+import asyncio
 import json
-import os
 import re
+import shlex
 import shutil
 import subprocess
 import tomllib
@@ -12,6 +12,8 @@ from typing import Any
 
 import pytest
 import yaml
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
@@ -23,6 +25,12 @@ from tests.support.processes import ROOT
 COMPOSE: dict[str, Any] = yaml.safe_load((ROOT / "docker-compose.yml").read_text())
 SERVICES: dict[str, dict[str, Any]] = COMPOSE["services"]
 OURS = {name: service for name, service in SERVICES.items() if service["image"] == "rmb-peer"}
+EXAMPLES = {
+    f"{file.parent.name}/{name}": service
+    for file in sorted(ROOT.glob("examples/compose/*/compose.yaml"))
+    for name, service in yaml.safe_load(file.read_text())["services"].items()
+}
+PROGRAMS = {name: service for name, service in (OURS | EXAMPLES).items() if name != "invite"}
 DOCKERFILE = (ROOT / "Dockerfile").read_text()
 
 
@@ -32,21 +40,29 @@ def test_the_parts_are_all_there() -> None:
     assert set(OURS) == set(SERVICES) - {"valkey", "nats", "prometheus", "grafana"}
 
 
-@pytest.mark.parametrize("name", OURS)
+@pytest.mark.parametrize("name", PROGRAMS)
 def test_commands_and_flags_exist(name: str) -> None:
     """Every command line is understood by the program that it names, which the distribution installs."""
-    words = SERVICES[name]["command"]
-    assert all(isinstance(word, str) for word in words)
+    words = [re.sub(r"\$\{.*\}", "acme", word) for word in PROGRAMS[name]["command"]]
     scripts = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]
     assert words[0] in scripts
     check_command_line(words)
+
+
+def test_the_commands_of_the_invitation_script_exist():
+    script = SERVICES["invite"]["command"][-1].replace("$$1", "peer-a").replace("$$2", "1")
+    commands = re.findall(r"(?m)^ +relay (.*?) 2?>", script)
+    assert len(commands) == 3
+    for command in commands:
+        check_command_line(["rmb-relay", *shlex.split(command), "--redis", "redis://valkey:6379/0"])
 
 
 def test_the_image_copies_what_exists_and_does_not_run_as_root() -> None:
     """Every source of COPY is in the tree and not ignored; every package is copied; the last user is not root."""
     assert (ROOT / OURS["relay"]["build"] / "Dockerfile").exists()
     sources = [word for line in re.findall(r"(?m)^COPY (.*)$", DOCKERFILE) for word in line.split()[:-1]]
-    assert {"deploy/requirements.txt", "pyproject.toml", "README.md", "LICENSE", "rmb_peer", "relay"} == set(sources)
+    files = {"deploy/probe", "deploy/requirements.txt", "pyproject.toml", "README.md", "LICENSE"}
+    assert set(sources) == files | {"rmb_peer", "relay"}
     let_through = {line[1:] for line in (ROOT / ".dockerignore").read_text().splitlines() if line.startswith("!")}
     for source in sources:
         assert (ROOT / source).exists()
@@ -86,18 +102,30 @@ def test_services_wait_for_services_that_can_say_they_are_ready(name: str) -> No
     """`depends_on` names a service, and one with a health check where health is awaited."""
     for other, wait in SERVICES[name].get("depends_on", {}).items():
         assert other in SERVICES
-        assert wait["condition"] in ("service_healthy", "service_started")
+        is_one_shot = SERVICES[other]["restart"] == "no"  # `up --wait` fails if one exits that nobody awaits
+        assert (wait["condition"] == "service_completed_successfully") == is_one_shot
         assert wait["condition"] != "service_healthy" or "healthcheck" in SERVICES[other]
 
 
-@pytest.mark.parametrize("name", [name for name in OURS if "healthcheck" in SERVICES[name]])
+@pytest.mark.parametrize("name", [name for name, service in PROGRAMS.items() if "healthcheck" in service])
 def test_health_checks_ask_the_service_itself(name: str) -> None:
-    """A line of Python that compiles, and asks the port that its command opens."""
-    words = SERVICES[name]["healthcheck"]["test"]
-    assert words[:3] == ["CMD", "python", "-c"]
-    ast.parse(words[3])
-    assert "http://127.0.0.1:8080/" in words[3]
-    assert "0.0.0.0:8080" in SERVICES[name]["command"]  # not loopback: Prometheus is in another container
+    """Each asks the port that its command opens; not on loopback where Prometheus is in another container."""
+    kind, program, port, path = PROGRAMS[name]["healthcheck"]["test"]
+    assert (kind, program, path in ("/healthz", "/readyz")) == ("CMD", "probe", True)
+    assert f"{'0.0.0.0' if name in OURS else '127.0.0.1'}:{port}" in " ".join(PROGRAMS[name]["command"])
+
+
+async def test_the_probe_succeeds_only_on_status_200():
+    async def respond(request):
+        return web.Response(status=int(request.path[1:]))
+
+    async def probe(path):
+        return await (await asyncio.create_subprocess_exec(ROOT / "deploy/probe", str(port), path)).wait()
+
+    async with RawTestServer(respond) as server:
+        port = server.port
+        assert (await probe("/200"), await probe("/503")) == (0, 1)
+    assert await probe("/200") == 1
 
 
 def test_health_checks_are_seldom_once_a_service_is_ready() -> None:
@@ -128,10 +156,14 @@ def test_the_relay_answers_to_the_name_that_gateways_use() -> None:
     assert list(parser.parse_args(rest).domain) == ["relay:8080"]
 
 
-def test_secrets_come_from_the_environment_and_must_be_given() -> None:
-    """No mnemonic is in the file; each gateway has its own variable, and starting without it fails with a hint."""
+def test_each_site_keeps_its_own_identity_and_needs_no_variable() -> None:
+    """No mnemonic is in the file, and one in the environment is optional."""
+    assert ":?" not in (ROOT / "docker-compose.yml").read_text()
     for name, variable in [("peer-a", "RMB_MNEMONIC_A"), ("peer-b", "RMB_MNEMONIC_B")]:
-        assert re.fullmatch(rf"\$\{{{variable}:\?.*rmb-peer keys new\}}", SERVICES[name]["environment"]["RMB_MNEMONIC"])
+        variables = SERVICES[name]["environment"]
+        assert variables["RMB_MNEMONIC"] == f"${{{variable}:-}}"
+        assert variables["RMB_INVITATION_FILE"] == f"/invitations/{name}"
+        assert f"{name}:{variables['RMB_CONFIG']}" in SERVICES[name]["volumes"]
         assert not {"-m", "--mnemonic"} & set(SERVICES[name]["command"])
     assert ".env" in (ROOT / ".gitignore").read_text().split()
 
@@ -147,7 +179,7 @@ def test_volumes_are_declared() -> None:
 def test_profiles_add_and_never_change() -> None:
     """What runs without a profile is what always did, and waits for nothing that needs one."""
     plain = {name for name, service in SERVICES.items() if "profiles" not in service}
-    assert plain == {"valkey", "relay", "peer-a", "peer-b", "echo"}
+    assert plain == {"valkey", "relay", "invite", "peer-a", "peer-b", "echo"}
     for name in plain:
         assert set(SERVICES[name].get("depends_on", {})) <= plain
 
@@ -158,7 +190,8 @@ def test_configurations_are_right(tmp_path: Path) -> None:
     used = {entry["source"] for service in SERVICES.values() for entry in service.get("configs", [])}
     assert used == set(configs)
     file = tmp_path / "bridge.toml"
-    file.write_text(configs["bridge"])
+    (tmp_path / "me.mnemonic").write_text("0x" + "1" * 64)
+    file.write_text(configs["bridge"].replace("/site/", f"{tmp_path}/"))
     check_bridge(file)
     (job,) = yaml.safe_load(configs["prometheus"])["scrape_configs"]
     assert [target.split(":") for target in job["static_configs"][0]["targets"]] == [
@@ -179,8 +212,7 @@ def test_compose_itself_has_no_complaint() -> None:
     if program is None:
         pytest.skip("docker-compose is not installed")
     words = [program, "--profile", "*", "config", "--format", "json"]
-    env = os.environ | {"RMB_MNEMONIC_A": "a", "RMB_MNEMONIC_B": "b"}
-    done = subprocess.run(words, cwd=ROOT, env=env, capture_output=True, text=True, check=False)
+    done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")
     assert set(json.loads(done.stdout)["services"]) == set(SERVICES)
 
