@@ -8,6 +8,7 @@ import hashlib
 import json
 import re
 import shutil
+import tarfile
 from collections.abc import Callable
 from pathlib import Path
 
@@ -93,6 +94,32 @@ def product(folder: Path, tag: str = "rmb-peer:latest") -> Path:
     _pack(root, folder / "rmb-peer.tar", f"docker.io/library/{tag}", settings)
     host("rm", "-rf", "--one-file-system", root, source)
     return folder / "rmb-peer.tar"
+
+
+def docker_store(folder: Path, *archives: Path) -> None:
+    """Create a data root for Docker's driver overlay2 with these images. Emulated, `docker load` takes many minutes."""
+    index, repositories = folder / "image/overlay2", {}
+    (folder / "overlay2/l").mkdir(parents=True)
+    (index / "imagedb/content/sha256").mkdir(parents=True)
+    for archive in archives:
+        with tarfile.open(archive) as parts:
+            config = parts.extractfile("config.json").read()
+            (manifest,) = json.load(parts.extractfile("manifest.json"))
+        name, (digest,) = hashlib.sha256(config).hexdigest(), json.loads(config)["rootfs"]["diff_ids"]
+        (index / "imagedb/content/sha256" / name).write_bytes(config)
+        for tag in manifest["RepoTags"]:
+            short = tag.removeprefix("docker.io/").removeprefix("library/")
+            repositories[short.partition(":")[0]] = {short: f"sha256:{name}"}
+        (record := index / "layerdb" / digest.replace(":", "/")).mkdir(parents=True)
+        for file, text in {"cache-id": name, "diff": digest, "size": str(archive.stat().st_size)}.items():
+            (record / file).write_text(text)
+        layer, link = folder / "overlay2" / name, name[:26].upper()
+        (layer / "diff").mkdir(parents=True)
+        (layer / "link").write_text(link)
+        (folder / "overlay2/l" / link).symlink_to(f"../{name}/diff")
+        unpack = 'tar -xOf "$1" layer.tar | tar --numeric-owner -xC "$2"'
+        host("bash", "-o", "pipefail", "-c", unpack, "bash", archive, layer / "diff")
+    (index / "repositories.json").write_text(json.dumps({"Repositories": repositories}))
 
 
 def _steps() -> tuple[list[tuple[str, str]], list[tuple[str, str]]]:

@@ -22,7 +22,7 @@ from tests.support.processes import ROOT
 REASONS = {
     "tfchain": r"tfchain\.",
     "AWS": r"^aws |&& aws ",
-    "Docker": r"^docker compose ",
+    "Docker": r"^docker compose | > \.env$",
     "Kubernetes": r"^(docker|kubectl|helm) |(^|\n)(gateway|relay):",
     "systemd": r"service (install|remove)|&& systemctl ",
     "downloads packages": r"pip install|\"github\.com/",

@@ -55,10 +55,9 @@ NATS = r"""nats() {
 def run(lab: Lab) -> None:
     lab.step("prepare the base images")
     prepare(lab)
-    lab.step("boot, and load the base images")
+    lab.step("boot, and start Docker")
     guest = lab.boot()
-    guest.run(f"usermod -aG docker admin; ip address add {PUBLIC}/32 dev lo; systemctl start docker")
-    guest.run("for archive in /opt/*.tar; do docker load --input $archive; done; chown -R admin /opt/src")
+    start_docker(guest)
     for step in (first_start, down_and_up, bridge, monitoring, upgrade, examples):
         lab.step(step.__doc__)
         step(guest)
@@ -74,9 +73,14 @@ def prepare(lab: Lab) -> None:
     (lab.opt / "src/earlier.yml").write_text(host("git", "show", f"{EARLIER}:docker-compose.yml", cwd=REPOSITORY))
     (lab.opt / "src/override.yml").write_text(OVERRIDE)
     services = yaml.safe_load((REPOSITORY / "docker-compose.yml").read_text())["services"]
-    host("cp", "-l", containers.python(), lab.opt / "python.tar")
-    for name in ("valkey", "nats", "prometheus"):
-        host("cp", "-l", getattr(containers, name)(services[name]["image"]), lab.opt / f"{name}.tar")
+    servers = (getattr(containers, name)(services[name]["image"]) for name in ("valkey", "nats", "prometheus"))
+    containers.docker_store(lab.opt / "docker", containers.python(), *servers)
+    lab.chroot("chown -R admin /opt/src")
+
+
+def start_docker(guest: Shell) -> None:
+    guest.write("/etc/docker/daemon.json", json.dumps({"data-root": "/opt/docker", "storage-driver": "overlay2"}))
+    guest.run(f"usermod -aG docker admin; ip address add {PUBLIC}/32 dev lo; systemctl start docker")
 
 
 def compose(guest: Shell, words: str, *, folder: str = ".", variables: str = "") -> str:
@@ -160,7 +164,7 @@ def examples(guest: Shell) -> None:
     invitation = relay("exec relay rmb-relay invite --for porto --once").strip()
     guest.write("/opt/src/examples/compose/site/.env", f"RMB_INVITATION={invitation}\n", user="admin")
     site("up --build --detach gateway")
-    guest.until("test -s /var/lib/docker/volumes/rmb-site_data/_data/rmb-gateway/me.mnemonic", pause=0.2)
+    guest.until("test -s /opt/docker/volumes/rmb-site_data/_data/rmb-gateway/me.mnemonic", pause=0.2)
     guest.run("docker kill rmb-site-gateway-1")
     site("up --build --wait")
     call = """exec gateway rmb-peer call porto echo '"hello"' --timeout 600"""
