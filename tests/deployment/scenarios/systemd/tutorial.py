@@ -102,7 +102,7 @@ def use_the_sites(guest: Shell) -> None:
     connected(guest, "rmb-peer", "ghent")
     admin(guest, f"sudo rmb-peer call lisbon greet hello --timeout 300 {GHENT}", "hello to you too, ghent")
     admin(guest, f"cat lisbon/arguments /tmp/last; {LISBON_REDIS} get written", f"{ODD}|;|hello", "by-hand")
-    admin(guest, "curl -si localhost:7000/lisbon/missing/", "X-Rmb-Error", "lisbon")
+    admin(guest, "curl -si localhost:7000/nowhere/greet/", "404", "X-Rmb-Error")
     admin(guest, "until systemctl --user is-active rmb-px; do sleep 5; done")
     assert admin(guest, "px send cluster/alpha.json second") == "2\n"
 

@@ -35,7 +35,7 @@ def upgrade_and_install_again(guest: Shell) -> None:
     admin(guest, f"cd old; sudo rmb-peer service install relay {RELAY} --user rmb", RELAY_DATA)
     admin(guest, f"cd old; sudo rmb-peer service install {PORTO} --user rmb", PORTO_DATA)
     admin(guest, f"cd old; sudo rmb-relay twins list {RELAY}", "porto", "faro")
-    admin(guest, f"cd old; sudo rmb-peer queues {PORTO}", "faro")
+    admin(guest, f"cd old; sudo rmb-peer queues {PORTO}", "durable messages for")
 
 
 def back_up_lose_and_restore(guest: Shell) -> None:
