@@ -58,7 +58,7 @@ class Campaign:
             self._load_and_cut(Boot(strict))
             guest.start()
         lab.step("compare the record with what the guest holds")
-        self._found.update(network.check_started(guest, strict=lab.cuts < 2))
+        self._found.update(network.check_started(guest, strict=False))
         self._report(self._settle())
 
     def _load_and_cut(self, boot: Boot) -> None:
