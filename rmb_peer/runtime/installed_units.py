@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from rmb_peer.runtime.ownership import is_trusted
 from rmb_peer.runtime.settings import read_toml
 
 SYSTEM_UNITS, SYSTEM_STATE = Path("/etc/systemd/system"), Path("/var/lib")
@@ -47,8 +48,17 @@ class InstalledUnit:
         return None if named is None else Path(named)
 
     def uses(self, config: Path) -> bool:
-        """Return whether the unit's program reads this configuration file."""
-        return is_same_file(self.config, config)
+        """Return whether the unit's program reads this configuration file.
+
+        A third user's symbolic link does not count: it would lead the file's commands to that user's data.
+        """
+        if (own := self.config) is None or not is_same_file(own, config):
+            return False
+        try:
+            owners = {path.lstat().st_uid for path in (own, *own.parents) if path.is_symlink()}
+            return own == config.absolute() or all(map(is_trusted, owners - {config.stat().st_uid}))
+        except OSError:
+            return False
 
 
 def is_same_file(one: Path | None, other: Path | None) -> bool:
@@ -98,7 +108,7 @@ def read_unit(path: Path, state: Path) -> InstalledUnit | None:
     """Read a unit whose manager keeps state in `state`. Return None if it is missing or another program's."""
     try:
         found = _UNIT.search(path.read_text(encoding="utf-8"))
-        if found is None:
+        if found is None or not path.name.isprintable():
             return None
         words = tuple(word.replace("%%", "%").replace("$$", "$") for word in shlex.split(found[2]))
     except (OSError, ValueError):

@@ -20,7 +20,7 @@ def foreign_control(directory: Path, files: Iterable[Path]) -> str:
     directory = directory.absolute()
     for path in (directory.parent, directory, *files):
         with suppress(OSError):
-            if not (_is_trusted(path.lstat().st_uid) and _is_trusted((status := path.stat()).st_uid)):
+            if not (is_trusted(path.lstat().st_uid) and is_trusted((status := path.stat()).st_uid)):
                 return f"{path} belongs to another user"
             if _is_shared(status) and not (path == directory.parent and status.st_mode & stat.S_ISVTX):
                 return f"other users can write to {path}"
@@ -33,13 +33,14 @@ def planted(path: Path) -> str:
     Any user could have created such a path. Elsewhere, another owner is usual: the account that runs a service.
     """
     try:
-        is_planted = not _is_trusted(path.lstat().st_uid) and _is_shared(path.absolute().parent.stat())
+        is_planted = not is_trusted(path.lstat().st_uid) and _is_shared(path.absolute().parent.stat())
     except OSError:
         return ""
     return f"{path.absolute()} belongs to another user, in a directory that others can write to" if is_planted else ""
 
 
-def _is_trusted(user: int) -> bool:
+def is_trusted(user: int) -> bool:
+    """Return whether a user id is that of root, of this user, or of the user who ran `sudo`."""
     return str(user) in ("0", str(os.geteuid()), variable("SUDO_UID"))
 
 

@@ -99,8 +99,9 @@ async def test_the_program_sees_who_asks_but_not_our_secret(redis_url: str, redi
 @pytest.mark.slow
 async def test_the_program_gets_no_secret_of_ours_unless_it_is_told(redis_url: str, redis: Redis) -> None:
     """A ticket and a URL with a password stay here; what is no secret is passed on."""
-    code = "import os, json; print(json.dumps({k: v for k, v in os.environ.items() if k.startswith('RMB_RE')}))"
+    code = "import os, json; print(json.dumps({k: v for k, v in os.environ.items() if k[:6] in ('RMB_RE', 'RMB_IN')}))"
     secrets = {"RMB_RELAY_TICKET": "ticket", "RMB_REDIS": "redis://:password@redis.test:6379"}
+    secrets |= {"RMB_INVITATION": "invitation"}
     variables = {**secrets, "RMB_REGISTRY": "https://registry.test"}
     names = {"RMB_REF": "u-1", "RMB_REGISTRY": "https://registry.test"}
     async with serving(redis_url, "--", *PYTHON, code, env=variables):

@@ -41,12 +41,12 @@ class Machine:
     def unit(self, name):
         return installed_units.read_unit(self.units / f"{name}.service", self.state)
 
-    def by_hand(self, *words, cwd, **variables):
+    def by_hand(self, *words, cwd, preexec_fn=None, **variables):
         """Start a process that has the command line of a program."""
         (script := self.root / "bin" / words[0]).parent.mkdir(exist_ok=True)
         script.write_text("print(flush=True); input()")
-        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-        process = subprocess.Popen([sys.executable, script, *words[1:]], cwd=cwd, env=variables, **pipes)
+        options = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "preexec_fn": preexec_fn}
+        process = subprocess.Popen([sys.executable, script, *words[1:]], cwd=cwd, env=variables, **options)
         self.processes.append(process)
         process.stdout.readline()
         return process
@@ -193,6 +193,56 @@ def test_sudo_leaves_a_site_its_files(machine, monkeypatch):
 def test_data_of_another_user_is_rejected(machine):
     (machine.directory(DATA_FOLDER) / "lock").touch(0o600)
     assert "belongs to root" in machine.install("relay", "--debug", "--user", "nobody", code=1)
+
+
+@needs_root
+def test_data_that_another_user_has_planted_is_not_adopted(machine, caplog):
+    (config := machine.directory("etc") / "relay.toml").write_text("")
+    os.chdir(shared := machine.directory("shared", DATA_FOLDER))
+    shared.chmod(0o1777)
+    shutil.chown(DATA_FOLDER, "nobody")
+    for user in ("root", "daemon"):
+        machine.install("relay", "--config", config, "--user", user)
+        assert machine.unit("rmb-relay").directory == machine.state / "rmb-relay"
+    assert "belongs to another user" in caplog.text
+    shared.chmod(0o755)
+    assert "belongs to nobody" in machine.install("relay", "--config", config, "--user", "daemon", code=1)
+    shared.chmod(0o1777)
+    machine.install("relay", "--config", config, "--user", "nobody")
+    assert machine.unit("rmb-relay").directory == shared
+
+
+@needs_root
+def test_a_setuid_process_of_another_user_is_not_taken_over(machine):
+    machine.directory(DATA_FOLDER)
+    other = machine.by_hand("rmb-relay", "--debug", cwd=machine.root, preexec_fn=lambda: os.setresuid(65534, 0, 0))
+    assert "no relay runs" in machine.install("relay", code=2)
+    assert other.poll() is None
+
+
+@needs_root
+def test_a_link_of_another_user_does_not_lead_commands_to_that_users_service(machine):
+    mine, theirs = machine.site("mine", ""), machine.site("theirs", "")
+    machine.install("--config", theirs)
+    theirs.unlink()
+    theirs.symlink_to(mine)
+    assert load_site(mine).data.is_relative_to(machine.state)
+    os.lchown(theirs, 65534, -1)
+    assert not load_site(mine).data.is_relative_to(machine.state)
+
+
+def test_the_file_name_of_a_unit_adds_no_line_to_another(machine):
+    machine.install("--config", config := machine.site("lisbon"))
+    (machine.units / "rmb-peer.service").rename(machine.units / "a\nOnFailure=b.service")
+    machine.install("proxy", "--config", config)
+    assert "OnFailure" not in (machine.units / "rmb-proxy.service").read_text()
+
+
+def test_the_invitation_file_is_always_new_and_private(machine):
+    (other := machine.root / "other").write_text("kept")
+    (file := machine.directory(DATA_FOLDER) / "invitation").symlink_to(other)
+    machine.install("relay", "--join", "the-secret")
+    assert (other.read_text(), file.read_text(), file.lstat().st_mode & 0o777) == ("kept", "the-secret", 0o600)
 
 
 @pytest.mark.slow

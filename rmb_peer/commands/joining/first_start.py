@@ -28,14 +28,14 @@ from rmb_peer.embedded.valkey import STORE_FOLDER
 from rmb_peer.gateway.config import GatewayConfig, config_of, load_site
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.protocol.invitation import Invitation, read_invitation
+from rmb_peer.protocol.invitation import PREFIX, Invitation, read_invitation
 from rmb_peer.queues import keys
 from rmb_peer.registry.persistent_cache import decode_twin
 from rmb_peer.runtime.logs import event, get_logger, setup_logging
 from rmb_peer.runtime.output_files import for_directory_owner
 from rmb_peer.runtime.setting_values import variable
 from rmb_peer.runtime.settings import CONFIG_BYTES_MAX
-from rmb_peer.runtime.site_files import CONFIG_NAME, DIRECTORY_DEFAULT, named_config, nearby_config
+from rmb_peer.runtime.site_files import CONFIG_NAME, DIRECTORY_DEFAULT, foreign_site, named_config, nearby_config
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.errors import reason_of
@@ -69,6 +69,7 @@ def joined_site(flags: Mapping[str, Any], environment: Mapping[str, str], mnemon
     with explained(folder):
         file = named or nearby_config() or folder / CONFIG_NAME
         if file.is_file():
+            _check_owner(file, is_named=named is not None)
             _warn_of_unused_secret(file, mnemonic or flags.get("mnemonic_file"))
             return file
         config = config_of([("environment", dict(environment)), ("arguments", given)])
@@ -100,7 +101,13 @@ def joined_site(flags: Mapping[str, Any], environment: Mapping[str, str], mnemon
                         raise
                     event(_LOG, logging.WARNING, "cannot join yet; retrying", reason=str(error))
                     time.sleep(backoff.next_s())
+        _check_owner(folder / CONFIG_NAME, is_named=named is not None)  # another process may have written it
     return folder / CONFIG_NAME
+
+
+def _check_owner(file: Path, *, is_named: bool) -> None:
+    if not is_named and (reason := foreign_site(file)):
+        raise BadRequest(f"{reason}: start in a directory of your own, or name the site with --config if you trust it")
 
 
 def _join(site: SiteDirectory, invitation: Invitation, name: str | None) -> None:
@@ -118,6 +125,9 @@ def _read_invitation() -> Invitation:
     try:
         return read_invitation(text or read_text_file(Path(path or ""), CONFIG_BYTES_MAX))
     except OSError as error:
+        if path and PREFIX in path and "/" not in path:  # a secret, which must stay out of the log
+            text_name, file_name = INVITATION_VARIABLES
+            raise BadRequest(f"{file_name} holds an invitation instead of a path: use {text_name}") from None
         raise BadRequest(f"cannot read the invitation file {path}: {error.strerror}") from None
     except (NotText, TooLarge) as error:
         raise BadRequest(f"the invitation file {path} {error}") from None

@@ -5,6 +5,7 @@ The request's metadata becomes environment variables. A failure of the program b
 
 from collections.abc import Collection, Mapping
 
+from rmb_peer.commands.joining import INVITATION_VARIABLES
 from rmb_peer.commands.serving.program import ProgramEnding, Result
 from rmb_peer.commands.shared.secret import SECRET_VARIABLE
 from rmb_peer.sdk.errors import FAILED, TOOK_TOO_LONG
@@ -14,7 +15,7 @@ from rmb_peer.transport.tickets import TICKET_VARIABLE
 TOO_LARGE = 413
 """Error code that the caller gets when the program's output exceeds the size limit; as HTTP status 413."""
 
-_SECRETS = {SECRET_VARIABLE.encode(), TICKET_VARIABLE.encode()}
+_SECRETS = {SECRET_VARIABLE.encode(), TICKET_VARIABLE.encode(), INVITATION_VARIABLES[0].encode()}
 
 
 def environment_for(request: Request, base: Mapping[bytes, bytes], kept: Collection[str] = ()) -> dict[bytes, bytes]:
@@ -45,7 +46,7 @@ def environment_for(request: Request, base: Mapping[bytes, bytes], kept: Collect
 
 
 def _is_secret(name: bytes, value: bytes) -> bool:
-    """Return whether an environment variable holds the mnemonic, the relay ticket, or an `RMB_` URL with credentials.
+    """Return whether an environment variable holds a mnemonic, ticket, invitation, or `RMB_` URL with credentials.
 
     Such a URL counts as a secret because access to the gateway's Redis is enough to act as the twin.
     """

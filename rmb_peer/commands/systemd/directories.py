@@ -1,5 +1,6 @@
 """Chooses a service's working directory, so that it continues with the data that the program already has."""
 
+import logging
 import os
 from pathlib import Path
 
@@ -9,6 +10,8 @@ from rmb_peer.embedded.valkey import STORE_FOLDER
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.px.settings import read_settings
 from rmb_peer.runtime.installed_units import InstalledUnit, is_same_file, take_flag
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.ownership import planted
 from rmb_peer.runtime.setting_values import file_path
 from rmb_peer.runtime.settings import read_toml
 from rmb_peer.runtime.site_files import read_config_file
@@ -40,7 +43,7 @@ def data_of(program: Program) -> Path | None:
 
 
 def working_directory(
-    program: Program, data: Path | None, state: Path, previous: InstalledUnit | None, running_in: Path | None
+    program: Program, data: Path | None, state: Path, previous: InstalledUnit | None, running_in: Path | None, user: int
 ) -> Path:
     """Return the directory in which the service must run.
 
@@ -50,6 +53,7 @@ def working_directory(
         state: the directory that systemd would create for it.
         previous: the unit that it replaces.
         running_in: the working directory of the program that it replaces.
+        user: the id of the service's user.
 
     Raises:
         CannotServe: it is unclear which data is meant.
@@ -60,7 +64,7 @@ def working_directory(
             return here
         return here if _names_a_file_in(here, program) else state if program.words else kept
     places = [here, *([program.config.parent] if program.config else [])]
-    found = next((place for place in places if os.path.lexists(place / data)), None)
+    found = next((place for place in places if _has_data(place, data, user)), None)
     if os.path.lexists(kept / data):
         if found and not is_same_file(found, kept) and (running_in or program.words):
             raise CannotServe(
@@ -77,6 +81,15 @@ def working_directory(
             f"there is no {data} here: run this where the relay has run. For a new relay, add --data {state}"
         )
     return kept
+
+
+def _has_data(place: Path, data: Path, user: int) -> bool:
+    """Return whether `data` exists in `place`, unless another user has put it into a shared directory such as /tmp."""
+    for path in (place / part for part in (data, *data.parents[:-1])):
+        if (reason := planted(path)) and path.lstat().st_uid != user:
+            event(get_logger("service"), logging.WARNING, f"{reason}: the service ignores it")
+            return False
+    return os.path.lexists(place / data)
 
 
 def _names_a_file_in(directory: Path, program: Program) -> bool:

@@ -46,13 +46,19 @@ def hand_run(user: int) -> Iterator[Process]:
     for path in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
             words = _words(path)
-            if not words or words[0] not in ("rmb-peer", "rmb-relay", "px") or path.stat().st_uid != user:
+            if not words or words[0] not in ("rmb-peer", "rmb-relay", "px") or _users(path) != {user}:
                 continue
             pairs = (os.fsdecode(pair).partition("=") for pair in (path / "environ").read_bytes().split(b"\0"))
             variables = {name: value for name, _, value in pairs if value}
             is_service = "NOTIFY_SOCKET" in variables or variables.get("SYSTEMD_EXEC_PID") == path.name
             if not is_service and (path / "root").samefile("/"):
                 yield Process(int(path.name), words, (path / "cwd").readlink(), variables)
+
+
+def _users(path: Path) -> set[int]:
+    """Return all user ids of a process. Any user can start a setuid program, with any arguments."""
+    lines = (path / "status").read_bytes().split(b"\n")
+    return {int(word) for line in lines if line.startswith(b"Uid:") for word in line.split()[1:]}
 
 
 def _words(path: Path) -> tuple[str, ...]:

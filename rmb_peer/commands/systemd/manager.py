@@ -57,7 +57,7 @@ def _prepare_files(unit: Unit) -> None:
     if unit.writable is not None:
         run('/bin/mkdir -p "$1"', unit.writable)
     for path, text in unit.secrets.items():
-        run('/bin/cat > "$1"', path, text)
+        run('set -C; /bin/rm -f "$1" && /bin/cat > "$1"', path, text)
 
 
 def _check_ours(path: Path) -> None:

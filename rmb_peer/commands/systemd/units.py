@@ -19,6 +19,7 @@ from rmb_peer.commands.systemd.programs import BRIDGE, GATEWAY, PROXY, PX, RELAY
 from rmb_peer.embedded.valkey import url_in
 from rmb_peer.px.settings import read_settings
 from rmb_peer.runtime.installed_units import installed_units, read_unit, take_flag, unit_directories
+from rmb_peer.runtime.ownership import is_trusted
 from rmb_peer.runtime.settings import read_toml
 
 _HOMES = ("/home/", "/root/", "/run/user/")
@@ -64,11 +65,13 @@ def unit_for(
                 raise CannotServe("an argument holds a password, and every user can read a unit: put it into a file")
             check_word(word)
         data, previous = data_of(program), read_unit(units / f"{name}.service", states)
-        place = working_directory(program, data, states / name, previous, running.directory if running else None)
+        running_in, user_id = running.directory if running else None, account.pw_uid if account else os.geteuid()
+        place = working_directory(program, data, states / name, previous, running_in, user_id)
         is_own = place == states / name or (previous and previous.is_own_directory and place == previous.directory)
+        is_found = data is not None and not data.is_absolute()
         data = data and place / data
         if account is not None and not is_own:
-            _check_owner(data, account)
+            _check_owner(data, account, is_found=is_found)
         settled = _validate(program, executable, account, Path("/") if is_own else place)
         program, secrets = _without_invitation(program, data)
         gateways = [unit for unit in installed_units(GATEWAY.purpose) if config and unit.uses(config)]
@@ -97,10 +100,16 @@ def unit_for(
     return unit
 
 
-def _check_owner(data: Path | None, account: pwd.struct_passwd) -> None:
-    if data is None or account.pw_uid == 0 or not os.path.lexists(data / "lock"):
+def _check_owner(data: Path | None, account: pwd.struct_passwd, *, is_found: bool) -> None:
+    """Reject data that the service cannot write, or that belongs to another user and was found rather than named."""
+    if data is None or not os.path.lexists(data):
         return
-    if (owner := (data / "lock").lstat().st_uid) != account.pw_uid and not (data / "lock").stat().st_mode & 0o020:
+    owner, lock = data.lstat().st_uid, data / "lock"
+    is_foreign = is_found and owner != account.pw_uid and not is_trusted(owner)
+    if not is_foreign and account.pw_uid != 0 and os.path.lexists(lock):
+        owner = lock.lstat().st_uid
+        is_foreign = owner != account.pw_uid and not lock.stat().st_mode & 0o020
+    if is_foreign:
         name = str(owner)
         with suppress(KeyError):
             name = pwd.getpwuid(owner).pw_name

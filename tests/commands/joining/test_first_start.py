@@ -101,6 +101,7 @@ async def test_the_gateway_waits_for_the_relay_and_runs_once_it_has_joined(tmp_p
     [
         ({"RMB_INVITATION": "nonsense"}, "invitation"),
         ({"RMB_INVITATION_FILE": "missing"}, "cannot read the invitation file missing"),
+        ({"RMB_INVITATION_FILE": "rmbjoin" + "2" * 99}, "holds an invitation instead of a path"),
         ({"RMB_INVITATION": "a", "RMB_INVITATION_FILE": "b"}, "not both"),
     ],
 )
@@ -108,3 +109,13 @@ async def test_the_gateway_waits_for_the_relay_and_runs_once_it_has_joined(tmp_p
 async def test_an_unusable_invitation_is_wrong_usage(tmp_path, env, text):
     ended = await run_here(run.main, "--config", str(tmp_path / "site"), env=env)
     assert (ended.code, text in ended.err, list(tmp_path.iterdir())) == (2, True, []), ended.err
+
+
+async def test_a_site_that_others_can_change_is_used_only_if_it_is_named(tmp_path, monkeypatch, start):
+    monkeypatch.chdir(tmp_path)
+    (folder := tmp_path / "rmb-gateway").mkdir()
+    (folder / "gateway.toml").write_text('mnemonic-file = "me.mnemonic"')
+    folder.chmod(0o777)
+    with pytest.raises(JoinFailed, match="other users can write"):
+        await start(None)
+    assert await start(folder) == folder / "gateway.toml"
