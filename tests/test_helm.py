@@ -296,7 +296,6 @@ def test_a_single_pod_has_no_budget(part, values, has_standby):
         ({"relay": NETWORK | {"ownTls": True, "args": ["--tls-cert=/etc/cert"]}}, "relay.ownTls excludes"),
         ({"relay": INGRESS | NETWORK}, "relay.ingress needs relay.domain"),
         ({"relay": {"service": {"nodePort": 30443}}}, "needs relay.service.type"),
-        ({"valkey": {"enabled": False}}, "a relay needs a store"),
         ({"relay": NETWORK, "gateway": GATEWAY}, "set gateway.invitationSecret.name"),
         ({"relay": JOINING | INGRESS, "bridge": BRIDGE}, "set bridge.invitationSecret.name"),
         ({"gateway": INVITED | {"relay": "wss://other"}}, "remove gateway.relay"),
@@ -361,3 +360,9 @@ def test_a_bridge_gets_its_site_from_the_secrets_while_the_relay_is_down(tmp_pat
     site = load_site(file)
     assert (site.relay, site.data) == ((invitation.relay,), Path("/data/store"))
     assert site.mnemonic_file.read_text().strip() == mnemonic_of(bytes(16))
+
+
+@pytest.mark.slow
+def test_the_operator_may_provide_the_service_of_the_store() -> None:
+    ((_, template),) = pods(rendered({"valkey": {"enabled": False}}))
+    assert "redis://demo-rmb-valkey:6379" in template["spec"]["containers"][0]["args"]

@@ -27,7 +27,6 @@
 {{- /* Fails if the relay's values do not go together. */ -}}
 {{- define "rmb.checkRelay" -}}
 {{- $relay := .Values.relay }}
-{{- $args := $relay.args | default list | join " " }}
 {{- $ownTls := include "rmb.ownTls" . }}
 {{- if not (or (kindIs "invalid" $relay.ownTls) (kindIs "bool" $relay.ownTls)) }}
 {{- fail "relay.ownTls: expected true or false" }}
@@ -37,9 +36,6 @@
 {{- end }}
 {{- if and $relay.network (not (regexMatch `^[a-z][a-z0-9-]{0,62}$` (toString $relay.network))) }}
 {{- fail "relay.network: expected a name of lowercase letters, digits and hyphens that starts with a letter, such as acme" }}
-{{- end }}
-{{- if not (or .Values.valkey.enabled $relay.redisSecret.name (regexMatch `(^| )(-r|--redis)([ =]|$)` $args)) }}
-{{- fail "a relay needs a store: set valkey.enabled or relay.redisSecret.name" }}
 {{- end }}
 {{- if and $relay.service.nodePort (eq $relay.service.type "ClusterIP") }}
 {{- fail "relay.service.nodePort needs relay.service.type NodePort or LoadBalancer" }}
