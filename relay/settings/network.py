@@ -107,6 +107,10 @@ def network_of(parser: argparse.ArgumentParser, flags: Any) -> NetworkSettings:
         try:
             join = plain(read_text_file(flags.join_file, _FILE_BYTES_MAX))
         except OSError as error:
+            from rmb_peer.protocol.invitation import is_given_as_path
+
+            if is_given_as_path(str(flags.join_file)):
+                parser.error("--join-file holds an invitation instead of a path: use --join")
             parser.error(f"cannot read --join-file {flags.join_file}: {error.strerror}")
         except (NotText, TooLarge) as error:
             parser.error(f"--join-file {flags.join_file} {error}")

@@ -77,6 +77,11 @@ class Invitation:
         return PREFIX + encode(body + _checksum(body))
 
 
+def is_given_as_path(path: str) -> bool:
+    """Return whether a path that cannot be opened may be an invitation, which must stay out of messages."""
+    return PREFIX in path and "/" not in path
+
+
 def read_invitation(text: str) -> Invitation:
     """Find and parse the invitation in pasted text. See `pasted` for the tolerated noise.
 

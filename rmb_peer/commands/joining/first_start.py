@@ -28,7 +28,7 @@ from rmb_peer.embedded.valkey import STORE_FOLDER
 from rmb_peer.gateway.config import GatewayConfig, config_of, load_site
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.protocol.invitation import PREFIX, Invitation, read_invitation
+from rmb_peer.protocol.invitation import Invitation, is_given_as_path, read_invitation
 from rmb_peer.queues import keys
 from rmb_peer.registry.persistent_cache import decode_twin
 from rmb_peer.runtime.logs import event, get_logger, setup_logging
@@ -125,7 +125,7 @@ def _read_invitation() -> Invitation:
     try:
         return read_invitation(text or read_text_file(Path(path or ""), CONFIG_BYTES_MAX))
     except OSError as error:
-        if path and PREFIX in path and "/" not in path:  # a secret, which must stay out of the log
+        if path and is_given_as_path(path):
             text_name, file_name = INVITATION_VARIABLES
             raise BadRequest(f"{file_name} holds an invitation instead of a path: use {text_name}") from None
         raise BadRequest(f"cannot read the invitation file {path}: {error.strerror}") from None

@@ -59,3 +59,9 @@ def test_the_network_comes_from_a_file_or_a_variable_and_an_invitation_stays_sec
     assert FOR_RELAY not in repr(parse_arguments([]))
     assert main(["check-config", f"--data={tmp_path / 'data'}"]) == 0
     assert {'join = "***"  # environment', 'tls = "own"  # default'} <= set(capsys.readouterr().out.splitlines())
+
+
+def test_an_invitation_given_as_a_file_name_is_not_shown():
+    with pytest.raises(WrongSetting, match="holds an invitation instead of a path") as raised:
+        parse_arguments(["--join-file", FOR_RELAY], raises=True)
+    assert FOR_RELAY not in str(raised.value)
