@@ -56,7 +56,7 @@ def run(lab: Lab) -> None:
     lab.step("prepare the base images")
     prepare(lab)
     lab.step("boot, and start Docker")
-    guest = lab.boot()
+    guest = lab.boot(own_clock=True)
     start_docker(guest)
     for step in (first_start, down_and_up, bridge, monitoring, upgrade, examples):
         lab.step(step.__doc__)
