@@ -67,7 +67,8 @@ class Campaign:
         self._boots.append(boot)
         command = f"{network.WORKLOAD} traffic {len(self._boots)} {px_number}"
         lines = self._guest.follow(f"{command} {STRICT_EXP_S if boot.strict else DEFAULT_EXP_S}", timeout=PATIENCE_S)
-        delay_s, cut_s, syncing_s = self._random.uniform(1, 5), math.inf, 0.0
+        delay = self._random.uniform(0.2, 2)  # in periods between syncs, because the guest's clock may be slow
+        cut_s, syncing_s, period_s = math.inf, 0.0, 0.0
         counts: Counter[tuple[str, str]] = Counter()
         with suppress(Silent):
             for line in lines:
@@ -78,11 +79,13 @@ class Campaign:
                     break
                 if event.kind == "syncing":
                     syncing_s = now_s
-                elif event.kind == "synced" and not boot.strict:
-                    self._syncs_s.append(now_s - syncing_s)
+                elif event.kind == "synced":
+                    period_s = now_s - syncing_s
+                    if not boot.strict:
+                        self._syncs_s.append(period_s)
                 finished = {flow: counts[kind, flow] for flow, kind in FINISHED_BY.items()}
                 if counts["synced", ""] > 1 and min(finished.values()) >= FINISHED_MIN:
-                    cut_s = min(cut_s, now_s + delay_s)
+                    cut_s = min(cut_s, now_s + delay * period_s)
                 if now_s >= cut_s and all(map(boot.in_flight, FLOWS)):
                     self._guest.cut()
                     boot.events += [Event(*json.loads(line)) for line in lines]
@@ -117,7 +120,9 @@ class Campaign:
         problems = [f"{name}: {len(numbers)}, such as {numbers[:5]}" for name, numbers in result.violations.items()]
         if self._syncs_s:
             median_s, longest_s = statistics.median(self._syncs_s), max(self._syncs_s)
-            note(f"default: a write had to be safe after {median_s:.1f} s (median), at most {longest_s:.1f} s")
+            note(
+                f"default: writes had to be safe after {median_s:.1f} s on the host (median), at most {longest_s:.1f} s"
+            )
         if not (found["torn"] and found["socket"]):
             problems.append("no start met both a torn file and a stale socket")
         if problems:
