@@ -1,5 +1,6 @@
 """Checks command lines in documents with the parsers of the programs."""
 
+import os
 from argparse import ArgumentParser, _SubParsersAction
 from importlib import import_module
 from unittest.mock import patch
@@ -45,13 +46,14 @@ def check_command_line(words: list[str]) -> None:
     parser, rest = parser_of(words)
     rest = ["0" * 64 if word == "HASH" else word for word in rest]  # a placeholder
     if "--" in rest:  # `serve`: what follows is the command line of another program
-        assert words[1] == "serve"
+        assert words[1] == "serve" or words[1:4] == ["service", "install", "serve"]
         assert rest[rest.index("--") + 1 :], "no program after --"
         rest = rest[: rest.index("--")]
     try:
         with (
             patch("rmb_peer.sdk.site_redis.read_config_file", return_value={}),
             patch("rmb_peer.gateway.config.read_config_file", return_value={}),
+            patch.dict(os.environ, {"RMB_CONFIG": "gateway.toml"} if words[1:2] == ["service"] else {}),
         ):
             parser.parse_args(rest)  # the files in the examples do not exist
     except SystemExit as error:
