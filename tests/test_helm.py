@@ -74,9 +74,9 @@ VALUES: dict[str, dict[str, Any]] = {
 }
 
 
-def rendered(values: dict[str, Any]) -> list[dict[str, Any]]:
+def rendered(values: dict[str, Any], release: str = "demo") -> list[dict[str, Any]]:
     with helm.Chart.load(str(CHART)) as chart:
-        files = chart.render(values, name="demo", namespace="default")
+        files = chart.render(values, name=release, namespace="default")
     texts = [text for name, text in files.items() if name.endswith(".yaml")]
     return [found for text in texts for found in yaml.safe_load_all(text) if found]
 
@@ -366,3 +366,53 @@ def test_a_bridge_gets_its_site_from_the_secrets_while_the_relay_is_down(tmp_pat
 def test_the_operator_may_provide_the_service_of_the_store() -> None:
     ((_, template),) = pods(rendered({"valkey": {"enabled": False}}))
     assert "redis://demo-rmb-valkey:6379" in template["spec"]["containers"][0]["args"]
+
+
+@pytest.mark.slow
+def test_unquoted_numbers_and_booleans_arrive_as_written():
+    """Helm reads a number in a file as a float, and prints one of seven digits with an exponent."""
+    part = {"args": ["--some-bytes", 134217728, 0.5], "podAnnotations": {"prometheus.io/scrape": False, "n": 1234567}}
+    annotated = {"enabled": True, "annotations": {"n": 1234567}}
+    objects = rendered(
+        {
+            "image": {"tag": 20250101},
+            "valkey": {"maxMemory": 1073741824},
+            "relay": part | {"service": annotated, "ingress": annotated},
+            "gateway": GATEWAY | part,
+            "bridge": BRIDGE | part,
+        }
+    )
+    templates = {one["metadata"]["name"]: template for one, template in pods(objects)}
+    assert "1073741824" in templates.pop("demo-rmb-valkey")["spec"]["containers"][0]["args"]
+    for template in templates.values():
+        container = template["spec"]["containers"][0]
+        assert (container["image"], container["args"][-2:]) == ("rmb-peer:20250101", ["134217728", "0.5"])
+        expected = {"prometheus.io/scrape": "false", "prometheus.io/port": "9090", "n": "1234567"}
+        assert template["metadata"]["annotations"].items() >= expected.items()
+    others = [one["metadata"]["annotations"]["n"] for one in objects if "annotations" in one["metadata"]]
+    assert others == ["1234567"] * 2
+
+
+@pytest.mark.slow
+def test_a_memory_size_with_which_valkey_would_not_start_is_rejected():
+    assert rendered({"valkey": {"maxMemory": "512MB"}})
+    for size in ("1Gi", "1.5gb"):
+        with pytest.raises(Exception, match=r"valkey\.maxMemory: expected"):
+            rendered({"valkey": {"maxMemory": size}})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("values", "longest"),
+    [({}, 41), ({"relay": REDIS, "gateway": GATEWAY}, 40), ({"relay": REDIS, "bridge": BRIDGE}, 41)],
+)
+def test_a_release_name_with_which_a_stateful_set_would_get_no_pods_is_rejected(values, longest):
+    objects = rendered(values, "a" * longest)
+    assert [len(one["metadata"]["name"]) for one in objects if one["kind"] == "StatefulSet"] == [52]
+    with pytest.raises(Exception, match="use a release name of at most 40 characters"):
+        rendered(values, "a" * (longest + 1))
+
+
+@pytest.mark.slow
+def test_deployments_take_the_longest_release_name():
+    assert rendered({"relay": REDIS, "gateway": GATEWAY | REDIS}, "a" * 53)

@@ -16,7 +16,28 @@ app.kubernetes.io/managed-by: {{ .root.Release.Service }}
 {{- end }}
 
 {{- define "rmb.image" -}}
-{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{ .Values.image.repository }}:{{ include "rmb.text" (.Values.image.tag | default .Chart.AppVersion) }}
+{{- end }}
+
+{{- /* A value as text. Helm reads a number in a file as a float, and would print 1234567 as 1.234567e+06. */ -}}
+{{- define "rmb.text" -}}
+{{ if kindIs "float64" . }}{{ toJson . }}{{ else }}{{ . }}{{ end }}
+{{- end }}
+
+{{- /* Annotations, which must be text, from a list of maps. A later map overrides an earlier one. */ -}}
+{{- define "rmb.annotations" -}}
+{{- $all := dict }}
+{{- range . }}{{ range $key, $value := . }}
+{{- $_ := set $all $key (ternary "" (include "rmb.text" $value) (kindIs "invalid" $value)) }}
+{{- end }}{{ end }}
+{{- toYaml $all }}
+{{- end }}
+
+{{- /* Fails for a StatefulSet's name that is too long for the label controller-revision-hash of its pods. */ -}}
+{{- define "rmb.checkSetName" -}}
+{{- if gt (len .) 52 }}
+{{- fail (printf "Kubernetes creates no pods for the StatefulSet %s, whose name has over 52 characters: use a release name of at most 40 characters" .) }}
+{{- end }}
 {{- end }}
 
 {{- define "rmb.relayUrl" -}}

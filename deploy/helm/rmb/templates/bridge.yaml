@@ -14,6 +14,7 @@
 {{- $replicas := int (include "rmb.replicas" .Values.bridge) }}
 {{- $standby := or .Values.bridge.standby (gt $replicas 1) }}
 {{- include "rmb.check" $part }}
+{{- include "rmb.checkSetName" $name }}
 {{- $hasNats := regexMatch `(?m)^[^#\n]*\bnats\s*[\].=]` (.Values.bridge.settings | default "") }}
 {{- if and $standby (not $hasNats) (not (.Values.bridge.redisSecret | default dict).name) }}
 {{- fail "standby bridges need a server for their lease: set bridge.redisSecret.name, or [bridge.nats] in bridge.settings" }}
@@ -47,9 +48,8 @@ spec:
       labels: {{- include "rmb.labels" $part | nindent 8 }}
       annotations:
         checksum/settings: {{ list $relay .Values.bridge.settings | toJson | sha256sum | quote }}
-        prometheus.io/scrape: "true"
-        prometheus.io/port: {{ $http | quote }}
-        {{- include "rmb.extra" .Values.bridge.podAnnotations | nindent 8 }}
+        {{- $scrape := dict "prometheus.io/scrape" "true" "prometheus.io/port" $http }}
+        {{- include "rmb.annotations" (list $scrape .Values.bridge.podAnnotations) | nindent 8 }}
     spec:
       {{- include "rmb.pod" $part | nindent 6 }}
       {{- if .Values.bridge.hostNetwork }}
@@ -83,7 +83,7 @@ spec:
             - ":{{ . }}"
             {{- end }}
             {{- range .Values.bridge.args }}
-            - {{ . | quote }}
+            - {{ include "rmb.text" . | quote }}
             {{- end }}
           env:
             - {name: RMB_CONFIG, value: {{ $config }}}

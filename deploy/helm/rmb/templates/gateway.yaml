@@ -7,6 +7,7 @@
 {{- $external := (.Values.gateway.redisSecret | default dict).name }}
 {{- $replicas := int (include "rmb.replicas" .Values.gateway) }}
 {{- include "rmb.check" $part }}
+{{- if not $external }}{{ include "rmb.checkSetName" $name }}{{ end }}
 {{- if not (or $secret $invitation.name) }}
 {{- fail "set gateway.invitationSecret.name to a secret with an invitation, or gateway.mnemonicSecret.name to one with an identity from rmb-peer keys new" }}
 {{- end }}
@@ -40,9 +41,8 @@ spec:
     metadata:
       labels: {{- include "rmb.labels" $part | nindent 8 }}
       annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "9090"
-        {{- include "rmb.extra" .Values.gateway.podAnnotations | nindent 8 }}
+        {{- $scrape := dict "prometheus.io/scrape" "true" "prometheus.io/port" "9090" }}
+        {{- include "rmb.annotations" (list $scrape .Values.gateway.podAnnotations) | nindent 8 }}
     spec:
       {{- include "rmb.pod" $part | nindent 6 }}
       terminationGracePeriodSeconds: 60
@@ -76,7 +76,7 @@ spec:
             - --log-format
             - json
             {{- range .Values.gateway.args }}
-            - {{ . | quote }}
+            - {{ include "rmb.text" . | quote }}
             {{- end }}
           env:
             {{- if $prepared }}

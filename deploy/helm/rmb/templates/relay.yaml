@@ -37,9 +37,8 @@ spec:
     metadata:
       labels: {{- include "rmb.labels" $part | nindent 8 }}
       annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "9090"
-        {{- include "rmb.extra" .Values.relay.podAnnotations | nindent 8 }}
+        {{- $scrape := dict "prometheus.io/scrape" "true" "prometheus.io/port" "9090" }}
+        {{- include "rmb.annotations" (list $scrape .Values.relay.podAnnotations) | nindent 8 }}
     spec:
       {{- include "rmb.pod" $part | nindent 6 }}
       terminationGracePeriodSeconds: 60
@@ -114,7 +113,7 @@ spec:
             - {{ . | quote }}
             {{- end }}
             {{- range .Values.relay.args }}
-            - {{ . | quote }}
+            - {{ include "rmb.text" . | quote }}
             {{- end }}
           env:
             - {name: RMB_RELAY_CONFIG, value: /run/rmb-settings/relay.toml}
@@ -177,7 +176,7 @@ metadata:
   name: {{ $name }}
   labels: {{- include "rmb.labels" $part | nindent 4 }}
   {{- with .Values.relay.service.annotations }}
-  annotations: {{- toYaml . | nindent 4 }}
+  annotations: {{- include "rmb.annotations" (list .) | nindent 4 }}
   {{- end }}
 spec:
   type: {{ .Values.relay.service.type }}
@@ -202,7 +201,7 @@ metadata:
   name: {{ $name }}
   labels: {{- include "rmb.labels" $part | nindent 4 }}
   {{- with .annotations }}
-  annotations: {{- toYaml . | nindent 4 }}
+  annotations: {{- include "rmb.annotations" (list .) | nindent 4 }}
   {{- end }}
 spec:
   {{- with .className }}

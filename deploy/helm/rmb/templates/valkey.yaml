@@ -1,6 +1,11 @@
 {{- if and .Values.relay.enabled .Values.valkey.enabled (not .Values.relay.redisSecret.name) }}
 {{- $name := printf "%s-valkey" (include "rmb.name" .) }}
 {{- $part := dict "root" . "part" "valkey" }}
+{{- include "rmb.checkSetName" $name }}
+{{- $memory := include "rmb.text" .Values.valkey.maxMemory }}
+{{- if not (regexMatch `^(?i)\d+[kmg]?b?$` $memory) }}
+{{- fail "valkey.maxMemory: expected a whole number in Valkey's units, such as 1gb or 512mb" }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -29,7 +34,7 @@ spec:
             - --save
             - ""
             - --maxmemory
-            - {{ .Values.valkey.maxMemory | quote }}
+            - {{ $memory | quote }}
             - --maxmemory-policy
             - noeviction
             - --protected-mode
