@@ -7,9 +7,11 @@ server is stopped before a new one starts.
 import asyncio
 import logging
 import os
+import shutil
 import signal
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO, ClassVar, Self
@@ -224,6 +226,9 @@ class EmbeddedServer(ABC):
 
     def _why_ended(self) -> str:
         """Return why the server exited during startup, as a phrase that follows its name in an error message."""
+        with suppress(OSError):
+            if not shutil.disk_usage(self.folder).free:
+                return f"exited during startup, and its disk is full: free some space. {self._log_tail()}".rstrip()
         return f"exited during startup: {self._log_tail()}"
 
     def _log_tail(self) -> str:

@@ -7,6 +7,7 @@ import asyncio
 import hashlib
 import logging
 import re
+import shlex
 import shutil
 import tempfile
 from contextlib import suppress
@@ -47,6 +48,8 @@ With Valkey's default of 64 MiB, large payloads would start a rewrite every seco
 _ANSWER_BYTES_MAX = 64 * 1024
 _LOADED_PERCENT = re.compile(rb"loading_loaded_perc:([\d.]+)")
 _USED_BYTES = re.compile(rb"used_memory:(\d+)")
+_DAMAGED = re.compile(r"Bad file format reading the append only file ([\w.]+\.incr\.aof):[^#]*$")
+"""Matches only the last line of the log: earlier ones may be from before a repair."""
 _LOG = get_logger("embedded")
 
 STORE_FOLDER = "appendonlydir"
@@ -169,6 +172,15 @@ class EmbeddedValkey(EmbeddedServer):
             return (
                 f"cannot listen: port {self.port} is in use, perhaps by another Redis. Use that one, or another port "
                 'with the setting `redis = "embedded:PORT"`'
+            )
+        if damaged := _DAMAGED.search(self._log_tail()):
+            store = self.folder.absolute() / STORE_FOLDER
+            # The server is also the repair program, if it is started under that name.
+            name = Path(_binary()).name.replace("server", "check-aof")
+            repair = ["bash", "-c", f'exec -a {name} "$0" --fix "$1"', _binary(), str(store / damaged[1])]
+            return (
+                f"exited during startup: its append-only file is damaged. Restore a backup, or keep a copy of {store} "
+                f"and cut the file at the damage, which drops all later writes: {shlex.join(repair)}"
             )
         return super()._why_ended()
 

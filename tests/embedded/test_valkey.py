@@ -5,6 +5,7 @@ import logging
 import os
 import signal
 import socket
+import subprocess
 import sys
 import time
 from pathlib import Path
@@ -16,6 +17,8 @@ from rmb_peer.embedded import server
 from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey, url_in
 from rmb_peer.runtime.memory import memory_bytes
 from rmb_peer.store.url import normal_url
+from tests.support import own_network
+from tests.support.processes import ROOT
 from tests.support.services import valkey
 from tests.support.waiting import PATIENCE_S
 
@@ -134,6 +137,33 @@ async def test_a_failing_start_says_why(tmp_path: Path) -> None:
     (tmp_path / "appendonlydir").write_text("in the way")
     with pytest.raises(EmbeddedServerFailed, match="exited during startup"):
         await EmbeddedValkey.start(tmp_path)
+
+
+@pytest.mark.slow
+async def test_a_damaged_file_is_repaired_by_the_command_in_the_error(tmp_path: Path) -> None:
+    """The wheel has no `valkey-check-aof`, and that of Valkey 9.1 rejects the manifest that the server names."""
+    folder = tmp_path / "it's data"
+    async with valkey(folder) as (_, client):
+        await client.set("k", "v")
+    (file,) = folder.glob("appendonlydir/*.incr.aof")
+    file.write_bytes(file.read_bytes() + b"damage\r\n")
+    with pytest.raises(EmbeddedServerFailed, match="is damaged") as failed:
+        await EmbeddedValkey.start(folder)
+    command = str(failed.value).partition("later writes: ")[2]
+    await asyncio.to_thread(subprocess.run, command, shell=True, input=b"y\n", check=True, timeout=PATIENCE_S)
+    async with valkey(folder) as (_, client):
+        assert await client.get("k") == b"v"
+
+
+@pytest.mark.slow
+def test_a_full_disk_is_named(tmp_path: Path) -> None:
+    """The server cannot write the reason into its log."""
+    if not own_network.is_possible():
+        pytest.skip("this machine gives no user namespace")
+    script = 'mount -t tmpfs -o size=64k none "$1" && cat /dev/zero > "$1/fill"; exec "$0" -m relay --data "$1/data"'
+    words = own_network.command("unshare", "--mount", "sh", "-c", script, sys.executable, str(tmp_path))
+    ended = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=False, timeout=10 * PATIENCE_S)
+    assert "exited during startup, and its disk is full" in ended.stderr
 
 
 async def test_a_port_in_use_is_named_first(tmp_path: Path) -> None:
