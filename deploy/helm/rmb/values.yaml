@@ -41,7 +41,7 @@ valkey:
   image: valkey/valkey:9-alpine
   storage: 8Gi
   storageClass: ""
-  maxMemory: 1gb               # when it is full, senders get an error and nothing is thrown away
+  maxMemory: 1gb               # in Valkey's units, not Gi; when it is full, senders get an error and nothing is thrown away
   resources: {requests: {cpu: 100m, memory: 256Mi}, limits: {memory: 2Gi}}
 
 # A gateway with a store of its own. Your services run beside it, in the same pod: their Redis is localhost:6379.
