@@ -51,13 +51,14 @@ def python() -> Path:
 
 def valkey(tag: str = "valkey/valkey:9-alpine") -> Path:
     """Return the archive of a Valkey server."""
+    names = "valkey-server valkey-cli chown id setpriv timeout"
 
     def fill(root: Path) -> None:
-        _programs(root, image.base() / "root", "valkey-server valkey-cli chown id setpriv", VALKEY_ENTRY)
+        _programs(root, image.base() / "root", names, VALKEY_ENTRY)
         (root / "data").mkdir()
 
     settings = {"Entrypoint": ["/entry"], "Cmd": ["valkey-server"], "WorkingDir": "/data"}
-    return _archive(f"docker.io/{tag}", (image.base(), VALKEY_ENTRY), fill, **settings)
+    return _archive(f"docker.io/{tag}", (image.base(), names, VALKEY_ENTRY), fill, **settings)
 
 
 def nats(tag: str) -> Path:
@@ -69,6 +70,13 @@ def nats(tag: str) -> Path:
         lambda root: _programs(root, source, "nats-server", NATS_ENTRY),
         Entrypoint=["/entry"],
     )
+
+
+def pause(tag: str) -> Path:
+    """Return the archive of the process that holds the namespaces of a Kubernetes pod."""
+    source = image.base() / "root"
+    name = f"docker.io/library/{tag}"
+    return _archive(name, source, lambda root: _programs(root, source, ""), Entrypoint=["sleep", "infinity"])
 
 
 def prometheus(tag: str) -> Path:
@@ -120,6 +128,16 @@ def docker_store(folder: Path, *archives: Path) -> None:
         unpack = 'tar -xOf "$1" layer.tar | tar --numeric-owner -xC "$2"'
         host("bash", "-o", "pipefail", "-c", unpack, "bash", archive, layer / "diff")
     (index / "repositories.json").write_text(json.dumps({"Repositories": repositories}))
+
+
+def unpack(archive: Path, folder: Path) -> None:
+    """Split an image into its files, `folder/root`, and `folder/image.tar`, whose layer has only the file `name`."""
+    (root := folder / "root").mkdir(parents=True)
+    host("bash", "-o", "pipefail", "-c", 'tar -xOf "$0" layer.tar | tar --numeric-owner -xC "$1"', archive, root)
+    (manifest,), config = (json.loads(host("tar", "-xOf", archive, f"{name}.json")) for name in ("manifest", "config"))
+    (layer := folder / "layer").mkdir()
+    (layer / "name").write_text(folder.name)
+    _pack(layer, folder / "image.tar", manifest["RepoTags"][0], config["config"])
 
 
 def _steps() -> tuple[list[tuple[str, str]], list[tuple[str, str]]]:

@@ -127,6 +127,7 @@ class Guest(Shell):
             *("-chardev", "file,id=console,path=console.log,append=on", "-serial", "chardev:console"),
             *("-chardev", "socket,id=agent,path=agent,server=on,wait=off", "-device", "virtio-serial"),
             *("-device", "virtserialport,chardev=agent", "-device", "virtio-rng"),
+            *("-chardev", "socket,id=link,path=link,server=on,wait=off", "-device", "virtserialport,chardev=link"),
         ]
 
     def start(self) -> None:
