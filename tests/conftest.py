@@ -71,9 +71,8 @@ def _short_collections() -> Iterator[None]:
     collect_seldom()
 
 
-@pytest.fixture(autouse=True)
-def _levels_of_logs() -> Iterator[None]:
-    """A command that is run within a test says how log lines are shown; the next test finds that as it was."""
+def _restored_logging() -> Iterator[None]:
+    """A command that runs within a test or a module's fixture sets up logging; what follows finds that as it was."""
     root, ours = logging.getLogger(), logging.getLogger("rmb")
     levels = root.level, ours.level
     yield
@@ -82,6 +81,16 @@ def _levels_of_logs() -> Iterator[None]:
             root.removeHandler(handler)
     root.setLevel(levels[0])
     ours.setLevel(levels[1])
+
+
+@pytest.fixture(autouse=True)
+def _logging_of_a_test() -> Iterator[None]:
+    yield from _restored_logging()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _logging_of_a_module() -> Iterator[None]:
+    yield from _restored_logging()
 
 
 @pytest_asyncio.fixture(scope="session", loop_scope="session")
