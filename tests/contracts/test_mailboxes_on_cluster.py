@@ -18,7 +18,15 @@ from relay.mailboxes.retention import Retention
 from relay.store.client import connect
 from rmb_peer.store.slots import slot_of
 from tests.contracts import test_mailboxes as contracts
-from tests.support.cluster import ClusterNode, begin_move, cluster, finish_move, shard_of, tolerate_stalls
+from tests.support.cluster import (
+    ClusterNode,
+    begin_move,
+    cluster,
+    finish_move,
+    has_one_epoch,
+    shard_of,
+    tolerate_stalls,
+)
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -88,7 +96,7 @@ async def agreed(nodes: list[ClusterNode], slot: int, owner: ClusterNode) -> boo
         ranges = await node.cluster("SLOTS")
         if not any(first <= slot <= last and primary[1] == owner.port for first, last, primary in ranges):
             return False
-    return True
+    return await has_one_epoch(nodes)
 
 
 async def by_setslot(slot: int, source: ClusterNode, target: ClusterNode) -> None:

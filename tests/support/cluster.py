@@ -165,8 +165,17 @@ async def finish_move(slot: int, source: ClusterNode, target: ClusterNode) -> No
         await node.cluster("SETSLOT", slot, "NODE", await target.cluster("MYID"))
 
 
+async def has_one_epoch(nodes: list[ClusterNode]) -> bool:
+    """Whether all know the newest epoch. A server that takes a slot before then may claim it with too low an epoch."""
+    return len({(await _info(node))["cluster_current_epoch"] for node in nodes}) == 1
+
+
+async def _info(node: ClusterNode) -> dict:
+    info = await node.client.execute_command("CLUSTER", "INFO")
+    return info if isinstance(info, dict) else dict(line.split(":", 1) for line in info.decode().split())
+
+
 async def _complete(node: ClusterNode, count: int) -> bool:
     """Whether a server knows all others and all slots."""
-    info = await node.client.execute_command("CLUSTER", "INFO")
-    fields = info if isinstance(info, dict) else dict(line.split(":", 1) for line in info.decode().split())
+    fields = await _info(node)
     return fields["cluster_state"] == "ok" and int(fields["cluster_known_nodes"]) == count
