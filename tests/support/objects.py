@@ -1,7 +1,6 @@
 """Two sides that share buckets on real S3 servers, and ask each other directly, without relays."""
 
 import asyncio
-import sqlite3
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
@@ -19,7 +18,7 @@ from rmb_peer.bridges.objects.server import ObjectServer, Offer
 from rmb_peer.bridges.objects.subscriber import BucketFollower
 from rmb_peer.bridges.objects.subscriber_db import open_subscribed
 from rmb_peer.bridges.s3.store import S3Store
-from rmb_peer.protocol.errors import NoAnswer, PeerError, RefusedByRelay
+from rmb_peer.protocol.errors import NoAnswer, OtherError, PeerError, RefusedByRelay
 from tests.support.s3 import contents
 from tests.support.waiting import until
 
@@ -55,7 +54,9 @@ class Side:
                 other.sent_bytes += len(answer)
                 return answer
             return await other.server.changes(self.twin, payload)
-        except sqlite3.ProgrammingError:  # the other side was killed while it held the question
+        except OtherError as error:
+            if "is stopping" not in error.detail:  # the other side was killed while it held the question
+                raise
             raise NoAnswer(twin, int(timeout_s)) from None
         except PeerError as error:
             raise RefusedByRelay(error.code, str(error)) from None

@@ -27,6 +27,7 @@ class Database:
         """
         make_directory(path.parent)
         self._lock = threading.Lock()
+        self._is_closed = False
         try:
             self._connection = sqlite3.connect(path, check_same_thread=False, isolation_level=None)
             self._connection.execute("PRAGMA journal_mode = WAL")
@@ -43,7 +44,7 @@ class Database:
     @contextmanager
     def change(self) -> Iterator[sqlite3.Connection]:
         """Run the block in a write transaction, which is rolled back on an exception."""
-        with self._lock:
+        with self.look():
             self._connection.execute("BEGIN IMMEDIATE")
             try:
                 yield self._connection
@@ -56,6 +57,8 @@ class Database:
     def look(self) -> Iterator[sqlite3.Connection]:
         """Give the `with` block exclusive use of the SQLite connection, for reading."""
         with self._lock:
+            if self._is_closed:  # a peer's request can arrive until the relay link is closed
+                raise OtherError("the bridge is stopping: try again later")
             yield self._connection
 
     def copy_to(self, path: Path) -> None:
@@ -66,4 +69,5 @@ class Database:
     def close(self) -> None:
         """Close the SQLite connection."""
         with self._lock:
+            self._is_closed = True
             self._connection.close()
