@@ -416,3 +416,17 @@ def test_a_release_name_with_which_a_stateful_set_would_get_no_pods_is_rejected(
 @pytest.mark.slow
 def test_deployments_take_the_longest_release_name():
     assert rendered({"relay": REDIS, "gateway": GATEWAY | REDIS}, "a" * 53)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("values", [{}, *({"relay": {"enabled": False}, p: BRIDGE} for p in ("gateway", "bridge"))])
+def test_a_release_name_with_a_dot_is_rejected(values):
+    with pytest.raises(helm.HelmError, match="use a release name that starts with a letter and has no dot"):
+        rendered(values, "shop.eu")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", ["no", "null", "123"])
+def test_a_release_name_stays_text(release):
+    """Helm renders for Kubernetes 1.36 or later here, where the name of a Service may start with a digit."""
+    assert {one["metadata"]["labels"]["app.kubernetes.io/instance"] for one in rendered({}, release)} == {release}

@@ -6,7 +6,7 @@ There is no node, so the pods are created and never started.
 from pathlib import Path
 
 from tests.deployment import image
-from tests.deployment.cluster import RESTRICTED, Cluster
+from tests.deployment.cluster import CHART, RESTRICTED, Cluster
 from tests.deployment.host import Failure
 from tests.deployment.lab import Lab
 
@@ -61,6 +61,9 @@ def run(lab: Lab) -> None:
     for part, values in too_open.items():
         install(cluster, part, {"relay": {"enabled": False}, part: values})
         rejected("violates PodSecurity", admitted, cluster, part)
+
+    lab.step("a release name that this version rejects for a Service gets the chart's advice")
+    rejected("starts with a letter", cluster.run, cluster.programs / "helm", "install", "1shop", CHART)
 
     image.copy_source(lab.folder / "earlier", EARLIER)
     for name, values in EARLIER_SHAPES.items():

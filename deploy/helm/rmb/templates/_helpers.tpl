@@ -5,7 +5,7 @@
 {{- /* Labels of a part: (dict "root" $ "part" "relay") */ -}}
 {{- define "rmb.selector" -}}
 app.kubernetes.io/name: {{ .root.Chart.Name }}
-app.kubernetes.io/instance: {{ .root.Release.Name }}
+app.kubernetes.io/instance: {{ .root.Release.Name | quote }}
 app.kubernetes.io/component: {{ .part }}
 {{- end }}
 
@@ -37,6 +37,15 @@ app.kubernetes.io/managed-by: {{ .root.Release.Service }}
 {{- define "rmb.checkSetName" -}}
 {{- if gt (len .) 52 }}
 {{- fail (printf "Kubernetes creates no pods for the StatefulSet %s, whose name has over 52 characters: use a release name of at most 40 characters" .) }}
+{{- end }}
+{{- end }}
+
+{{- /* Fails for a name that a Service cannot have. Kubernetes allows a leading digit from 1.36 on, and before with a feature gate. */ -}}
+{{- define "rmb.checkServiceName" -}}
+{{- $name := include "rmb.name" . }}
+{{- $needsLetter := and .Release.IsInstall (semverCompare "<1.36.0-0" .Capabilities.KubeVersion.Version) }}
+{{- if or (contains "." $name) (and $needsLetter (regexMatch `^\d` $name)) }}
+{{- fail (printf "the name of a Service cannot start with %s: use a release name that starts with a letter and has no dot" $name) }}
 {{- end }}
 {{- end }}
 
@@ -105,10 +114,11 @@ livenessProbe:
 {{- end }}
 
 {{- /*
-Checks the values for replicas and Redis of a part, and fails if they do not go together: (dict "root" $ "part" "relay")
+Fails for an unusable name, or if the values for replicas and Redis of a part do not go together: (dict "root" $ "part" "relay")
 `helm upgrade --reuse-values` lacks values that the installed chart did not have, so all of them may be missing.
 */ -}}
 {{- define "rmb.check" -}}
+{{- include "rmb.checkServiceName" .root }}
 {{- $values := index .root.Values .part }}
 {{- $secret := ($values.redisSecret | default dict).name }}
 {{- range $name := list "replicas" "redisReplicas" }}
