@@ -1,6 +1,7 @@
 """The Helm chart: rendered by Helm itself, valid for Kubernetes, and right for our programs."""
 
 import argparse
+import asyncio
 import os
 import re
 import subprocess
@@ -12,17 +13,19 @@ from typing import Any
 
 import pytest
 import yaml
+from redis.asyncio import Redis
 
 import rmb_peer
 from relay.commands.relay_locator import add_locator_flags, find_relay
 from relay.settings.flags import parse_arguments
 from relay.settings.location import location_of
 from rmb_peer.commands.check_config import check_bridge
+from rmb_peer.embedded.valkey import _binary
 from rmb_peer.gateway.config import load_site
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.protocol.secret import mnemonic_of
 from tests.support.command_lines import check_command_line
-from tests.support.processes import ROOT
+from tests.support.processes import ROOT, background
 
 helm = pytest.importorskip("helm_python", reason="Helm is not installed: pip install helm-python-sdk")
 CHART = ROOT / "deploy" / "helm" / "rmb"
@@ -430,3 +433,38 @@ def test_a_release_name_with_a_dot_is_rejected(values):
 def test_a_release_name_stays_text(release):
     """Helm renders for Kubernetes 1.36 or later here, where the name of a Service may start with a digit."""
     assert {one["metadata"]["labels"]["app.kubernetes.io/instance"] for one in rendered({}, release)} == {release}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "tail",
+    [b"", bytes(200_000), b"*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$9\r\nx\ny" + bytes(9), b"*1\r\n$5\r\nMULTI\r\n" + bytes(1)],
+    ids=["whole", "zeros", "in a value", "in a transaction"],
+)
+async def test_valkey_starts_after_a_power_cut_with_every_complete_command(tmp_path, tail):
+    (container,) = pod_of("valkey", {})["spec"]["containers"]
+    words = [word.replace("/data", str(tmp_path)) for word in (*container["command"], *container["args"])]
+    words += ["--port", "0", "--unixsocket", "socket"]
+    env = {"PATH": f"{Path(_binary()).parent}:{os.defpath}"}
+
+    async def push():
+        process = await asyncio.create_subprocess_exec(*words, env=env, stdout=subprocess.PIPE)
+        async with background(process), Redis(unix_socket_path=str(tmp_path / "socket")) as redis:
+            await asyncio.wait_for(process.stdout.readuntil(b"Ready to accept"), 60)
+            await redis.rpush("a", b"\n\0\0")
+            return await redis.lrange("a", 0, -1), await redis.keys()
+
+    await push()
+    (file,) = tmp_path.glob("appendonlydir/*.incr.aof")
+    file.write_bytes(file.read_bytes() + tail)
+    for count in (2, 3):
+        assert await push() == ([b"\n\0\0"] * count, [b"a"])
+
+
+@pytest.mark.slow
+def test_a_paused_gateway_has_its_volume_and_invitation_and_runs_nothing():
+    values = INVITED | {"containers": [{"name": "calc", "image": "calc"}]}
+    running = pod_of("gateway", {"gateway": values})["spec"]["containers"][0]
+    (paused,) = pod_of("gateway", {"gateway": values | {"paused": True}})["spec"]["containers"]
+    assert "rmb-peer" not in paused.pop("command")
+    assert paused == {key: running[key] for key in running if key not in ("command", "args") and "Probe" not in key}

@@ -51,7 +51,7 @@ def python() -> Path:
 
 def valkey(tag: str = "valkey/valkey:9-alpine") -> Path:
     """Return the archive of a Valkey server."""
-    names = "valkey-server valkey-cli chown id setpriv timeout"
+    names = "valkey-server valkey-cli chown id setpriv timeout sed tail od wc truncate"
 
     def fill(root: Path) -> None:
         _programs(root, image.base() / "root", names, VALKEY_ENTRY)

@@ -51,6 +51,7 @@ gateway:
   redisSecret: {name: "", key: url}  # a secret with a redis:// or redis+sentinel:// URL; give it to your services too
   redisReplicas: 0             # with redisSecret: replicas of that Redis that confirm each write (--redis-replicas)
   replicas: 1                  # with redisSecret: one pod is active, and the others are standbys
+  paused: false                # the pod runs neither the gateway nor your containers, so that you can restore its volume
   invitationSecret: {name: "", key: invitation}  # join with it; without mnemonicSecret, a new identity is kept in the volume
   mnemonicSecret: {name: "", key: mnemonic}  # kubectl create secret generic NAME --from-file=mnemonic=me.mnemonic
   relay: ""                    # without an invitation: wss://DOMAIN; by default the relay above, within the cluster

@@ -56,6 +56,9 @@ spec:
         - name: gateway
           image: {{ include "rmb.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- if .Values.gateway.paused }}
+          command: [sh, -c, "trap exit TERM; sleep infinity & wait"]
+          {{- else }}
           command: [rmb-peer]
           args:
             {{- if $external }}
@@ -78,6 +81,12 @@ spec:
             {{- range .Values.gateway.args }}
             - {{ include "rmb.text" . | quote }}
             {{- end }}
+          {{- include "rmb.liveness" . | nindent 10 }}
+          readinessProbe:
+            httpGet: {path: /readyz, port: admin}
+            periodSeconds: 10
+            timeoutSeconds: 8
+          {{- end }}
           env:
             {{- if $prepared }}
             - {name: RMB_CONFIG, value: /run/rmb-site/site}
@@ -93,11 +102,6 @@ spec:
             {{- include "rmb.extra" .Values.gateway.env | nindent 12 }}
           {{- include "rmb.envFrom" .Values.gateway | nindent 10 }}
           ports: [{name: admin, containerPort: 9090}]
-          {{- include "rmb.liveness" . | nindent 10 }}
-          readinessProbe:
-            httpGet: {path: /readyz, port: admin}
-            periodSeconds: 10
-            timeoutSeconds: 8
           resources: {{- toYaml .Values.gateway.resources | nindent 12 }}
           {{- include "rmb.container" . | nindent 10 }}
           volumeMounts:
@@ -107,8 +111,8 @@ spec:
             - {name: rmb-site, mountPath: /run/rmb-site}
             {{- end }}
             {{- include "rmb.extra" .Values.gateway.volumeMounts | nindent 12 }}
-        {{- with .Values.gateway.containers }}
-        {{- toYaml . | nindent 8 }}
+        {{- if and .Values.gateway.containers (not .Values.gateway.paused) }}
+        {{- toYaml .Values.gateway.containers | nindent 8 }}
         {{- end }}
       volumes:
         - {name: tmp, emptyDir: {}}

@@ -25,7 +25,24 @@ spec:
       containers:
         - name: valkey
           image: {{ .Values.valkey.image }}
-          command: [valkey-server]
+          # A power cut can leave zero bytes at the end of the newest file, and Valkey does not start with them. Every
+          # command ends with a line break, so the last line is then part of no complete one.
+          command:
+            - sh
+            - -c
+            - |
+              trim() {
+                manifest=/data/appendonlydir/appendonly.aof.manifest
+                [ -f $manifest ] || return
+                file=/data/appendonlydir/$(sed -n 's/^file \([^ ]*\) .* type i.*/\1/p' $manifest | tail -n 1)
+                [ "$(tail -c 1 "$file" | od -An -tx1)" = " 00" ] &&
+                  size=$(wc -c < "$file") && torn=$(tail -n 1 "$file" | wc -c) &&
+                  truncate -s $((size - torn)) "$file" &&
+                  echo "$file ended in zero bytes, as after a power cut; its last $torn bytes were removed"
+              }
+              trim
+              exec valkey-server "$@"
+            - valkey
           args:
             - --dir
             - /data
