@@ -114,6 +114,7 @@ class Campaign:
                 for flow in FLOWS
             ]
             note(f"{len(boots)} cuts, {name}: acknowledged (in flight at a cut): {', '.join(counts)}")
+        note(f"{found['torn-by-cut']} files were torn by a cut itself")
         note(f"{found['torn']} torn files, {found['socket']} stale sockets, {found['restart']} repeated starts")
         for name, count in result.excused.items():
             note(f"within the default's limits: {name}: {count}")

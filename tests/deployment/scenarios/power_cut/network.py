@@ -56,12 +56,13 @@ TAILS = {
 }
 """What an unfinished write can leave in an append-only file, for printf. The checker rejects the number -1."""
 
-# A file that ends at a page boundary may be torn already. Anything after that would be damage in its middle.
+# The cut may have torn a file already: at a page boundary, or with zero bytes. More would be damage in its middle.
 TEAR = f"""\
 cd {ROOT}
 for store in {STORES}; do
     file=$(ls -v $store/appendonlydir/*.incr.aof | tail -1)
-    if [ -s tail ] && (( $(stat -c %s $file) % 4096 )); then cat tail >> $file; echo torn; fi
+    if [ "$(tail -c2 $file | od -An -tx1)" != " 0d 0a" ]; then echo torn-by-cut
+    elif [ -s tail ] && (( $(stat -c %s $file) % 4096 )); then cat tail >> $file; echo torn; fi
 done > /run/found
 find . -type s -printf 'socket\\n' >> /run/found
 """
@@ -120,7 +121,7 @@ def wait_for(guest: Shell, services: str = SERVICES) -> None:
 
 
 def check_started(guest: Shell, *, strict: bool) -> list[str]:
-    """Check the settings in force. Return a word for each `torn` file, stale `socket` and `restart` of this boot."""
+    """Check the settings in force. Return a word for each torn file, stale socket and restart of this boot."""
     wait_for(guest)
     guest.until(f"{WORKLOAD} ready")
     ask = f"for store in {STORES}; do valkey-cli -s {ROOT}/$store/valkey.sock config get appendfsync | tail -1; done"
