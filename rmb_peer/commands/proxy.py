@@ -12,9 +12,10 @@ from rmb_peer.commands.shared.command_line import (
     make_parser,
     redis_unreachable,
 )
+from rmb_peer.commands.shared.metrics_port import MetricsUnavailable, add_metrics_flag, listen_address, serve_metrics
 from rmb_peer.monitoring.status_page.access import is_loopback_host, read_token
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.address import address_text, parse_address
+from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.quantities import read_duration, read_integer, read_size
 from rmb_peer.runtime.settings import flag_type, path_type
 from rmb_peer.store.url import normal_url
@@ -39,10 +40,12 @@ _EPILOG = """\
 examples:
   rmb-peer proxy --listen 7000
   rmb-peer proxy --listen 0.0.0.0:7000 --token-file proxy.token
+  rmb-peer proxy --listen 7001 --to lisbon/stock
 
 Call the service that the site lisbon offers with `rmb-peer serve stock --http URL`:
   curl localhost:7000/lisbon/stock/articles/17        a site name or twin id, the command, the path
   http://stock.lisbon.localhost:7000/articles/17      in a browser: each service has its own origin
+  curl localhost:7001/articles/17                     with --to: the port belongs to one service
 
 Every client calls with this site's identity. On an address other than loopback a token is required. Clients send it
 as a bearer token, as the password of any user, or in X-Rmb-Token, which clients also send to other hosts when they
@@ -66,9 +69,12 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--listen",
         metavar="[HOST:]PORT",
-        type=_address,
+        type=listen_address,
         default=str(PORT_DEFAULT),
-        help=f"address to listen on; a port alone means 127.0.0.1 (default {PORT_DEFAULT})",
+        help=f"address to listen on; a port alone means 127.0.0.1 and ::1 (default {PORT_DEFAULT})",
+    )
+    parser.add_argument(
+        "--to", metavar="SITE/COMMAND", type=_service, help="send every request to this service, with its whole path"
     )
     parser.add_argument(
         "--token-file", metavar="FILE", type=path_type, help="file with the token that every client must send"
@@ -101,6 +107,7 @@ def build_parser() -> argparse.ArgumentParser:
         default=REQUESTS_DEFAULT,
         help=f"requests that may run at the same time (default {REQUESTS_DEFAULT})",
     )
+    add_metrics_flag(parser)
     add_redis_flag(parser, replicas=True)
     add_log_flags(parser)
     return parser
@@ -109,7 +116,8 @@ def build_parser() -> argparse.ArgumentParser:
 def main(argv: list[str]) -> int:
     """Run `rmb-peer proxy` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
-    host, port = arguments.listen
+    given_host, port = arguments.listen
+    host = given_host or "127.0.0.1"
     address = address_text(host, port)
     try:
         token = read_token(arguments.token_file)
@@ -136,21 +144,33 @@ def main(argv: list[str]) -> int:
 
     setup_logging(arguments.debug, arguments.log_format)
     limits = Limits(arguments.requests_max, arguments.body_max, arguments.timeout, arguments.client_timeout)
+
+    class MeasuredProxy(Proxy):
+        async def run(self) -> None:
+            async with serve_metrics(arguments.metrics, self.metrics):
+                await super().run()
+
+    def make() -> Proxy:
+        return MeasuredProxy(
+            arguments.redis, host, port, token, limits, token_file=arguments.token_file, to=arguments.to,
+            also_ipv6=not given_host,
+        )  # fmt: skip
+
     try:
-        run_until_signalled(
-            lambda: Proxy(arguments.redis, host, port, token, limits, token_file=arguments.token_file),
-            "proxy",
-            ready=lambda proxy: proxy.listening,
-        )
+        run_until_signalled(make, "proxy", ready=lambda proxy: proxy.listening)
+    except MetricsUnavailable as error:
+        complain(PROG, str(error))
+        return EXIT_FAILED
     except OSError as error:
         complain(PROG, f"cannot listen on {address}: {error.strerror}. Choose another address with --listen")
         return EXIT_FAILED
     return EXIT_OK
 
 
-def _address(text: str) -> tuple[str, int]:
+def _service(text: str) -> tuple[int | str, str]:
+    from rmb_peer.http.proxy.routes import parse_service
+
     try:
-        host, port = parse_address(f":{text}" if text.isdigit() else text)
+        return parse_service(text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
-    return host or "127.0.0.1", port

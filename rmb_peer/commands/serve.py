@@ -19,14 +19,16 @@ from rmb_peer.commands.shared.command_line import (
     make_parser,
     redis_unreachable,
 )
+from rmb_peer.commands.shared.metrics_port import MetricsUnavailable, add_metrics_flag, serve_metrics
 from rmb_peer.queues.lease_settings import LEASE_S_DEFAULT, LEASE_S_MAX, LEASE_S_MIN, RETRIES_DEFAULT, RETRIES_MAX
 from rmb_peer.runtime.executable import obstacle
 from rmb_peer.runtime.quantities import read_duration, read_integer, read_size
-from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.settings import flag_type, path_type
 from rmb_peer.store.url import normal_url, public_url
 
 if TYPE_CHECKING:
     from rmb_peer.http.base_url import BaseUrl
+    from rmb_peer.monitoring.request_counts import RequestCounts
     from rmb_peer.sdk.service import Service
 
 PROG = "rmb-peer serve"
@@ -54,6 +56,8 @@ examples:
   rmb-peer serve weather --schema application/json -- python3 weather.py
   rmb-peer serve log.follow --stream --workers 8 -- tail -f /var/log/app.log
   rmb-peer serve stock --http http://localhost:8000
+  rmb-peer serve files --http http://localhost:8333 --host caller
+  rmb-peer serve wiki --http http://localhost --unix-socket /run/wiki.sock
 
 With --http, each request is forwarded to that base URL and can reach nothing outside it; callers use rmb-peer proxy.
 The service gets the verified caller in the headers X-Rmb-Source and X-Rmb-Source-Name. Errors: 400 invalid request or
@@ -90,7 +94,7 @@ get error 503. Streams that continue for 10 s after the first signal get error 5
 
 exit codes:
   0  stopped by a signal, all dequeued requests were completed
-  1  stopped by a second signal, or the Redis URL cannot be used
+  1  stopped by a second signal, or the Redis URL or the address of --metrics cannot be used
   2  wrong usage
 limits: {WORKERS_MAX} workers, {OUTPUT_BYTES_MAX} bytes of output
 """
@@ -103,6 +107,24 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument("command", metavar="COMMAND", type=_command, help="the command to handle")
     parser.add_argument(
         "--http", metavar="URL", type=_base_url, help="forward requests to the HTTP service at this URL"
+    )
+    parser.add_argument(
+        "--host",
+        metavar="caller|NAME",
+        type=_host,
+        help="with --http: the Host header that the service gets: the client's, or this name, which TLS then uses too "
+        "(default: the host of the URL)",
+    )
+    parser.add_argument(
+        "--unix-socket", metavar="PATH", type=path_type, help="with --http: connect to this socket, without TLS"
+    )
+    parser.add_argument(
+        "--pin",
+        metavar="sha256/BASE64",
+        type=_pin,
+        action="append",
+        default=[],
+        help="with --http: accept the service by this TLS key instead of a CA; may be repeated",
     )
     parser.add_argument(
         "--workers",
@@ -161,6 +183,7 @@ def build_parser() -> argparse.ArgumentParser:
         default=[],
         help="pass this variable to the program even if it holds a secret, such as RMB_REDIS with a password",
     )
+    add_metrics_flag(parser)
     add_redis_flag(parser, replicas=True)
     add_log_flags(parser)
     return parser
@@ -174,10 +197,17 @@ def parse_arguments(argv: list[str]) -> tuple[argparse.Namespace, list[str]]:
     if arguments.http is not None:
         if program or arguments.schema or arguments.pass_variable or arguments.stream:
             parser.error("--http cannot be combined with a program, --schema, --pass-variable or --stream")
+        is_tls = arguments.http.origin.startswith("https:")
+        if arguments.pin and not is_tls:
+            parser.error("--pin needs an https:// URL")
+        if arguments.unix_socket and is_tls:
+            parser.error("--unix-socket needs an http:// URL")
     elif not program:
         parser.error("specify the program to run: -- PROGRAM [ARGS...], or an HTTP service: --http URL")
     elif arguments.spare_workers is not None:
         parser.error("--spare-workers needs --http")
+    elif arguments.host or arguments.unix_socket or arguments.pin:
+        parser.error("--host, --unix-socket and --pin need --http")
     return arguments, program
 
 
@@ -212,24 +242,29 @@ def _check_program(name: str) -> bool:
     return True
 
 
-def _http_service(arguments: argparse.Namespace) -> "Service":
+def _http_service(arguments: argparse.Namespace, counts: "RequestCounts") -> "Service":
+    from dataclasses import replace
+
     from rmb_peer.http.service import HttpService
 
+    base = replace(arguments.http, host=arguments.host)
     return HttpService(
-        arguments.redis, arguments.command, arguments.http, workers=arguments.workers, timeout_s=arguments.timeout,
+        arguments.redis, arguments.command, base, workers=arguments.workers, timeout_s=arguments.timeout,
         whole_bytes_max=arguments.output_max, lease_s=arguments.lease, retries=arguments.retries,
-        description=arguments.description, spare_workers=arguments.spare_workers,
+        description=arguments.description, spare_workers=arguments.spare_workers, unix_socket=arguments.unix_socket,
+        pins=arguments.pin, counts=counts,
     )  # fmt: skip
 
 
-def _program_service(arguments: argparse.Namespace, program: list[str]) -> "Service":
+def _program_service(arguments: argparse.Namespace, program: list[str], counts: "RequestCounts") -> "Service":
     from rmb_peer.commands.serving.handler import ProgramHandler
     from rmb_peer.sdk.service import Service
 
     service = Service(arguments.redis, lease_s=arguments.lease, retries=arguments.retries)
     handler = ProgramHandler(
-        program, arguments.timeout, arguments.output_max, arguments.schema, arguments.pass_variable, arguments.stream
-    )
+        program, arguments.timeout, arguments.output_max, arguments.schema, arguments.pass_variable, arguments.stream,
+        counts=counts,
+    )  # fmt: skip
     service.add(arguments.command, handler, concurrency=arguments.workers, description=arguments.description)
     return service
 
@@ -237,16 +272,29 @@ def _program_service(arguments: argparse.Namespace, program: list[str]) -> "Serv
 def _serve(arguments: argparse.Namespace, program: list[str]) -> int:
     import asyncio
 
+    from rmb_peer.monitoring.request_counts import RequestCounts
     from rmb_peer.queues.keys import command_list
     from rmb_peer.runtime.logs import event, get_logger
     from rmb_peer.runtime.service_manager import READY, send_keepalives, tell
 
     normal_url(arguments.redis)  # validate the URL before logging "serving"
-    service = _program_service(arguments, program) if program else _http_service(arguments)
-    keepalives = []  # the event loop cancels the task when it ends
+    counts = RequestCounts()
+    service = _program_service(arguments, program, counts) if program else _http_service(arguments, counts)
+    tasks = []  # the event loop cancels them when it ends
+
+    async def export_metrics() -> None:
+        try:
+            async with serve_metrics(arguments.metrics, lambda: _metrics(counts, arguments.workers)):
+                await asyncio.Event().wait()
+        except MetricsUnavailable as error:
+            complain(PROG, str(error))
+            service.aborted = True  # for the exit code
+            service.stop()
 
     def begun() -> None:
-        keepalives.append(asyncio.create_task(send_keepalives()))
+        tasks.append(asyncio.create_task(send_keepalives()))
+        if arguments.metrics is not None:
+            tasks.append(asyncio.create_task(export_metrics()))
         tell(READY)  # also without Redis, in which the requests wait
         event(
             get_logger("serve"), logging.INFO, "serving", command=arguments.command,
@@ -256,6 +304,37 @@ def _serve(arguments: argparse.Namespace, program: list[str]) -> int:
 
     service.run(begun)
     return EXIT_FAILED if service.aborted else EXIT_OK
+
+
+def _metrics(counts: "RequestCounts", workers: int) -> list[str]:
+    from rmb_peer.monitoring.prometheus import family
+    from rmb_peer.monitoring.request_counts import by_code
+
+    return [
+        *family("serve_requests_total", "counter", "Requests that were started.", [({}, counts.started)]),
+        *family("serve_responses_total", "counter", "Responses of the HTTP service.", by_code(counts.responses)),
+        *family("serve_errors_total", "counter", "Requests that failed, by error code.", by_code(counts.errors)),
+        *family("serve_requests_running", "gauge", "Requests in progress.", [({}, counts.running)]),
+        *family("serve_workers", "gauge", "The value of --workers.", [({}, workers)]),
+    ]
+
+
+def _host(text: str) -> str:
+    from rmb_peer.http.messages import is_host
+
+    if not is_host(text):
+        raise argparse.ArgumentTypeError(
+            "expected `caller`, or a name with an optional port, such as stock.example.com"
+        )
+    return text
+
+
+def _pin(text: str) -> str:
+    from rmb_peer.protocol.tls_pins import is_pin
+
+    if not is_pin(text):
+        raise argparse.ArgumentTypeError("expected sha256/ and 44 characters of base64")
+    return text
 
 
 def _base_url(text: str) -> "BaseUrl":

@@ -3,8 +3,8 @@
 import base64
 import re
 import unicodedata
-from dataclasses import dataclass, field
-from urllib.parse import quote, unquote_to_bytes, urlsplit
+from dataclasses import dataclass, field, replace
+from urllib.parse import quote, unquote_to_bytes, urljoin, urlsplit
 
 from rmb_peer.http.messages import (
     SOURCE_HEADER,
@@ -15,7 +15,10 @@ from rmb_peer.http.messages import (
     normal_name,
     request_headers,
 )
-from rmb_peer.http.references import with_references
+from rmb_peer.http.references import is_local_name, with_references, with_urls
+
+CALLER = "caller"
+"""The value of `BaseUrl.host` with which the service gets the `Host` that the client sent."""
 
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 _REJECTED_METHODS = ("CONNECT", "TRACE", "TRACK")  # a tunnel; the others would echo the credentials of the base URL
@@ -39,8 +42,12 @@ _COPY_SOURCE_HEADER = re.compile(r"x-[a-z]+-copy-source|x-copy-from")
 
 _DECODINGS_MAX = 4
 _UNICODE_ESCAPE = re.compile(rb"%u([0-9a-f]{4})", re.I)
-_OVERLONG_UTF8 = re.compile(rb"[\xc0\xc1][\x80-\xbf]|\xe0[\x80-\x9f][\x80-\xbf]|\xf0[\x80-\x8f][\x80-\xbf]")
-_ESCAPE_ROUTE = re.compile(r"^//|[\\\x00-\x1f\x7f]|/ *\.\.[. ]*(?:$|[/;?#])")
+_OVERLONG_UTF8 = re.compile(rb"[\xc0\xc1][\x80-\xbf]|\xe0[\x80-\x9f][\x80-\xbf]|\xf0[\x80-\x8f][\x80-\xbf]{2}")
+_SECOND_BYTE_BACKSLASH = re.compile(rb"(?<=[\x81-\xfe])\\")  # half of a character in GBK or Shift JIS
+_CONTROL = re.compile(r"[\x00-\x1f\x7f]")
+_ESCAPE_ROUTE = re.compile(r"^//|\\|/ *\.\.[. ]*(?:$|[/;?#])")
+_ABOVE_ROOT = re.compile(rb"^/[/\\]|[/\\]\.\.(?:$|[/\\])|[\x00\r\n]")
+_COOKIE_PATH = re.compile(r"(;\s*path\s*=\s*)([^;\s]*)", re.I)
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,11 +58,13 @@ class BaseUrl:
         origin: scheme, host and port.
         path: percent-encoded, without a trailing slash.
         authorization: the `Authorization` header for the URL's user and password, if it has them.
+        host: the `Host` that the service gets in place of the URL's, or `CALLER`.
     """
 
     origin: str
     path: str
     authorization: str | None = field(default=None, repr=False)
+    host: str | None = field(default=None, kw_only=True)
 
     def __str__(self) -> str:
         return self.origin + self.path
@@ -90,50 +99,128 @@ class BaseUrl:
         method = request.method.upper()
         if method in _REJECTED_METHODS:
             raise BadHttpMessage(f"the method {method} is not allowed")
-        if _may_escape(request.target.partition("?")[0]):
+        path = request.target.partition("?")[0]
+        if self._may_leave(path):
             raise BadHttpMessage(
                 'the path must not contain "..", a backslash, a control character or a leading "//", in any encoding'
             )
-        own = {SOURCE_HEADER: str(twin), SOURCE_NAME_HEADER: name, "Authorization": self.authorization}
+        host = request.host if self.host == CALLER else self.host
+        origin = self._origin_for(host)
+        if request.origin in (f"http://{host}", f"https://{host}"):
+            origin = request.origin  # it has `https` behind a reverse proxy with TLS
+        own = {
+            "Host": host, "Origin": request.origin and origin, SOURCE_HEADER: str(twin), SOURCE_NAME_HEADER: name,
+            "Authorization": self.authorization,
+        }  # fmt: skip
+        replaced = {key.lower() for key, value in own.items() if value}
+        sent = with_references(method, request_headers(request.headers), lambda url: self._upstream_url(url, host))
         carried = tuple(
-            (key, value)
-            for key, value in with_references(method, request_headers(request.headers), self._upstream_url)
-            if not _TRUSTED_HEADER.fullmatch(normal_name(key))
-            and not (self.authorization and key.lower() == "authorization")
+            (key, self._referer(value, request, origin) if key.lower() == "referer" else value)
+            for key, value in sent
+            if not _TRUSTED_HEADER.fullmatch(normal_name(key)) and key.lower() not in replaced
         )
         for key, value in carried if self.path else ():
             if _COPY_SOURCE_HEADER.fullmatch(normal_name(key)):
-                path = "/" + value.removeprefix("/")
-                if not path.startswith(self.path + "/") or _may_escape(path):
+                source = "/" + value.removeprefix("/")
+                if not source.startswith(self.path + "/") or _may_escape(source):
                     raise BadHttpMessage("the source of the copy is outside the base URL")
         headers = (*carried, *((key, value) for key, value in own.items() if value))
-        return HttpRequest(method, self.path + request.target, headers, request.body, client=request.client)
+        target = self.path + (request.target[1:] if self.path and request.bare and path == "/" else request.target)
+        return HttpRequest(method, target, headers, request.body, client=request.client, host=host)
 
-    def _upstream_url(self, reference: str) -> str:
+    def without_slash(self, upstream: HttpRequest, status: int, location: str) -> HttpRequest | None:
+        """Return the request to send next if a response only redirects from `PATH/` to the base URL itself.
+
+        A client cannot follow this redirect, because the target `/` stands for both.
+        """
+        path, mark, query = upstream.target.partition("?")
+        repeats = status in (307, 308) or (status in (301, 302) and upstream.method in ("GET", "HEAD"))
+        if repeats and self.path and path == self.path + "/":
+            target = self.path + mark + query
+            if self._own_path(location, upstream.host, upstream.target) == target:
+                return replace(upstream, target=target)
+        return None
+
+    def with_relative_locations(self, headers: Headers, *, upstream: HttpRequest | None = None) -> Headers:
+        """Rewrite each URL inside the base URL to the target that a caller would use for it, and each cookie's `Path`.
+
+        A URL outside it is removed if it would lead the caller to a wrong resource. `upstream` is the request that
+        these headers respond to.
+        """
+        host, target = (None, None) if upstream is None else (upstream.host, upstream.target)
+
+        def translate(url: str) -> str | None:
+            if (path := self._own_path(url, host, target)) is None:
+                return url
+            if (inside := self._target_of(path)) is not None:
+                return inside
+            return url if _origin(url) == self.origin and not _is_local(self.origin) else None
+
+        translated = (
+            (name, self._cookie(value) if name.lower() == "set-cookie" else with_urls(name, value, translate))
+            for name, value in headers
+        )
+        return tuple((name, value) for name, value in translated if value is not None)
+
+    def _may_leave(self, path: str) -> bool:
+        return _may_escape(path) if self.path else _ABOVE_ROOT.search(unquote_to_bytes(path)) is not None
+
+    def _origin_for(self, host: str | None) -> str:
+        """Return the origin that the service takes for its own if it gets this `Host`."""
+        return self.origin if host is None else f"{self.origin.partition(':')[0]}://{host}"
+
+    def _referer(self, url: str, request: HttpRequest, origin: str) -> str:
+        for scheme in ("http", "https") if request.host else ():
+            if url.startswith(start := f"{scheme}://{request.host}{request.prefix}/"):
+                return f"{origin}{self.path}/{url.removeprefix(start)}"
+        return url
+
+    def _cookie(self, value: str) -> str:
+        return _COOKIE_PATH.sub(lambda it: it[1] + (self._target_of(it[2]) or it[2]), value) if self.path else value
+
+    def _upstream_url(self, reference: str, host: str | None) -> str:
         """Return the service's URL for a caller's target, or for a URL that is inside the base URL already."""
-        target = self._target_of(reference) if _origin(reference) == self.origin else reference
-        if not target.startswith("/") or _may_escape(target):
+        target = self._target_of(_path_of(reference)) if _origin(reference) == self.origin else reference
+        if target is None or not target.startswith("/") or self._may_leave(target):
             raise BadHttpMessage(
                 'Destination and If must name a path of this service, without ".." in any encoding; '
                 "a URL in them needs a current proxy, and the host and port that the proxy gets in Host"
             )
-        return f"{self}{target}"
+        return self._origin_for(host) + self.path + target
 
-    def with_relative_locations(self, headers: Headers) -> Headers:
-        """Rewrite each `Location` inside the base URL to the target that a caller would use for it."""
-        return tuple(
-            (name, self._target_of(value) if name.lower() in ("location", "content-location") else value)
-            for name, value in headers
-        )
+    def _own_path(self, url: str, host: str | None, target: str | None) -> str | None:
+        """Return the path, query and fragment of a URL that names the service's server and may need translation."""
+        if url.startswith("//"):
+            url = f"{self.origin.partition(':')[0]}:{url}"
+        if (origin := _origin(url)) is not None:
+            is_own = origin in (self.origin, _origin(self._origin_for(host))) or _are_aliases(origin, self.origin)
+            return _path_of(url) if is_own else None
+        if url.startswith("/") and not (self.path and target is not None and "/.." in url):
+            return url
+        if self.path and target is not None and not re.match(r"[^/?#]*:|#|\s|$", url):
+            return _path_of(urljoin(self.origin + target, url.replace("\t", "%09")))
+        return None
 
-    def _target_of(self, location: str) -> str:
-        rest = location
-        if _origin(location) == self.origin:
-            rest = re.sub(r"^[^/]*//[^/?#]*/?", "/", location)
-        if not rest.startswith("/") or not re.match(re.escape(self.path) + r"($|[/?#])", rest):
-            return location
-        target = "/" + rest.removeprefix(self.path).removeprefix("/")
-        return location if target.startswith(("//", "/\\")) else target  # a browser would read these as a host
+    def _target_of(self, path: str) -> str | None:
+        if not re.match(re.escape(self.path) + r"($|[/?#])", path):
+            return None
+        target = "/" + path.removeprefix(self.path).removeprefix("/")
+        return None if target.startswith(("//", "/\\")) else target  # a browser would read these as a host
+
+
+def _path_of(url: str) -> str:
+    return re.sub(r"^[^/]*//[^/?#]*/?", "/", url)
+
+
+def _is_local(origin: str) -> bool:
+    return is_local_name(urlsplit(origin).hostname or "")
+
+
+def _are_aliases(one: str, other: str) -> bool:
+    """Return whether two origins name the same port of this machine. Names under `localhost` are a proxy's."""
+    first, second = urlsplit(one), urlsplit(other)
+    is_same_port = (first.scheme, first.port) == (second.scheme, second.port)
+    return is_same_port and _is_local(one) and _is_local(other) and ".localhost" not in one
 
 
 def _origin(url: str) -> str | None:
@@ -155,9 +242,13 @@ def _may_escape(path: str) -> bool:
     Servers differ: some decode twice, accept `%u002e` or overlong UTF-8, normalise Unicode, or ignore `;parameters`.
     """
     data = path.encode()
-    for _ in range(_DECODINGS_MAX + 1):
-        text = unicodedata.normalize("NFKC", data.decode(errors="replace"))
-        if _OVERLONG_UTF8.search(data) or _ESCAPE_ROUTE.search(text):
+    for decodings in range(_DECODINGS_MAX + 1):
+        plain = _OVERLONG_UTF8.sub(lambda it: chr((it[0][-2] & 0x3F) << 6 | it[0][-1] & 0x3F).encode(), data)
+        text = _SECOND_BYTE_BACKSLASH.sub(b"/", plain).decode(errors="replace")
+        text = unicodedata.normalize("NFKC", text.replace("\N{HORIZONTAL ELLIPSIS}", "_"))
+        if decodings <= 1 and _CONTROL.search(data.decode("latin-1")):
+            return True
+        if any(_ESCAPE_ROUTE.search(_CONTROL.sub(instead, text)) for instead in ("", "/")):  # ignored, or the end
             return True
         unescaped = _UNICODE_ESCAPE.sub(lambda found: chr(int(found[1], 16)).encode(errors="replace"), text.encode())
         decoded = unquote_to_bytes(unescaped)

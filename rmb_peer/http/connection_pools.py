@@ -1,10 +1,12 @@
 """The connections to an offered HTTP service. Callers never share one, because a login may be bound to it."""
 
 import asyncio
+import ssl
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from pathlib import Path
 
 import aiohttp
 
@@ -31,8 +33,15 @@ class _Pool:
 class ConnectionPools:
     """One pool for each caller, and one for each of its clients that has sent a login such as NTLM."""
 
-    def __init__(self, idle_s: float, read_bytes: int) -> None:
-        """Keep connections for `idle_s` after their last request, with read buffers of `read_bytes`."""
+    def __init__(
+        self, idle_s: float, read_bytes: int, *, unix_socket: Path | None = None, tls: ssl.SSLContext | None = None
+    ) -> None:
+        """Keep connections for `idle_s` after their last request, with read buffers of `read_bytes`.
+
+        They go to `unix_socket` if it is given. `tls` replaces the default check of a certificate.
+        """
+        self._unix_socket = unix_socket
+        self._tls = tls
         self._idle_s = idle_s
         self._read_bytes = read_bytes
         self._pools: dict[_Owner, _Pool] = {}
@@ -84,7 +93,9 @@ class ConnectionPools:
 
     def _new_session(self, idle_s: float) -> aiohttp.ClientSession:
         return aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(limit=0, keepalive_timeout=idle_s),
+            connector=aiohttp.TCPConnector(limit=0, keepalive_timeout=idle_s, ssl=self._tls or True)
+            if self._unix_socket is None
+            else aiohttp.UnixConnector(str(self._unix_socket), limit=0, keepalive_timeout=idle_s),
             cookie_jar=aiohttp.DummyCookieJar(),
             skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
             auto_decompress=False,

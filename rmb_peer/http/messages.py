@@ -30,6 +30,7 @@ _HOP_BY_HOP = frozenset({
 _SET_BY_SENDER = frozenset({"host", "content-length", "expect"})
 _TOKEN = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")
 _TARGET = re.compile(r"/[\x21\x22\x24-\x7e]*")  # visible ASCII without "#"
+_HOST = re.compile(r"([a-z0-9._-]+|\[[0-9a-f:.]+\])(:[0-9]{1,5})?", re.I | re.ASCII)
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 _NOT_ALPHANUMERIC = re.compile(r"[^a-z0-9]")
 
@@ -42,7 +43,12 @@ class BadHttpMessage(ValueError):
 class HttpRequest:
     """An HTTP request. `target` is the path and query, percent-encoded as in a request line.
 
-    `client` identifies the connection on which a proxy has received the request.
+    Attributes:
+        client: identifies the connection on which a proxy has received the request.
+        host: the `Host` that the proxy has received.
+        prefix: the part of the client's path that the proxy has removed.
+        origin: the client's `Origin`, which the proxy has found to be its own.
+        bare: the client's path ended with the prefix, so that the slash in `target` was added.
     """
 
     method: str
@@ -50,28 +56,35 @@ class HttpRequest:
     headers: Headers = ()
     body: bytes = b""
     client: str | None = field(default=None, kw_only=True)
+    host: str | None = field(default=None, kw_only=True)
+    prefix: str = field(default="", kw_only=True)
+    origin: str | None = field(default=None, kw_only=True)
+    bare: bool = field(default=False, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
 class HttpResponse:
-    """An HTTP response, or the first part of a streamed one."""
+    """An HTTP response, or the first part of a streamed one. `reason` is the phrase after the status."""
 
     status: int
     headers: Headers = ()
     body: bytes = b""
+    reason: str | None = field(default=None, kw_only=True, compare=False)
 
 
 def encode_request(request: HttpRequest) -> bytes:
     """Return the payload for a request."""
     head = {"method": request.method, "target": request.target, "headers": request.headers}
-    if request.client is not None:
-        head["client"] = request.client
+    head |= {key: value for key in ("client", "host", "prefix", "origin", "bare") if (value := getattr(request, key))}
     return orjson.dumps(head) + b"\n" + request.body
 
 
 def encode_response(response: HttpResponse) -> bytes:
     """Return the payload for a response, or for its first part."""
-    return orjson.dumps({"status": response.status, "headers": response.headers}) + b"\n" + response.body
+    head: dict[str, object] = {"status": response.status, "headers": response.headers}
+    if response.reason:
+        head["reason"] = response.reason
+    return orjson.dumps(head) + b"\n" + response.body
 
 
 def decode_request(payload: bytes) -> HttpRequest:
@@ -86,8 +99,14 @@ def decode_request(payload: bytes) -> HttpRequest:
         raise BadHttpMessage('`method` must be an HTTP method, such as "GET"')
     if not isinstance(target, str) or not _TARGET.fullmatch(target):
         raise BadHttpMessage('`target` must be a percent-encoded path that starts with "/", with an optional query')
-    client = head.get("client")
-    return HttpRequest(method, target, _headers(head), body, client=client if isinstance(client, str) else None)
+    host = _optional_text(head, "host")
+    if host is not None and not is_host(host):
+        raise BadHttpMessage("`host` must be a host name or address, with an optional port")
+    return HttpRequest(
+        method, target, _headers(head), body, client=_optional_text(head, "client"), host=host,
+        prefix=_optional_text(head, "prefix") or "", origin=_optional_text(head, "origin"),
+        bare=head.get("bare") is True,
+    )  # fmt: skip
 
 
 def decode_response(payload: bytes) -> HttpResponse:
@@ -100,7 +119,12 @@ def decode_response(payload: bytes) -> HttpResponse:
     status = head.get("status")
     if not isinstance(status, int) or not 200 <= status <= 999:
         raise BadHttpMessage("`status` must be a final HTTP status, from 200 to 999")
-    return HttpResponse(status, _headers(head), body)
+    return HttpResponse(status, _headers(head), body, reason=_optional_text(head, "reason"))
+
+
+def is_host(text: str) -> bool:
+    """Return whether `text` is a valid value for the header `Host`."""
+    return _HOST.fullmatch(text) is not None
 
 
 def read_headers(raw: Iterable[tuple[bytes, bytes]]) -> Headers:
@@ -156,6 +180,11 @@ def _split(payload: bytes) -> tuple[dict[str, Any], bytes]:
     if not isinstance(head, dict):
         raise BadHttpMessage("the first line must be a JSON object")
     return head, body
+
+
+def _optional_text(head: dict[str, Any], key: str) -> str | None:
+    value = head.get(key)
+    return value if isinstance(value, str) and not _CONTROL.search(value) else None
 
 
 def _headers(head: dict[str, Any]) -> Headers:

@@ -1,5 +1,6 @@
-"""The request headers that name a second resource: WebDAV's `Destination` and `If` (RFC 4918, 10). No I/O."""
+"""The headers that contain URLs: WebDAV's in a request (RFC 4918, 10), redirects and links in a response. No I/O."""
 
+import ipaddress
 import re
 from collections.abc import Callable
 
@@ -8,6 +9,9 @@ from rmb_peer.http.messages import BadHttpMessage, Headers
 _CONDITIONS = r"\((?:not|[ \t]|<[^<>()\s]*>|\[[^\[\]<>]*\])*\)"
 _IF_ITEM = re.compile(rf"{_CONDITIONS}|<([^<>\s]*)>", re.I)
 _NO_URL = re.compile(r"[\w ,-]*")
+_LINK = re.compile(r'<([^<>]*)>((?:"(?:\\.|[^"\\])*+"?|[^",<])*+)')
+_REFRESH = re.compile(r"""([\d.]++[\s;,]++(?:url\s*=\s*)?+)(['"]?)(.+?)\2""", re.I)
+_NUMERIC_HOST = re.compile(r"((0x[0-9a-f]*|[0-9]+)(\.|$))+")
 
 
 def with_references(method: str, headers: Headers, translate: Callable[[str], str]) -> Headers:
@@ -27,3 +31,32 @@ def with_references(method: str, headers: Headers, translate: Callable[[str], st
         else:
             result.append((name, value))
     return tuple(result)
+
+
+def with_urls(name: str, value: str, translate: Callable[[str], str | None]) -> str | None:
+    """Return a response header's value with each URL translated, or `None` if nothing is left of it.
+
+    A URL for which `translate` returns `None` is removed.
+    """
+    match name.lower():
+        case "location" | "content-location":
+            return translate(value)
+        case "refresh" if found := _REFRESH.fullmatch(value):
+            url = translate(found[3])
+            return None if url is None else f"{found[1]}{found[2]}{url}{found[2]}"
+        case "link" if links := _LINK.findall(value):
+            translated = [(translate(url), parameters) for url, parameters in links]
+            if translated != links:
+                return ", ".join(f"<{url}>{parameters}" for url, parameters in translated if url is not None) or None
+    return value
+
+
+def is_local_name(name: str) -> bool:
+    """Return whether a client may take a lower-case host name, without brackets or port, for its own machine."""
+    name = name.rstrip(".")
+    try:
+        address = ipaddress.ip_address(name)
+    except ValueError:  # `127.1` and `0x7f000001` are addresses too
+        return f".{name}".endswith(".localhost") or _NUMERIC_HOST.fullmatch(name) is not None
+    address = getattr(address, "ipv4_mapped", None) or address
+    return address.is_loopback or address.is_unspecified

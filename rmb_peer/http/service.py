@@ -4,17 +4,22 @@ import asyncio
 import logging
 import math
 import os
+import re
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Collection, Coroutine, Iterator
 from contextlib import aclosing, contextmanager, suppress
+from dataclasses import replace
+from pathlib import Path
 
 import aiohttp
 from aiohttp.http import HttpProcessingError
 from yarl import URL
 
-from rmb_peer.http.base_url import BaseUrl
+from rmb_peer.http.base_url import CALLER, BaseUrl
 from rmb_peer.http.connection_pools import ConnectionPools
 from rmb_peer.http.messages import (
+    HEAD_BYTES_MAX,
+    HEADERS_MAX,
     SCHEMA,
     BadHttpMessage,
     Headers,
@@ -25,8 +30,10 @@ from rmb_peer.http.messages import (
     read_headers,
     response_headers,
 )
+from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.relay_trust import PinMismatch, pinned_context
 from rmb_peer.runtime.server import collect_seldom, event_loop_factory
 from rmb_peer.sdk.errors import BAD_REQUEST, TOOK_TOO_LONG, ServiceError
 from rmb_peer.sdk.handling import Request
@@ -53,6 +60,8 @@ HEARTBEAT_S_MIN, HEARTBEAT_S_MAX = 0.5, 10.0
 
 BAD_GATEWAY = 502
 
+_WRONG_NAME = (62, 64)  # the X.509 errors for another host name and another IP address
+
 _LOG = get_logger("serve")
 
 
@@ -72,6 +81,9 @@ class HttpService(Service):
         retries: int,
         description: str | None = None,
         spare_workers: int | None = None,
+        unix_socket: Path | None = None,
+        pins: Collection[str] = (),
+        counts: RequestCounts | None = None,
     ) -> None:
         """Configure the service.
 
@@ -87,13 +99,21 @@ class HttpService(Service):
             description: as in `Service.add`.
             spare_workers: further workers for twins with few running requests. The default is a quarter of `workers`,
                 rounded up; with a single worker it is 0, so that requests never overlap.
+            unix_socket: where to connect, in place of the host and port of `base`.
+            pins: the TLS keys by which the server is accepted, in place of a CA.
+            counts: where requests are counted.
         """
         super().__init__(redis_url, lease_s=lease_s, retries=retries)
         self._base = base
         self._origin = URL(base.origin)
         self._timeout_s = timeout_s
         self._whole_bytes_max = whole_bytes_max
-        self._pools = ConnectionPools(IDLE_CONNECTION_S, PART_BYTES)
+        self._counts = counts or RequestCounts()
+        self._tls_name = None
+        if base.host and base.host != CALLER and self._origin.scheme == "https":
+            self._tls_name = re.sub(r":[0-9]+$", "", base.host).strip("[]")
+        tls = pinned_context(base.origin, set(pins)) if pins else None
+        self._pools = ConnectionPools(IDLE_CONNECTION_S, PART_BYTES, unix_socket=unix_socket, tls=tls)
         if spare_workers is None:
             spare_workers = 0 if workers == 1 else math.ceil(workers / 4)
         self._spare_workers = spare_workers
@@ -119,28 +139,27 @@ class HttpService(Service):
 
     async def _exchange(self, request: Request) -> AsyncGenerator[tuple[bytes, bool], None]:
         """Yield each part, and whether more may follow. Closing the generator closes an unfinished connection."""
-        with self._service_errors(request):
+        with self._counts.request(), self._service_errors(request):
             deadline = asyncio.get_running_loop().time() + self._timeout_s
             upstream = self._base.upstream_request(decode_request(request.payload), request.twin, request.source_name)
             async with (
                 self._pools.session(request.source, upstream) as session,
                 await self._send(session, upstream, deadline) as response,
             ):
-                if response.status < 200:
-                    raise ServiceError(BAD_GATEWAY, "the HTTP service switched protocols, which is not supported")
-                headers = self._base.with_relative_locations(response_headers(read_headers(response.raw_headers)))
+                head = self._head_of(response, upstream)
+                self._counts.responses[head.status] += 1
                 content = response.content
                 if response.content_type == "text/event-stream" and not content.is_eof():
                     if not request.stream:
                         raise ServiceError(BAD_GATEWAY, _NO_STREAM.format("an event stream"))
-                    yield encode_response(HttpResponse(response.status, headers)), True
+                    yield encode_response(head), True
                     interval_s = min(max((request.ends_at_s - time.time()) / 3, HEARTBEAT_S_MIN), HEARTBEAT_S_MAX)
                     while not _complete(content):
                         yield await _read_for(content, interval_s), True
                     return
                 async with asyncio.timeout_at(deadline):
                     body = await (self._first_bytes(response) if request.stream else self._whole_body(content))
-                yield encode_response(HttpResponse(response.status, headers, body)), not _complete(content)
+                yield encode_response(replace(head, body=body)), not _complete(content)
                 while True:
                     async with asyncio.timeout(self._timeout_s):
                         body = await content.read(PART_BYTES)
@@ -152,14 +171,45 @@ class HttpService(Service):
         self, session: aiohttp.ClientSession, upstream: HttpRequest, deadline: float
     ) -> aiohttp.ClientResponse:
         """Send the request. If the connection breaks, aiohttp repeats it once, and only for an idempotent method."""
-        async with asyncio.timeout_at(deadline):
+
+        async def send(request: HttpRequest) -> aiohttp.ClientResponse:
             return await session.request(
-                upstream.method,
-                self._origin.with_path(upstream.target, encoded=True),  # with the query, which then is not normalised
-                headers=_one_spelling(upstream.headers),
-                data=upstream.body or None,
+                request.method,
+                self._origin.with_path(request.target, encoded=True),  # with the query, which then is not normalised
+                headers=_one_spelling(request.headers),
+                data=request.body or None,
                 allow_redirects=False,
+                server_hostname=self._tls_name,
             )
+
+        async with asyncio.timeout_at(deadline):
+            response = await send(upstream)
+            if again := self._base.without_slash(upstream, response.status, response.headers.get("Location", "")):
+                response.release()
+                return await send(again)
+            return response
+
+    def _head_of(self, response: aiohttp.ClientResponse, upstream: HttpRequest) -> HttpResponse:
+        """Return the response for the caller, without its body."""
+        if response.status < 200:
+            raise ServiceError(BAD_GATEWAY, "the HTTP service switched protocols, which is not supported")
+        codings = ",".join(response.headers.getall("Transfer-Encoding", ())).lower().replace(",", " ").split()
+        if set(codings) - {"chunked", "identity"}:
+            raise ServiceError(BAD_GATEWAY, _DROPPED.format("it has a Transfer-Encoding other than chunked"))
+        received = response_headers(read_headers(response.raw_headers))
+        headers = self._base.with_relative_locations(received, upstream=upstream)
+        if len(headers) < len(received):
+            removed = {name.lower() for name, _ in received} - {name.lower() for name, _ in headers}
+            if "location" in removed and 300 <= response.status < 400:
+                cause = "it redirects to a path outside the base URL; offer a base URL that contains that path"
+                raise ServiceError(BAD_GATEWAY, _DROPPED.format(cause))
+            event(_LOG, logging.INFO, "removed response headers that point outside the base URL", url=str(self._base))
+        reason = response.reason if response.reason and response.reason.isascii() else None
+        head = HttpResponse(response.status, headers, reason=reason)
+        if len(headers) > HEADERS_MAX or len(encode_response(head)) > HEAD_BYTES_MAX:
+            cause = f"it has more than {HEADERS_MAX} headers, or more than {HEAD_BYTES_MAX} bytes of them"
+            raise ServiceError(BAD_GATEWAY, _DROPPED.format(cause))
+        return head
 
     async def _first_bytes(self, response: aiohttp.ClientResponse) -> bytes:
         """Return a small body completely, and otherwise what is available soon."""
@@ -195,6 +245,7 @@ class HttpService(Service):
                 text = f"the HTTP service did not respond within {self._timeout_s:g} s (--timeout of serve)"
                 raise ServiceError(TOOK_TOO_LONG, f"{text}; the request may have run") from None
         except ServiceError as error:
+            self._counts.errors[error.code] += 1
             event(
                 _LOG, logging.WARNING, "HTTP request failed", url=str(self._base), uid=request.uid,
                 source=request.source, code=error.code, reason=error.text,
@@ -202,9 +253,8 @@ class HttpService(Service):
             raise
 
 
-_NO_STREAM = (
-    "the request has run, but its response was dropped: it is {}, and the caller or a gateway does not accept streams"
-)
+_DROPPED = "the request has run, but its response was dropped: {}"
+_NO_STREAM = _DROPPED.format("it is {}, and the caller or a gateway does not accept streams")
 
 
 async def _parts(first: bytes, rest: AsyncGenerator[tuple[bytes, bool], None]) -> AsyncIterator[Payload]:
@@ -234,9 +284,16 @@ def _one_spelling(headers: Headers) -> list[tuple[str, str]]:
 
 def _describe(error: Exception) -> str:
     match error:
+        case aiohttp.ClientConnectorCertificateError(certificate_error=PinMismatch(found=found)):
+            return f"the TLS key of the HTTP service is not the one in --pin (it has {found}); the request was not sent"
         case aiohttp.ClientConnectorCertificateError():
             reason = getattr(error.certificate_error, "verify_code", None)
-            return f"the certificate of the HTTP service is not trusted (X.509 error {reason}); see SSL_CERT_FILE"
+            if reason in _WRONG_NAME:
+                return "the certificate of the HTTP service is for another name; give that name in --host, or use --pin"
+            return (
+                f"the certificate of the HTTP service is not trusted (X.509 error {reason}); "
+                "set SSL_CERT_FILE to its CA, or use --pin"
+            )
         case aiohttp.ClientSSLError():
             return "the TLS handshake with the HTTP service failed; check the scheme and port of --http"
         case aiohttp.ClientConnectorDNSError():
@@ -247,7 +304,10 @@ def _describe(error: Exception) -> str:
         case aiohttp.ClientPayloadError():
             return "the response of the HTTP service is incomplete: its connection ended before the body did"
         case aiohttp.ClientResponseError() | HttpProcessingError():
-            return "the HTTP service sent an invalid response"
+            return (
+                "the HTTP service sent an invalid response: a malformed or oversized head, bytes beyond its "
+                "Content-Length, or a body where none is allowed (HEAD, 204, 304)"
+            )
         case _:
             return (
                 "the HTTP service closed the connection before its response was complete; it may have run the request"

@@ -29,6 +29,9 @@ CA_BYTES_MAX = 4 * 1024 * 1024
 class PinMismatch(ssl.SSLCertVerificationError):
     """The server at a pinned address did not prove that it has the pinned key. Nothing was sent to it."""
 
+    found = ""
+    """The pin of the key that the server has."""
+
     def __str__(self) -> str:
         return str(self.args[0])
 
@@ -128,12 +131,7 @@ class RelayTrust:
             return self._authorities if secure else None
         if not secure:
             raise PinMismatch(f"relay-pin has a key for {address}, but the URL has no TLS: use wss:// or https://")
-        context = _PinnedContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE  # OpenSSL still checks that the server has the certificate's private key
-        context.sslobject_class = _PinnedConnection
-        context.sslsocket_class = _PinnedSocket
-        context.address, context.pins = address, self._pins[address]
+        context = pinned_context(address, self._pins[address])
         if proxy is not None and proxy.scheme == "https" and proxy.host != host:
             context.proxy = proxy.host, self._authorities or ssl.create_default_context()
         return context
@@ -160,6 +158,17 @@ class _PinnedContext(ssl.SSLContext):
         return super().wrap_bio(*args, **options)
 
 
+def pinned_context(address: str, pins: set[str]) -> _PinnedContext:
+    """Return a TLS context that accepts the server at `address` by its key alone."""
+    context = _PinnedContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE  # OpenSSL still checks that the server has the certificate's private key
+    context.sslobject_class = _PinnedConnection
+    context.sslsocket_class = _PinnedSocket
+    context.address, context.pins = address, pins
+    return context
+
+
 class _PinnedConnection(ssl.SSLObject):
     """A TLS connection whose handshake fails unless the server has a pinned key, so no data can be sent before."""
 
@@ -184,10 +193,12 @@ def _check_pin(connection: ssl.SSLObject | ssl.SSLSocket) -> None:
     except ValueError:
         found = "an unreadable certificate"
     if found not in context.pins:
-        raise PinMismatch(
+        error = PinMismatch(
             f"the TLS key of {context.address} is not the pinned one: ask the relay's operator whether it was "
             f"replaced, and only then change relay-pin (the server has {found})"
         )
+        error.found = found
+        raise error
 
 
 def _address(host: str, port: int) -> str:

@@ -2,6 +2,7 @@
 
 import posixpath
 import random
+from dataclasses import replace
 from urllib.parse import unquote
 
 import pytest
@@ -22,6 +23,7 @@ def target_for(target: str) -> str:
         "/..", "/../x", "/a/../b", "/%2e%2E/x", "/.%2e?q", "/..%2fx", "/%252e%252e/", "/%25252525252e./", "/..;a/x",
         "/..%20/", "/.../", "/a\\b", "/%5c", "/%255C", "//other.test/", "/%2fother.test", "/%c0%ae%c0%ae/", "/..%00",
         "/%u002e%u002e/", "/%ef%bc%8e%ef%bc%8e/", "/.%09./", "/..%3f", "/%%32%65%%32%65/",
+        "/a%0d%0ab", "/..%2500x", "/.%2509./", "/a%81%5c../", "/%e0%80%ae./", "/a%c0%af..", "/%e2%80%a5/",
     ],
 )  # fmt: skip
 def test_a_path_that_could_escape_is_rejected(target: str) -> None:
@@ -79,12 +81,77 @@ def test_credentials_are_not_shown() -> None:
     ("location", "expected"),
     [
         ("http://stock.test/api/a?b#c", "/a?b#c"), ("/api/a", "/a"), ("/api", "/"), ("/api?x", "/?x"),
-        ("/apiary", None), ("http://stock.test:81/api/a", None), ("https://stock.test/api/a", None), ("a/b", None),
-        ("/api//other.test", None), ("http://[", None),
+        ("http://stock.test:81/api/a", None), ("https://stock.test/api/a", None), ("a/b", None), ("http://[", None),
+        ("//stock.test/api/a", "/a"), ("http://stock.test/login", None),
     ],
 )  # fmt: skip
 def test_a_location_inside_the_base_url_becomes_a_target(location: str, expected: str | None) -> None:
     assert BASE.with_relative_locations((("location", location),)) == (("location", expected or location),)
+
+
+LOCAL = BaseUrl.parse("http://localhost:8000/api")
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "expected"),
+    [
+        *(("Location", f"{start}:8000/api/a", "/a") for start in ("http://127.0.0.1", "//localhost", "http://[::1]")),
+        ("Location", "http://client.test:7000/api/a", "/a"),
+        ("Location", "c?d", "/a/c?d"),
+        ("Location", "/\t/[/..", None),
+        *(("Location", url, None) for url in ("/v2", "/apiary", "../../v2", "/api/../v2", "/api//other.test")),
+        ("Location", "http://localhost:8000/v2", None),
+        ("Location", "http://localhost:9000/api/a", "http://localhost:9000/api/a"),
+        ("Refresh", "5; url=http://localhost:8000/api/a", "5; url=/a"),
+        ("Refresh", "0;URL='/api/a'", "0;URL='/a'"),
+        ("Refresh", "30", "30"),
+        ("Link", '</api/a?p=2,3>; title="</x>, y", </v2>; rel=up, <//o.test/>',
+         '</a?p=2,3>; title="</x>, y", <//o.test/>'),
+        ("Set-Cookie", "a=/api; Path=/api/x; Secure", "a=/api; Path=/x; Secure"),
+        ("Set-Cookie", "a=1; Path=/", "a=1; Path=/"),
+    ],
+)  # fmt: skip
+def test_the_urls_of_a_response_lead_to_the_same_resource_or_are_removed(name, value, expected):
+    upstream = HttpRequest("GET", "/api/a/b", host="client.test:7000")
+    assert dict(LOCAL.with_relative_locations(((name, value),), upstream=upstream)).get(name) == expected
+
+
+@pytest.mark.parametrize(
+    ("host", "sent_host", "origin"),
+    [
+        (None, None, "http://stock.test"),
+        ("wiki.test", "wiki.test", "http://wiki.test"),
+        ("caller", "proxy.test:7000", "https://proxy.test:7000"),
+    ],
+)
+def test_host_origin_and_referer_agree(host, sent_host, origin):
+    request = HttpRequest(
+        "POST", "/a", (("Referer", "https://proxy.test:7000/7/x/form?q"),), host="proxy.test:7000", prefix="/7/x",
+        origin="https://proxy.test:7000",
+    )  # fmt: skip
+    headers = dict(replace(BASE, host=host).upstream_request(request, 7, None).headers)
+    assert (headers.get("Host"), headers["Origin"], headers["Referer"]) == (sent_host, origin, f"{origin}/api/form?q")
+
+
+def test_a_request_of_an_earlier_proxy_gets_the_host_of_the_base_url():
+    upstream = replace(BASE, host="caller").upstream_request(HttpRequest("GET", "/"), 7, None)
+    assert (upstream.target, upstream.headers) == ("/api/", (("X-Rmb-Source", "7"),))
+
+
+@pytest.mark.parametrize("target", ["/50%2515.txt", "/%e2%80%a6", "/%c0%b4%c1%aa.txt", "/%b1%5c.txt"])
+def test_a_harmless_name_is_accepted(target):
+    assert target_for(target) == "/api" + target
+
+
+@pytest.mark.parametrize("target", ["/a%5cb", "/%252e%252e/", "/.../", "/a%09b"])
+def test_a_whole_server_accepts_more_names(target):
+    assert BaseUrl.parse("http://h").upstream_request(HttpRequest("GET", target), 7, None).target == target
+
+
+@pytest.mark.parametrize("target", ["/a/%2e%2e/b", "/..%5cb", "//other.test", "/a%0d%0ab", "/a%00"])
+def test_a_whole_server_still_rejects_parents_hosts_and_line_ends(target):
+    with pytest.raises(BadHttpMessage):
+        BaseUrl.parse("http://h").upstream_request(HttpRequest("GET", target), 7, None)
 
 
 def headers_for(*headers: tuple[str, str], method: str = "MOVE") -> tuple[tuple[str, str], ...]:

@@ -5,7 +5,8 @@ import base64
 import gzip
 import ssl
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +18,7 @@ from rmb_peer.http import service as http_service
 from rmb_peer.http.base_url import BaseUrl
 from rmb_peer.http.messages import Headers, HttpRequest, HttpResponse, decode_response, encode_request
 from rmb_peer.http.service import HttpService
+from rmb_peer.protocol.tls_pins import pin_of_certificate
 from rmb_peer.queues import keys
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url
@@ -36,10 +38,12 @@ async def server() -> AsyncIterator[ScriptedHttp]:
 
 
 @asynccontextmanager
-async def offered(redis_url: str, url: str, timeout_s: float = NEVER_S, workers: int = 1) -> AsyncIterator[None]:
+async def offered(
+    redis_url: str, url: str, timeout_s: float = NEVER_S, workers: int = 1, host: str | None = None, **options: Any
+) -> AsyncIterator[None]:
     service = HttpService(
-        redis_url, "x", BaseUrl.parse(url), workers=workers, timeout_s=timeout_s, whole_bytes_max=1000, lease_s=30,
-        retries=0,
+        redis_url, "x", replace(BaseUrl.parse(url), host=host), workers=workers, timeout_s=timeout_s,
+        whole_bytes_max=1000, lease_s=30, retries=0, **options,
     )  # fmt: skip
     task = asyncio.create_task(service.serve())
     try:
@@ -117,8 +121,10 @@ async def test_no_other_server_is_reached(
         (b"HTTP/1.1 101 X\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n", "502 the HTTP service switched"),
         (b"HTTP/1.1 200 OK\r\n\r\n" + b"x" * 1001, "502 the request has run, but its response was dropped"),
         (b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n" + CHUNKED[17:], "502 the request has run, but"),
+        (CHUNKED.replace(b"chunked", b"gzip, chunked") + b"0\r\n\r\n", "502 the request has run, but"),
+        (OK.replace(b"\r\n", b"\r\n" + b"A: b\r\n" * 120, 1), "502 the request has run, but"),
     ],
-    ids=["short", "no-last-chunk", "bad-chunk", "not-http", "upgrade", "large", "events"],
+    ids=["short", "no-last-chunk", "bad-chunk", "not-http", "upgrade", "large", "events", "coding", "headers"],
 )
 async def test_a_bad_response_is_an_error(
     redis_url: str, redis: Redis, server: ScriptedHttp, response: bytes, error: str
@@ -143,6 +149,49 @@ async def test_an_untrusted_certificate_is_an_error(redis_url: str, redis: Redis
     tls.load_cert_chain(tmp_path / "both.pem")
     async with scripted_http(tls) as server, offered(redis_url, f"https://127.0.0.1:{server.port}"):
         assert (await failure(redis)).startswith("502 the certificate of the HTTP service is not trusted")
+
+
+async def test_a_pinned_key_replaces_the_ca(redis_url: str, redis: Redis, tmp_path: Path) -> None:
+    right, wrong = (pin_of_certificate(ssl.PEM_cert_to_DER_cert(issue(n).certificate.decode())) for n in (1, 2))
+    tls, names = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), []
+    tls.load_cert_chain(*issue(1).write(tmp_path))
+    tls.sni_callback = lambda _, name, __: names.append(name)
+    async with scripted_http(tls) as server:
+        url = f"https://127.0.0.1:{server.port}"
+        async with offered(redis_url, url, pins=[wrong]):
+            assert f"not the one in --pin (it has {right})" in await failure(redis)
+        assert server.requests == []
+        async with offered(redis_url, url, pins=[wrong, right], host="device.test:8443"):
+            assert (await fetch(redis)).body == b"ok"
+    assert names[-1] == "device.test" and b"\r\nHost: device.test:8443\r\n" in server.requests[0]
+
+
+async def test_a_service_on_a_unix_socket(redis_url: str, redis: Redis, server: ScriptedHttp, tmp_path: Path) -> None:
+    async with offered(redis_url, "http://wiki.test", unix_socket=tmp_path / "s"):
+        assert "not reachable (No such file or directory)" in await failure(redis)
+        with closing(await asyncio.start_unix_server(server.accept, tmp_path / "s")):
+            assert (await fetch(redis)).body == b"ok"
+    assert b"\r\nHost: wiki.test\r\n" in server.requests[0]
+
+
+def redirect(status: int, location: str) -> Any:
+    return sends(f"HTTP/1.1 {status} X\r\nLocation: {location}\r\nContent-Length: 0\r\n\r\n".encode())
+
+
+async def test_the_base_url_itself_is_reached(redis_url: str, redis: Redis, server: ScriptedHttp) -> None:
+    """A 302 to a POST may follow its run, so that request is not repeated."""
+    server.scripts = [redirect(302, "/api?q"), redirect(307, f"{server.url}/api?q")]
+    async with offered(redis_url, server.url + "/api"):
+        assert [(await fetch(redis, "POST", "/?q", (), b"body")).status for _ in range(2)] == [302, 200]
+    assert [request.split()[1] for request in server.requests] == [b"/api/?q", b"/api/?q", b"/api?q"]
+    assert server.requests[2].endswith(b"body")
+
+
+async def test_a_redirect_outside_the_base_url_is_an_error(redis_url: str, redis: Redis, server: ScriptedHttp) -> None:
+    server.scripts = [redirect(307, "/v2/orders"), redirect(201, "/v2/orders/1")]
+    async with offered(redis_url, server.url + "/api"):
+        assert "redirects to a path outside the base URL" in await failure(redis, "POST", "/orders")
+        assert await fetch(redis, "POST", "/orders") == HttpResponse(201, (("Content-Length", "0"),))
 
 
 async def test_a_dropped_connection_repeats_only_idempotent_requests(
@@ -225,7 +274,16 @@ async def test_a_crash_does_not_repeat_a_request(redis_url: str, redis: Redis, s
     assert "dTpz" not in logged
 
 
-@pytest.mark.parametrize("words", [["http://u:secret@h?"], ["http://u:secret@h", "--", "cat"]])
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["http://u:secret@h?"],
+        ["http://u:secret@h", "--", "cat"],
+        ["http://u:secret@h", "--pin", f"sha256/{'A' * 43}="],
+        ["https://u:secret@h", "--unix-socket", "s"],
+        ["http://u:secret@h", "--host", "a/b"],
+    ],
+)
 def test_wrong_usage_does_not_show_the_password(words: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit, match="2"):
         serve.main(["x", "--http", *words])

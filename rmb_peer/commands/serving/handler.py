@@ -5,11 +5,12 @@ import logging
 import os
 import time
 from collections.abc import AsyncIterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from rmb_peer.commands.serving.conversions import environment_for, error_of
 from rmb_peer.commands.serving.program import run_program
 from rmb_peer.commands.serving.streamed_output import StreamedOutput
+from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.queues.program_side import BYTES_SCHEMA
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
@@ -33,6 +34,7 @@ class ProgramHandler:
             withheld.
         stream: send output as it appears, to callers that accept a stream. For them, `timeout_s` limits the time
             without output, and `output_bytes_max` the size of one part.
+        counts: where requests are counted.
     """
 
     program: Sequence[str]
@@ -41,6 +43,7 @@ class ProgramHandler:
     schema: str | None
     variables: Sequence[str] = ()
     stream: bool = False
+    counts: RequestCounts = field(default_factory=RequestCounts, kw_only=True, compare=False)
 
     async def __call__(self, request: Request) -> Payload | AsyncIterator[Payload]:
         """Run the program for `request` and return its output. Cancelling kills the program.
@@ -69,19 +72,21 @@ class ProgramHandler:
             async with asyncio.timeout(self.timeout_s):
                 return await output.read()
         except TimeoutError:
+            self.counts.errors[TOOK_TOO_LONG] += 1
             raise ServiceError(TOOK_TOO_LONG, f"the program wrote nothing for {self.timeout_s:g} s") from None
 
     async def _run(self, request: Request, streamed: StreamedOutput | None) -> Payload:
         event(_LOG, logging.DEBUG, "program started", uid=request.uid, source=request.source)
         begin = time.monotonic()
-        result = await run_program(
-            self.program,
-            request.payload,
-            environment_for(request, os.environb, self.variables),
-            timeout_s=self.timeout_s if streamed is None else None,
-            output_bytes_max=self.output_bytes_max,
-            streamed=streamed,
-        )
+        with self.counts.request():
+            result = await run_program(
+                self.program,
+                request.payload,
+                environment_for(request, os.environb, self.variables),
+                timeout_s=self.timeout_s if streamed is None else None,
+                output_bytes_max=self.output_bytes_max,
+                streamed=streamed,
+            )
         ms = round((time.monotonic() - begin) * 1000, 3)
         event(
             _LOG, logging.DEBUG, "program ended", uid=request.uid, ending=result.ending.value, code=result.code, ms=ms,
@@ -89,5 +94,6 @@ class ProgramHandler:
         )  # fmt: skip
         error = error_of(result)
         if error is not None:
+            self.counts.errors[error[0]] += 1
             raise ServiceError(*error)
         return Payload(result.output, self.schema)

@@ -3,6 +3,7 @@
 `headers` is always a case-insensitive mapping.
 """
 
+import re
 from collections.abc import Mapping
 
 from rmb_peer.http.messages import Headers
@@ -12,6 +13,8 @@ from rmb_peer.monitoring.status_page.access import is_forwarded, is_loopback_hos
 
 TOKEN_HEADER = "X-Rmb-Token"  # noqa: S105 - the name of a header
 """Carries the proxy's token when `Authorization` is needed for the service."""
+
+_BROWSER = re.compile(r"Mozilla/.*(Gecko|WebKit|Trident)")  # Qt programs send `Mozilla/5.0` without an engine
 
 
 def check_client(headers: Mapping[str, str], token: str | None) -> None:
@@ -47,7 +50,7 @@ def without_token(headers: Headers, token: str | None) -> Headers:
 def is_browser(headers: Mapping[str, str]) -> bool:
     """Return whether a browser sent the request. A page cannot remove these headers without sending `Origin`."""
     return "Sec-Fetch-Site" in headers or (
-        "Accept-Language" in headers and headers.get("User-Agent", "").startswith("Mozilla/")
+        "Accept-Language" in headers and _BROWSER.match(headers.get("User-Agent", "")) is not None
     )
 
 

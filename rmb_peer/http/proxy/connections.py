@@ -2,15 +2,16 @@
 
 import asyncio
 import logging
+import math
 import secrets
 import socket
 import struct
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
 from functools import cached_property
 from typing import cast
 
-from aiohttp import web
+from aiohttp import http_exceptions, web
 
 from rmb_peer.http.proxy.errors import ProxyError
 from rmb_peer.runtime.logs import event, get_logger
@@ -19,6 +20,9 @@ HEADER_BYTES_MAX = 16 * 1024
 """Maximum length of the request line, and of one header."""
 
 READ_BYTES = 64 * 1024
+
+UNSENT_BYTES = 64 * 1024
+"""Unsent bytes that the kernel accepts for a client. With its default of megabytes, slow reading looks like none."""
 
 _LOG = get_logger("proxy")
 
@@ -49,6 +53,8 @@ class Connections(web.Server):
 
     def connection_made(self, handler: web.RequestHandler, transport: asyncio.Transport) -> None:
         super().connection_made(handler, transport)
+        with suppress(AttributeError, OSError):  # not every system has the option
+            transport.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES)
         self._open[handler] = transport
         self.set_idle(handler)
         if len(self._open) > self._count_max:
@@ -86,10 +92,67 @@ class _Connection(web.RequestHandler):
         """Reject a malformed request. aiohttp would log a traceback that quotes it, possibly with the token."""
         if status != 400:
             return super().handle_error(request, status, exc, message)
-        text = f"The request is not valid HTTP/1.1, or a line of its head is longer than {HEADER_BYTES_MAX} bytes."
-        response = error_response(request, ProxyError(400, text))
+        response = error_response(request, ProxyError(400, _malformed(exc)))
         response.force_close()
         return response
+
+
+def _malformed(error: BaseException | None) -> str:
+    match error:
+        case http_exceptions.LineTooLong():
+            return f"The request line or a header is longer than {HEADER_BYTES_MAX} bytes."
+        case http_exceptions.BadHttpMethod():
+            return "The request uses TLS, or a method that the proxy does not know. Use http:// and a standard method."
+        case http_exceptions.InvalidURLError():
+            return "The URL is invalid. Percent-encode spaces and characters that are not ASCII."
+        case http_exceptions.HttpProcessingError(message=message) if message.startswith("Duplicate"):
+            return "The request repeats a header that is allowed only once, such as Host or User-Agent."
+        case http_exceptions.HttpProcessingError(message=message) if message.startswith("Too many headers"):
+            return "The request has too many headers."
+        case _:
+            return "The request is not valid HTTP/1.1."
+
+
+class StreamedResponse(web.StreamResponse):
+    """A response to which aiohttp adds no `Content-Type`."""
+
+    async def _prepare_headers(self) -> None:
+        has_type = "Content-Type" in self.headers
+        await super()._prepare_headers()
+        if not has_type:
+            self.headers.popall("Content-Type", None)
+
+
+class WholeResponse(StreamedResponse, web.Response):
+    """A response without an added `Content-Type`, whose head and body are sent in one packet."""
+
+
+@asynccontextmanager
+async def while_reading(request: web.BaseRequest, timeout_s: float) -> AsyncIterator[None]:
+    """Limit a write to the client, however large, only by the time in which the client accepts none of it.
+
+    Raises:
+        ProxyError: the client has stopped reading.
+    """
+    loop = asyncio.get_running_loop()
+    timer: asyncio.Handle
+
+    def check(before: float) -> None:
+        nonlocal timer
+        waiting = 0 if request.transport is None else request.transport.get_write_buffer_size()
+        if waiting < before:
+            timer = loop.call_later(timeout_s, check, waiting)
+        else:
+            limit.reschedule(loop.time())
+
+    timer = loop.call_soon(check, math.inf)
+    try:
+        async with asyncio.timeout(None) as limit:
+            yield
+    except TimeoutError:
+        raise ProxyError(408, f"The client did not read for {timeout_s:g} s (--client-timeout).") from None
+    finally:
+        timer.cancel()
 
 
 def client_id(request: web.BaseRequest) -> str:

@@ -19,7 +19,7 @@ class Limits:
         requests: maximum number of running requests. Twice as many connections may be open.
         body_bytes: maximum size of a request body.
         timeout_s: limit for the first part of a response, and for each pause after it.
-        client_timeout_s: limit for a client to send a request head, to send a body, and to accept a part.
+        client_timeout_s: limit for a client to send a request head, to send a body, and to continue reading.
     """
 
     requests: int

@@ -2,18 +2,20 @@
 
 In the *host form*, `http://COMMAND.SITE.localhost:PORT/PATH`, each service has an origin of its own, so browsers
 separate their scripts and cookies. In the *path form*, `http://HOST:PORT/SITE/COMMAND/PATH`, all services share one
-origin, so a browser gets only passive content and sends no credentials.
+origin, so a browser gets only passive content and sends no credentials. A proxy for one service (`--to`) uses neither
+form, and has the rules of the host form.
 
 A host name cannot contain `@`, so the host form writes `warehouse@acme` as `warehouse_acme`. No site name has `_`.
 """
 
 import re
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from urllib.parse import unquote, urljoin, urlsplit
 
-from rmb_peer.http.messages import Headers, request_headers, response_headers
+from rmb_peer.http.messages import Headers, is_host, request_headers, response_headers
 from rmb_peer.http.proxy.errors import ProxyError
+from rmb_peer.http.references import is_local_name, with_urls
 from rmb_peer.monitoring.status_page.access import is_loopback_host
 from rmb_peer.protocol.errors import CommandRefused
 from rmb_peer.protocol.names import BUILTIN_PREFIX, check_command
@@ -22,9 +24,8 @@ from rmb_peer.queues.json_fields import U32_MAX
 
 _USAGE = "Use /SITE/COMMAND/PATH, such as /lisbon/stock/articles/17, or the host name COMMAND.SITE.localhost."
 
-_HOST = re.compile(r"([a-z0-9._-]+|\[[0-9a-f:.]+\])(:[0-9]{1,5})?")
 _LABELS = re.compile(r"[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*")
-_PATH_FORM = re.compile(r"/([^/?]+)/([\w.~%:@+=-]+)(?:/|(?=\?)|$)(.*)", re.ASCII)
+_PATH_FORM = re.compile(r"/([^/?]+)/([\w.~%:@+=-]+)(/|(?=\?)|$)(.*)", re.ASCII)
 _OWN_URL = re.compile(r"(?:https?://([^/]+))?(/.*)", re.I)
 _TWIN = re.compile(r"[1-9][0-9]{0,9}")
 _DOT_SEGMENT = re.compile(r"/(\.|%2e){1,2}(/|$)", re.I)
@@ -48,6 +49,8 @@ class Route:
         target: the path and query that the service gets.
         host: the request's `Host`, in lower case.
         prefix: `/SITE/COMMAND` in the path form; empty in the host form.
+        bare: no slash follows the prefix.
+        is_fixed: the proxy offers only this service.
     """
 
     site: int | str
@@ -55,27 +58,33 @@ class Route:
     target: str
     host: str
     prefix: str = ""
+    bare: bool = field(default=False, kw_only=True)
+    is_fixed: bool = field(default=False, kw_only=True)
 
     @classmethod
-    def parse(cls, host: str, target: str) -> "Route":
-        """Return the route for a request's `Host` and raw target.
+    def parse(cls, host: str, target: str, *, to: tuple[int | str, str] | None = None) -> "Route":
+        """Return the route for a request's `Host` and raw target. `to` is the site and command of every request.
 
         Raises:
             ProxyError: they do not address a service.
         """
         host = host.lower()
+        if (absolute := _OWN_URL.fullmatch(target)) and (absolute[1] or "").lower() == host:  # RFC 9112, 3.2.2
+            target = absolute[2]
         if not target.startswith("/"):
             raise ProxyError(400, f"This is not a forward proxy. {_USAGE}")
-        if not target.isascii() or not _HOST.fullmatch(host):
+        if not target.isascii() or not is_host(host):
             raise ProxyError(400, "The URL must be ASCII with a valid Host header; percent-encode other characters.")
+        if to is not None:
+            return cls(*to, target, host, is_fixed=True)
         if is_service_host(host):
             command, _, site = host.partition(":")[0].removesuffix(".localhost").rpartition(".")
             return cls(_site(site.replace("_", "@")), _command(command), target, host)
         if (found := _PATH_FORM.fullmatch(target)) is None:
             raise ProxyError(404, f"The URL names no service. {_USAGE}")
-        return cls(
-            _site(unquote(found[1])), _command(unquote(found[2])), "/" + found[3], host, f"/{found[1]}/{found[2]}"
-        )
+        site_text, command_text, slash, rest = found.groups()
+        service = _site(unquote(site_text)), _command(unquote(command_text))
+        return cls(*service, "/" + rest, host, f"/{site_text}/{command_text}", bare=not slash)
 
     def in_host_form(self) -> str | None:
         """Return the host form of a URL in path form; `None` if the client is remote or the command is no host name."""
@@ -88,8 +97,8 @@ class Route:
     def request_headers(self, headers: Headers, from_browser: bool) -> Headers:
         """Return the headers that the service gets.
 
-        `Origin` is removed: the proxy has checked it, and the service would compare it with its own address. A browser
-        sends the cookies of all ports of a host and the passwords of a whole origin, so the path form removes those.
+        `Origin` is removed, because only `serve` knows the address that the service compares it with. A browser sends
+        the cookies of all ports of a host and the passwords of a whole origin, so the path form removes those.
         """
         removed = ("origin", "cookie", "authorization", "referer") if from_browser and self.prefix else ("origin",)
         return tuple(pair for pair in request_headers(headers) if pair[0].lower() not in removed)
@@ -116,22 +125,29 @@ class Route:
                     result.append((name, self._cookie(value)))
             elif lower in ("location", "content-location"):
                 result.append((name, self._location(value)))
+            elif lower == "link" and self.prefix:
+                result.append((name, with_urls(name, value, self._link) or value))
             elif lower not in removed:
                 result.append((name, value))
         return [*result, *_PASSIVE] if self.prefix else result
 
     def _cookie(self, value: str) -> str:
         pair, *attributes = value.split(";")
-        kept, path = [pair], "/"
+        kept, path = [pair], None
         for attribute in attributes:
             name, _, text = (word.strip() for word in attribute.partition("="))
             if self.prefix and name.lower() == "path":
-                path = text if text.startswith("/") else "/"
+                path = text if text.startswith("/") else None
             elif name.lower() != "domain":
                 kept.append(attribute)
-        if self.prefix:
-            kept.append(f" Path={self.prefix}{'' if path == '/' else path}")
+        if path is not None or self.bare:  # otherwise the client takes the directory of its request
+            kept.append(f" Path={self.prefix}{'' if path in (None, '/') else path}")
         return ";".join(kept)
+
+    def _link(self, url: str) -> str:
+        with suppress(ProxyError):
+            return self._location(url)
+        return url
 
     def _location(self, value: str) -> str:
         """Return a URL for the client. Characters that clients interpret in different ways are percent-encoded."""
@@ -156,12 +172,31 @@ class Route:
             return False
         if not there.hostname:  # clients read `http:/x` or `///x` as a path or as a host
             return True
-        if there.netloc.lower() == self.host:
-            return not there.path.startswith(f"{self.prefix}/") or bool(_DOT_SEGMENT.search(there.path))
-        if here.port is not None:  # a host has many spellings, a port has one
-            return there.port == here.port
-        name = unquote(there.hostname).rstrip(".")
-        return name == here.hostname or is_loopback_host(name) or is_service_host(name)
+        name = unquote(there.hostname).lower().rstrip(".")
+        is_same_port = there.port in ((None, 80, 443) if here.port is None else (here.port,))
+        is_same_machine = name == (here.hostname or "").rstrip(".") or is_local_name(name) or not name.isascii()
+        if self.is_fixed or not (is_same_port and is_same_machine):
+            return False
+        if name != there.hostname:
+            return True
+        with suppress(ProxyError):
+            other = Route.parse(there.netloc, there.path or "/")
+            is_same = (other.site, other.command) == (self.site, self.command)
+            return not is_same or bool(other.prefix and _DOT_SEGMENT.search(there.path))
+        return True
+
+
+def parse_service(text: str) -> tuple[int | str, str]:
+    """Parse `SITE/COMMAND`.
+
+    Raises:
+        ValueError: the site or the command is invalid.
+    """
+    site, _, command = text.partition("/")
+    try:
+        return _site(site), _command(command)
+    except ProxyError:
+        raise ValueError("expected a site name or twin id, a slash and a command, such as lisbon/stock") from None
 
 
 def is_service_host(host: str) -> bool:

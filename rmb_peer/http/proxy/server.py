@@ -1,6 +1,7 @@
 """Forwards each HTTP request as one streamed call, and writes the response's parts to the client as it reads them."""
 
 import asyncio
+import errno
 import logging
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
@@ -21,11 +22,21 @@ from rmb_peer.http.messages import (
     read_headers,
 )
 from rmb_peer.http.proxy.access import check_client, check_origin, is_browser, is_navigation, without_token
-from rmb_peer.http.proxy.connections import Connections, client_id, error_response, truncate
+from rmb_peer.http.proxy.connections import (
+    Connections,
+    StreamedResponse,
+    WholeResponse,
+    client_id,
+    error_response,
+    truncate,
+    while_reading,
+)
 from rmb_peer.http.proxy.errors import ProxyError, failed_call
 from rmb_peer.http.proxy.limits import Limits, MemoryBudget, MemoryShare
 from rmb_peer.http.proxy.routes import Route
 from rmb_peer.http.references import with_references
+from rmb_peer.monitoring.prometheus import family
+from rmb_peer.monitoring.request_counts import RequestCounts, by_code
 from rmb_peer.monitoring.status_page.access import TokenFile
 from rmb_peer.protocol.envelope import FAIL_FAST
 from rmb_peer.runtime.address import address_text
@@ -50,18 +61,30 @@ class Proxy:
     """
 
     def __init__(
-        self, redis_url: str, host: str, port: int, token: str | None, limits: Limits, *, token_file: Path | None = None
+        self,
+        redis_url: str,
+        host: str,
+        port: int,
+        token: str | None,
+        limits: Limits,
+        *,
+        token_file: Path | None = None,
+        to: tuple[int | str, str] | None = None,
+        also_ipv6: bool = False,
     ) -> None:
         """Configure the proxy. Without a `token`, `host` must be a loopback address.
 
-        A new token in `token_file` replaces it.
+        A new token in `token_file` replaces it. `to` is the site and command of every request. With `also_ipv6`, the
+        proxy also listens on `::1` if it can.
         """
+        self._to = to
+        self._also_ipv6 = also_ipv6
         self._token_file = TokenFile(token_file, token)
         self._client = Client(redis_url)
         self._host, self.port = host, port
         self._limits = limits
         self._memory = MemoryBudget()
-        self._running = 0
+        self._counts = RequestCounts()
         self._connections = Connections(self._handle, 2 * limits.requests, limits.client_timeout_s)
         self._stopped = asyncio.Event()
         self.listening = asyncio.Event()
@@ -82,6 +105,8 @@ class Proxy:
             try:
                 await web.TCPSite(runner, None if self._host == "::" else self._host, self.port).start()
                 self.port = runner.addresses[0][1]
+                if self._also_ipv6:
+                    await self._listen_on_ipv6(runner)
                 address = address_text(self._host, self.port)
                 event(
                     _LOG,
@@ -95,34 +120,53 @@ class Proxy:
             finally:
                 await runner.cleanup()
 
+    def metrics(self) -> list[str]:
+        """Return the lines of the proxy's Prometheus metrics."""
+        counts, connections = self._counts, len(self._connections.connections)
+        return [
+            *family("proxy_responses_total", "counter", "Responses of services, by status.", by_code(counts.responses)),
+            *family("proxy_errors_total", "counter", "The proxy's own errors, by status.", by_code(counts.errors)),
+            *family("proxy_requests_running", "gauge", "Requests in progress.", [({}, counts.running)]),
+            *family("proxy_requests_max", "gauge", "The value of --requests-max.", [({}, self._limits.requests)]),
+            *family("proxy_connections", "gauge", "Open connections of clients.", [({}, connections)]),
+        ]
+
+    async def _listen_on_ipv6(self, runner: web.BaseRunner) -> None:
+        try:
+            await web.TCPSite(runner, "::1", self.port).start()
+        except OSError as error:  # if the port is in use, clients of `localhost` may reach another program
+            level = logging.WARNING if error.errno == errno.EADDRINUSE else logging.DEBUG
+            event(_LOG, level, "not listening on ::1", port=self.port, reason=error.strerror)
+
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
         headers = request.headers
         try:
             token = self._token_file.current()
             check_client(headers, token)
-            route = Route.parse(headers.get("Host", ""), request.raw_path)
+            route = Route.parse(headers.get("Host", ""), request.raw_path, to=self._to)
             check_origin(request.method, headers, route)
         except ProxyError as error:
+            self._counts.errors[error.status] += 1
             return error_response(request, error)
         if is_navigation(request.method, headers) and (url := route.in_host_form()):
             return web.Response(status=307, headers={"Location": url, "Cache-Control": "no-store"})
         try:
             with self._slot(request), self._memory.share() as memory, self._memory.share() as response_memory:
-                exchange = _Exchange(request, route, self._limits, memory, response_memory)
+                exchange = _Exchange(request, route, self._limits, memory, response_memory, self._counts)
                 return await exchange.run(self._client, token)
         except ProxyError as error:
+            self._counts.errors[error.status] += 1
             return error_response(request, error, site=route.site, command=route.command)
 
     @contextmanager
     def _slot(self, request: web.BaseRequest) -> Iterator[None]:
-        if self._running >= self._limits.requests:
-            raise ProxyError(429, f"{self._running} requests are running. Try again later, or raise --requests-max.")
-        self._running += 1
+        if (running := self._counts.running) >= self._limits.requests:
+            raise ProxyError(429, f"{running} requests are running. Try again later, or raise --requests-max.")
         self._connections.set_busy(request.protocol)
         try:
-            yield
+            with self._counts.request():
+                yield
         finally:
-            self._running -= 1
             self._connections.set_idle(request.protocol)
 
 
@@ -136,6 +180,7 @@ class _Exchange:
     memory: MemoryShare
     response_memory: MemoryShare
     """Separate from `memory`, so that a request body cannot take the room for its response."""
+    counts: RequestCounts
 
     async def run(self, client: Client, token: str | None) -> web.StreamResponse:
         """Call the service and send its response. Cancelling this cancels the call.
@@ -151,10 +196,12 @@ class _Exchange:
             first = await _next_part(parts)
             response, body, length = self._response_of(first)
             self._hold(len(body))
+            self.counts.responses[response.status] += 1
             try:
                 await self._send(response, body, length, parts if first is not None and first.more else None)
             except ProxyError as error:
                 truncate(self.request)
+                self.counts.errors[error.status] += 1
                 event(
                     _LOG, logging.WARNING, "response truncated", client=self.request.remote, site=route.site,
                     command=route.command, reason=error.text,
@@ -167,16 +214,21 @@ class _Exchange:
         return response
 
     async def _read_request(self, token: str | None) -> bytes:
-        request = self.request
-        if request.headers.get("Upgrade", "h2c").lower() != "h2c":  # clients that offer HTTP/2 also accept HTTP/1.1
-            raise ProxyError(501, "WebSocket and other upgrades are not supported. Use server-sent events or polling.")
+        request, route = self.request, self.route
+        if "websocket" in request.headers.get("Upgrade", "").lower():  # other offers may be ignored (RFC 9110, 7.8)
+            raise ProxyError(501, "WebSocket is not supported. Use server-sent events or polling.")
         headers = without_token(read_headers(request.raw_headers), token)
         headers = self.route.request_headers(headers, is_browser(request.headers))
         try:
             headers = with_references(request.method, headers, self.route.target_of)
         except BadHttpMessage as error:
             raise ProxyError(400, f"The request is invalid: {error}.") from None
-        head = encode_request(HttpRequest(request.method, self.route.target, headers, client=client_id(request)))
+        origin = request.headers.get("Origin")
+        message = HttpRequest(
+            request.method, route.target, headers, client=client_id(request), host=request.headers["Host"],
+            prefix=route.prefix, origin=f"http://{route.host}" if origin == "null" else origin, bare=route.bare,
+        )  # fmt: skip
+        head = encode_request(message)
         if len(headers) > HEADERS_MAX or len(head) > HEAD_BYTES_MAX:
             raise ProxyError(431, f"Send at most {HEADERS_MAX} headers with {HEAD_BYTES_MAX} bytes in total.")
         return head + await self._read_body() if request.body_exists else head
@@ -217,7 +269,8 @@ class _Exchange:
             raise ProxyError(
                 502, f"The response is not HTTP: {error}. Offer the service with `rmb-peer serve --http`."
             ) from None
-        response = (web.StreamResponse if first.more else web.Response)(status=message.status, headers=headers)
+        kind = StreamedResponse if first.more else WholeResponse
+        response = kind(status=message.status, reason=message.reason, headers=headers)
         response.headers.setdefault("Server", "rmb-peer")
         if self.request.method == "HEAD" or message.status in (204, 304):
             return response, b"", 0
@@ -233,7 +286,7 @@ class _Exchange:
         self, response: web.StreamResponse, body: bytes, length: int | None, parts: AsyncIterator[Answer] | None
     ) -> None:
         """Send the response. The next part is popped only when the client has accepted the previous one."""
-        if isinstance(response, web.Response):  # aiohttp then sends head and body in one packet
+        if isinstance(response, web.Response):
             response.body = body or None
         await response.prepare(self.request)
         if parts is not None and length != 0:
@@ -242,9 +295,8 @@ class _Exchange:
                 sent += len(body)
                 if length is not None and sent > length:
                     raise ProxyError(502, _WRONG_LENGTH)
-                with self._slow_client():
-                    async with asyncio.timeout(self.limits.client_timeout_s):
-                        await response.write(body)
+                async with while_reading(self.request, self.limits.client_timeout_s):
+                    await response.write(body)
                 if (part := await _next_part(parts)) is None:
                     break
                 body = part.payload
@@ -252,21 +304,12 @@ class _Exchange:
                 held = len(body)
             if length not in (None, sent):
                 raise ProxyError(502, _WRONG_LENGTH)
-        with self._slow_client():
-            async with asyncio.timeout(self.limits.client_timeout_s):
-                await response.write_eof()
+        async with while_reading(self.request, self.limits.client_timeout_s):
+            await response.write_eof()
 
     def _hold(self, count: int) -> None:
         if not self.response_memory.add(count):
             raise ProxyError(502, "The response was dropped, because too many large bodies are in transit.")
-
-    @contextmanager
-    def _slow_client(self) -> Iterator[None]:
-        try:
-            yield
-        except TimeoutError:
-            text = f"The client did not read for {self.limits.client_timeout_s:g} s (--client-timeout)."
-            raise ProxyError(408, text) from None
 
 
 _WRONG_LENGTH = "The service's body does not match its Content-Length. Tell the service's operator."

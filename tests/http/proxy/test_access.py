@@ -11,7 +11,7 @@ from rmb_peer.http.proxy.routes import Route
 
 TOKEN = "0123456789abcdef"
 BASIC = "Basic " + b64encode(f"anyone:{TOKEN}".encode()).decode()
-BROWSER = {"User-Agent": "Mozilla/5.0", "Accept-Language": "en"}
+BROWSER = {"User-Agent": "Mozilla/5.0 (X11; rv:128.0) Gecko/20100101 Firefox/128.0", "Accept-Language": "en"}
 OWN = "http://proxy.test:7000"
 
 
@@ -54,6 +54,7 @@ def test_only_the_token_is_removed():
     [
         ("POST", {}, True),
         ("POST", {"Sec-Fetch-Mode": "cors", "Accept-Language": "*", "User-Agent": "node"}, True),
+        ("GET", {"User-Agent": "Mozilla/5.0", "Accept-Language": "en-US,*"}, True),  # Qt
         ("POST", {"Origin": OWN}, True),
         *(("POST", {"Origin": origin}, False) for origin in ("null", "http://proxy.test:7001", "http://other.test")),
         ("POST", {"Origin": "null", "Sec-Fetch-Site": "same-origin"}, True),

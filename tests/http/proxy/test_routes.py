@@ -16,6 +16,7 @@ HOST_FORM = Route.parse("stock.lisbon.localhost:7000", "/a/b?q")
         ("[::1]:7000", "/7/stock.v2", (7, "stock.v2", "/")),
         ("localhost", "/7/Stock%20A?x=/y", (7, "Stock A", "/?x=/y")),
         ("Stock.V2.Lisbon.localhost:7000", "/ghent/x", ("lisbon", "stock.v2", "/ghent/x")),
+        ("localhost:1", "http://localhost:1/7/stock/a", (7, "stock", "/a")),
         ("stock.7.localhost", "/", (7, "stock", "/")),
         ("localhost", "/warehouse@acme/stock/a", ("warehouse@acme", "stock", "/a")),
         ("localhost", "/warehouse%40acme/stock/a", ("warehouse@acme", "stock", "/a")),
@@ -33,7 +34,7 @@ def test_a_url_names_site_command_and_target(host, target, expected):
         *(("localhost", target, 404) for target in ("/", "/lisbon", "/lisbon/", "/Lisbon/x", "/0/x", "/4294967296/x")),
         *(("localhost", f"/7/{command}/", 404) for command in ("system.local", "rmb.version", "a%00", "a;Path=")),
         ("lisbon.localhost", "/", 404),
-        ("localhost", "http://localhost/7/x", 400),
+        ("localhost", "http://other.test/7/x", 400),
         ("localhost", "/7/x/é", 400),
         ("a/b.7.localhost", "/", 400),
     ],
@@ -62,6 +63,8 @@ def test_only_a_local_browser_is_sent_to_the_host_form():
         ("..\\..\\ghent", "/lisbon/stock/a/..%5C..%5Cghent"),
         ("/\t/other.test", "/lisbon/stock/%09/other.test"),
         ("https://login.test/x", "https://login.test/x"),
+        ("https://login.test:7000/x", "https://login.test:7000/x"),
+        ("http://stock.lisbon.localhost:7000/x", "http://stock.lisbon.localhost:7000/x"),
         ("http://localhost:7000/lisbon/stock/x", "http://localhost:7000/lisbon/stock/x"),
     ],
 )
@@ -79,6 +82,7 @@ def test_a_redirect_stays_in_its_service_or_leaves_the_proxy(location, expected)
         (PATH_FORM, "http://[/"),
         (HOST_FORM, "http://x.ghent.localhost:7000/"),
         (HOST_FORM, "HTTP://127.1:07000/ghent/x"),
+        *((HOST_FORM, f"http://{host}:7000/ghent/x") for host in ("[::1]", "0.0.0.0", "0x7f000001", "%6cocalhost")),
         (HOST_FORM, "///localhost:7000/ghent/x"),
         (Route.parse("proxy.test", "/7/x"), "https://Proxy.test.:443/8/x"),
     ],
@@ -98,6 +102,24 @@ def test_cookies_are_confined_to_their_service():
         "a=1; HttpOnly; Path=/lisbon/stock",
         "b=2; Path=/lisbon/stock/x",
     ]
+
+
+def test_a_cookie_without_a_path_keeps_its_directory():
+    cookie = (("Set-Cookie", "a=1"),)
+    assert PATH_FORM.response_headers(cookie, False)[0] == cookie[0]
+    assert Route.parse("localhost", "/7/x").response_headers(cookie, False)[0][1] == "a=1; Path=/7/x"
+
+
+def test_links_get_the_prefix():
+    (_, value), *_ = PATH_FORM.response_headers((("Link", "</a?p=2>; rel=next, <https://o.test/>"),), False)
+    assert value == "</lisbon/stock/a?p=2>; rel=next, <https://o.test/>"
+
+
+def test_a_fixed_route_ignores_both_forms():
+    route = Route.parse("x.ghent.localhost:7000", "/ghent/x/a", to=("lisbon", "stock"))
+    assert (route.site, route.command, route.target, route.in_host_form()) == ("lisbon", "stock", "/ghent/x/a", None)
+    location = ("Location", "http://localhost:7000/a/b")
+    assert route.response_headers((location,), False) == [location]
 
 
 def test_a_browser_gets_no_state_in_the_shared_origin():

@@ -176,6 +176,67 @@ async def test_responses_without_a_body_keep_the_connection_usable(setup):
     assert b"Range: bytes=2-3" in setup.server.requests[4]
 
 
+@pytest.mark.parametrize("size", [10, 600_000])
+async def test_the_status_line_and_a_missing_content_type_are_kept(setup, size):
+    await setup.start()
+    setup.server.scripts = [response(bytes(size), "200 Stored")]
+    reader, _ = await setup.connect("GET")
+    head = await reader.readuntil(b"\r\n\r\n")
+    assert head.startswith(b"HTTP/1.1 200 Stored\r\n") and b"Content-Type:" not in head
+
+
+async def test_an_optional_upgrade_is_ignored(setup):
+    await setup.start()
+    for method, body in (("GET", None), ("POST", b"form")):
+        status, _, _ = await setup.fetch(method, data=body, headers={"Connection": "Upgrade", "Upgrade": "TLS/1.2"})
+        assert status == 200
+    assert b"Upgrade" not in setup.server.requests[0] and setup.server.requests[1].endswith(b"form")
+
+
+async def test_a_form_has_the_origin_of_the_service(setup):
+    await setup.start()
+    host = f"web.{setup.twin}.localhost:{setup.port}"
+    await setup.fetch(
+        "POST", setup.root, headers={"Host": host, "Origin": f"http://{host}", "Referer": f"http://{host}/a"}
+    )
+    for line in (f"Origin: {setup.server.url}", f"Referer: {setup.server.url}/a"):
+        assert f"\r\n{line}\r\n".encode() in setup.server.requests[0]
+
+
+async def test_the_slash_after_the_command_is_the_one_after_the_base_url(setup):
+    await setup.start()
+    url = await setup.offer_http(f"{setup.server.url}/graphql")
+    for end in ("", "?q", "/"):
+        await setup.fetch(url=url + end)
+    assert [request.split()[1] for request in setup.server.requests] == [b"/graphql", b"/graphql?q", b"/graphql/"]
+
+
+async def test_a_malformed_request_is_told_the_cause(setup):
+    await setup.start()
+    for method, rest, words in [
+        ("VERSION-CONTROL", "\r\n", b"a method that"),
+        ("GET", "User-Agent: a\r\nUser-Agent: b\r\n\r\n", b"repeats a header"),
+        ("GET", f"A: {'a' * 17_000}\r\n\r\n", b"longer than"),
+    ]:
+        reader, _ = await setup.connect(method, rest)
+        assert words in await reader.read()
+
+
+async def test_a_client_that_reads_slowly_is_not_disconnected(setup):
+    """One part takes longer than the timeout, and so does a third of the kernel's default buffer."""
+    await setup.start(client_timeout_s=2)
+    size = 6 * 2**20
+
+    async def whole(request):
+        return Payload(encode_response(HttpResponse(200, (), bytes(size))), SCHEMA)
+
+    async with setup.http.get(await setup.offer_raw(whole)) as got:
+        for _ in range(50):
+            size -= len(await got.content.readexactly(32 * 1024))
+            await asyncio.sleep(0.1)  # the client's pace
+        assert len(await got.content.read()) == size
+
+
 async def test_errors_are_marked_and_say_what_to_do(setup):
     await setup.start()
 

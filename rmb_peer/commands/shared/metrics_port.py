@@ -1,0 +1,58 @@
+"""The flag `--metrics`, and the server behind it, for commands that have no other HTTP port for monitoring."""
+
+import argparse
+import logging
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+
+from rmb_peer.runtime.address import address_text, parse_address
+
+
+class MetricsUnavailable(Exception):
+    """The address of `--metrics` cannot be bound. The text says what to do."""
+
+
+def add_metrics_flag(parser: argparse.ArgumentParser) -> None:
+    """Add `--metrics [HOST:]PORT`, whose value is the first argument of `serve_metrics`."""
+    parser.add_argument(
+        "--metrics",
+        metavar="[HOST:]PORT",
+        type=listen_address,
+        help="serve Prometheus metrics at /metrics; a port alone means 127.0.0.1 (default: off)",
+    )
+
+
+def listen_address(text: str) -> tuple[str, int]:
+    """Parse a flag's `[HOST:]PORT`. The host is empty if there is only a port."""
+    try:
+        return parse_address(f":{text}" if text.isdigit() else text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+@asynccontextmanager
+async def serve_metrics(address: tuple[str, int] | None, lines: Callable[[], list[str]]) -> AsyncIterator[None]:
+    """Serve `lines` and the process metrics at `/metrics` for the duration of the block; nothing without an address.
+
+    Raises:
+        MetricsUnavailable: the address cannot be bound.
+    """
+    from rmb_peer.monitoring.http import Page, serve_pages
+    from rmb_peer.monitoring.prometheus import CONTENT_TYPE, text_of
+    from rmb_peer.runtime.logs import event, get_logger
+
+    async def page() -> Page:
+        return Page(200, text_of(lines()), CONTENT_TYPE)
+
+    async with AsyncExitStack() as stack:
+        if address is not None:
+            host, port = address[0] or "127.0.0.1", address[1]
+            try:
+                bound = await stack.enter_async_context(serve_pages(host, port, {"/metrics": page}, "rmb-peer"))
+            except OSError as error:
+                raise MetricsUnavailable(
+                    f"cannot listen on {address_text(host, port)}: {error.strerror}. "
+                    "Choose another address with --metrics"
+                ) from None
+            event(get_logger("metrics"), logging.INFO, "serving metrics", address=bound)
+        yield

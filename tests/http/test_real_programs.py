@@ -1,0 +1,110 @@
+"""Unmodified programs through the commands `proxy --to` and `serve --http`, and the metrics of both."""
+
+import asyncio
+import socket
+import sys
+import zipfile
+from contextlib import asynccontextmanager
+from io import BytesIO
+
+import aiohttp
+import boto3
+import pytest
+from botocore.config import Config
+
+from rmb_peer.embedded.seaweed import ACCESS_KEY
+from tests.support.programs import Program, running
+from tests.support.s3 import s3_server
+from tests.support.scripted_http import scripted_http, sends
+from tests.support.shared_network import shared_network
+
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
+
+shared = shared_network((), ())
+
+
+@asynccontextmanager
+async def tunnel(network, *serve_words):
+    """Yield the proxy's port, and both programs."""
+    here, there = network.sites
+    serve = Program("rmb_peer", "serve", "app", "-r", there.store.url, "--metrics", "0", *serve_words)
+    flags = ("--listen", "0", "--to", f"{there.twin}/app", "--metrics", "0")
+    proxy = Program("rmb_peer", "proxy", "-r", here.store.url, *flags)
+    async with running(serve), running(proxy):
+        yield int((await proxy.event("listening"))["address"].rpartition(":")[2]), serve, proxy
+
+
+async def metrics_of(program):
+    async with aiohttp.request("GET", f"http://{(await program.event('serving metrics'))['address']}/metrics") as got:
+        return set((await got.text()).splitlines())
+
+
+def page(body, content_type):
+    return sends(
+        f"HTTP/1.1 200 OK\r\nContent-Type: {content_type}\r\nContent-Length: {len(body)}\r\n\r\n".encode() + body
+    )
+
+
+def has_ipv6():
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        return False
+    return True
+
+
+async def test_pip_installs_from_an_index_with_absolute_paths(shared, tmp_path):
+    wheel, path = BytesIO(), "/packages/stock-1-py3-none-any.whl"
+    with zipfile.ZipFile(wheel, "w") as files:
+        files.writestr("stock.py", "COUNT = 17\n")
+        files.writestr("stock-1.dist-info/METADATA", "Metadata-Version: 2.1\nName: stock\nVersion: 1\n")
+        files.writestr("stock-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+        files.writestr("stock-1.dist-info/RECORD", "")
+    async with scripted_http() as index, tunnel(shared, "--http", index.url) as (port, serve, proxy):
+        index.scripts = [
+            page(f'<a href="{path}">1</a>'.encode(), "text/html"),
+            page(wheel.getvalue(), "application/zip"),
+        ]
+        pip = await asyncio.create_subprocess_exec(
+            sys.executable, "-m", "pip", "install", "-q", "--no-cache-dir", "--disable-pip-version-check", "--target",
+            tmp_path, "--index-url", f"http://127.0.0.1:{port}/simple/", "stock", env={"PIP_CONFIG_FILE": "/dev/null"},
+        )  # fmt: skip
+        assert await pip.wait() == 0
+        assert {'serve_responses_total{code="200"} 2', "serve_requests_total 2"} <= await metrics_of(serve)
+        assert 'proxy_responses_total{code="200"} 2' in await metrics_of(proxy)
+    assert [request.split()[1].decode() for request in index.requests] == ["/simple/stock/", path]
+    assert (tmp_path / "stock.py").read_text() == "COUNT = 17\n"
+
+
+async def test_signed_s3_requests_are_accepted_with_the_host_of_the_caller(shared, tmp_path):
+    def store_and_read(port, secret_key):
+        client = boto3.client(
+            "s3", endpoint_url=f"http://127.0.0.1:{port}", aws_access_key_id=ACCESS_KEY, region_name="us-east-1",
+            aws_secret_access_key=secret_key, config=Config(proxies={}),
+        )  # fmt: skip
+        client.create_bucket(Bucket="stock")
+        client.put_object(Bucket="stock", Key="50%15 ü.txt", Body=b"text")
+        (listed,) = client.list_objects_v2(Bucket="stock")["Contents"]
+        return client.get_object(Bucket="stock", Key=listed["Key"])["Body"].read()
+
+    async with s3_server(tmp_path) as s3, tunnel(shared, "--http", s3.url, "--host", "caller") as (port, *_):
+        assert await asyncio.to_thread(store_and_read, port, s3.secret_key) == b"text"
+
+
+async def test_errors_are_counted_and_a_port_alone_includes_ipv6(shared):
+    async with tunnel(shared, "--", "sh", "-c", "exit 3") as (port, serve, proxy):
+        async with aiohttp.request("GET", f"http://{'[::1]' if has_ipv6() else '127.0.0.1'}:{port}/") as got:
+            assert got.status == 502
+        assert {'serve_errors_total{code="3"} 1', "serve_requests_running 0"} <= await metrics_of(serve)
+        assert {'proxy_errors_total{code="502"} 1', "proxy_requests_running 0"} <= await metrics_of(proxy)
+
+
+@pytest.mark.parametrize("words", [("proxy", "--listen", "0"), ("serve", "app", "--http", "http://localhost")])
+async def test_a_metrics_port_that_is_in_use_ends_the_program(shared, words):
+    with socket.create_server(("127.0.0.1", 0)) as holder:
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, "-m", "rmb_peer", *words, "-r", shared.sites[0].store.url, "--metrics",
+            str(holder.getsockname()[1]), stderr=asyncio.subprocess.PIPE,
+        )  # fmt: skip
+        _, errors = await process.communicate()
+    assert process.returncode == 1 and b"address with --metrics" in errors and b"Traceback" not in errors
