@@ -75,7 +75,7 @@ from relay.routing.exchange import Exchange
 from relay.settings.about import about_relay
 from relay.settings.config import RelayConfig, default_domains
 from relay.settings.location import write_location
-from relay.settings.sockets import address_of, local_address_of, raise_open_files
+from relay.settings.sockets import address_of, local_address_of
 from relay.signin.admission import AdmissionRule
 from relay.signin.invitations import Invitations
 from relay.signin_setup import SignIn, Startup, start_sign_in
@@ -86,6 +86,7 @@ from rmb_peer.protocol.names import normalize_relay
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.lookup import RefreshingLookup
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.open_files import raise_open_files
 from rmb_peer.runtime.reloads import Reloads
 from rmb_peer.runtime.tasks import TaskGroup, in_own_task
 

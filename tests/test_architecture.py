@@ -42,6 +42,7 @@ LAYERS = {
         testing
         commands former
         gateway remaphore http
+        connections
         order durable streaming
         px
         bridges gossip sdk

@@ -23,7 +23,6 @@ from relay.registry.provisional import ProvisionalIds, ProvisionalSignIn
 from relay.registry.reads import WAITING_MAX
 from relay.registry.store import RegistryStore, answer_of
 from relay.settings.config import REGISTRY_HOSTED, REGISTRY_NONE, REGISTRY_PX, RelayConfig
-from relay.settings.sockets import OPEN_FILES
 from relay.signin.membership import AdmissionControl
 from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import AGREED_POSITION, twin_key
@@ -36,6 +35,7 @@ from rmb_peer.registry.lookup import RefreshingLookup
 from rmb_peer.registry.persistent_cache import PersistentTwinCache
 from rmb_peer.registry.urls import REGISTRY_PATH, parse_registry_url
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.open_files import OPEN_FILES
 from rmb_peer.runtime.relay_trust import RelayTrust
 from rmb_peer.runtime.tasks import end_tasks
 

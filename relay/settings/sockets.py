@@ -1,15 +1,14 @@
-"""Opens the relay's listening sockets, and raises the process's limit on open files."""
+"""Opens the relay's listening sockets."""
 
-import resource
 import socket
 
 from rmb_peer.runtime.address import address_text
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 BACKLOG = 1024
 """Listen backlog, sized for all clients reconnecting at once; the kernel caps it (net.core.somaxconn)."""
-
-OPEN_FILES = 524_288
-"""Desired open-file limit, the same as in other relays (spec rmb 8.2). Each connection needs one file."""
 
 _ANY = ("::", "")
 
@@ -72,12 +71,3 @@ def local_address_of(listener: socket.socket) -> str:
 def local_address(host: str, port: int) -> str:
     """Return the `host:port` at which a local client reaches a server that listens on `host`."""
     return address_text("127.0.0.1" if host in (*_ANY, "0.0.0.0") else host, port)  # noqa: S104 - compared, not bound
-
-
-def raise_open_files() -> None:
-    """Raise the soft open-file limit to `OPEN_FILES`, or to the hard limit if that is lower."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, OPEN_FILES)
-    if soft == resource.RLIM_INFINITY or soft >= wanted:
-        return
-    resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))

@@ -20,6 +20,7 @@ GROUPS = {
         "cancel": "cancel a request: remove it from its queue, or stop its handler",
         "serve": "handle requests by running a program",
         "proxy": "let HTTP clients call the HTTP services of other sites",
+        "forward": "let TCP clients connect to a TCP service of another site",
         "topic": "publish or subscribe to a topic",
         "order": "send to or read a totally ordered list shared by a group of gateways",
     },

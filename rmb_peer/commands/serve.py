@@ -1,7 +1,8 @@
-"""`rmb-peer serve`: handles the requests for one command by running a program for each, or with an HTTP server.
+"""`rmb-peer serve`: handles the requests for one command by running a program for each, or with a server.
 
 It uses only Redis (spec rmb 5.3, 5.4), so it works with any gateway. `sdk/service.py` dequeues requests and responds,
-`serving/` runs the program and `http/service.py` calls the server; this module has the flags.
+`serving/` runs the program and `http/service.py` calls the server; this module has the flags. With `--tcp` it needs a
+gateway that carries connections.
 """
 
 import argparse
@@ -19,7 +20,8 @@ from rmb_peer.commands.shared.command_line import (
     make_parser,
     redis_unreachable,
 )
-from rmb_peer.commands.shared.metrics_port import MetricsUnavailable, add_metrics_flag, serve_metrics
+from rmb_peer.commands.shared.connection_flags import CONNECTIONS_DEFAULT, add_connections_flag
+from rmb_peer.commands.shared.metrics_port import MetricsUnavailable, add_metrics_flag, listen_address, serve_metrics
 from rmb_peer.queues.lease_settings import LEASE_S_DEFAULT, LEASE_S_MAX, LEASE_S_MIN, RETRIES_DEFAULT, RETRIES_MAX
 from rmb_peer.runtime.executable import obstacle
 from rmb_peer.runtime.quantities import read_duration, read_integer, read_size
@@ -27,6 +29,7 @@ from rmb_peer.runtime.settings import flag_type, path_type
 from rmb_peer.store.url import normal_url, public_url
 
 if TYPE_CHECKING:
+    from rmb_peer.connections.tcp_service import TcpService
     from rmb_peer.http.base_url import BaseUrl
     from rmb_peer.monitoring.request_counts import RequestCounts
     from rmb_peer.sdk.service import Service
@@ -58,6 +61,9 @@ examples:
   rmb-peer serve stock --http http://localhost:8000
   rmb-peer serve files --http http://localhost:8333 --host caller
   rmb-peer serve wiki --http http://localhost --unix-socket /run/wiki.sock
+  rmb-peer serve pg --tcp localhost:5432
+
+With --tcp, callers can connect to that address and no other, with rmb-peer forward. Stopping serve resets them.
 
 With --http, each request is forwarded to that base URL and can reach nothing outside it; callers use rmb-peer proxy.
 The service gets the verified caller in the headers X-Rmb-Source and X-Rmb-Source-Name. Errors: 400 invalid request or
@@ -102,12 +108,21 @@ limits: {WORKERS_MAX} workers, {OUTPUT_BYTES_MAX} bytes of output
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer serve`. It parses only the arguments before `-- PROGRAM ARGS`."""
-    parser = make_parser(PROG, "Handle requests by running a program for each, or offer an HTTP service.", _EPILOG)
-    parser.usage = f"{PROG} COMMAND [options] -- PROGRAM [ARGS...]\n       {PROG} COMMAND [options] --http URL"
+    parser = make_parser(
+        PROG, "Handle requests by running a program for each, or offer an HTTP or TCP service.", _EPILOG
+    )
+    parser.usage = "\n       ".join(
+        f"{PROG} COMMAND [options] {form}" for form in ("-- PROGRAM [ARGS...]", "--http URL", "--tcp [HOST:]PORT")
+    )
     parser.add_argument("command", metavar="COMMAND", type=_command, help="the command to handle")
     parser.add_argument(
         "--http", metavar="URL", type=_base_url, help="forward requests to the HTTP service at this URL"
     )
+    parser.add_argument(
+        "--tcp", metavar="[HOST:]PORT", type=listen_address, help="join callers' connections to this TCP address"
+    )
+    text = f"with --tcp: connections that may be open at the same time (default {CONNECTIONS_DEFAULT})"
+    add_connections_flag(parser, text, None)
     parser.add_argument(
         "--host",
         metavar="caller|NAME",
@@ -130,7 +145,7 @@ def build_parser() -> argparse.ArgumentParser:
         "--workers",
         metavar="N",
         type=flag_type(read_integer, 1, WORKERS_MAX),
-        help=f"requests that are handled at the same time (default 1; {HTTP_WORKERS_DEFAULT} with --http)",
+        help=f"requests that are handled at the same time (default 1; {HTTP_WORKERS_DEFAULT} with --http or --tcp)",
     )
     parser.add_argument(
         "--spare-workers",
@@ -194,7 +209,13 @@ def parse_arguments(argv: list[str]) -> tuple[argparse.Namespace, list[str]]:
     parser = build_parser()
     split = argv.index("--") if "--" in argv else len(argv)  # by hand: argparse versions differ on "--"
     arguments, program = parser.parse_args(argv[:split]), argv[split + 1 :]
-    if arguments.http is not None:
+    if arguments.connections_max is not None and arguments.tcp is None:
+        parser.error("--connections-max needs --tcp")
+    if arguments.tcp is not None:
+        others = ["http", "host", "unix_socket", "pin", "spare_workers", "schema", "pass_variable", "stream", "retries"]
+        if program or any(getattr(arguments, name) for name in others):
+            parser.error("--tcp cannot be combined with a program, --http, their flags, or --retries")
+    elif arguments.http is not None:
         if program or arguments.schema or arguments.pass_variable or arguments.stream:
             parser.error("--http cannot be combined with a program, --schema, --pass-variable or --stream")
         is_tls = arguments.http.origin.startswith("https:")
@@ -203,7 +224,7 @@ def parse_arguments(argv: list[str]) -> tuple[argparse.Namespace, list[str]]:
         if arguments.unix_socket and is_tls:
             parser.error("--unix-socket needs an http:// URL")
     elif not program:
-        parser.error("specify the program to run: -- PROGRAM [ARGS...], or an HTTP service: --http URL")
+        parser.error("specify the program to run: -- PROGRAM [ARGS...], or a service: --http URL, or --tcp ADDRESS")
     elif arguments.spare_workers is not None:
         parser.error("--spare-workers needs --http")
     elif arguments.host or arguments.unix_socket or arguments.pin:
@@ -256,6 +277,19 @@ def _http_service(arguments: argparse.Namespace, counts: "RequestCounts") -> "Se
     )  # fmt: skip
 
 
+def _tcp_service(arguments: argparse.Namespace, counts: "RequestCounts") -> "TcpService":
+    from rmb_peer.connections.tcp_service import TcpService
+    from rmb_peer.runtime.open_files import raise_open_files
+
+    raise_open_files()
+    host, port = arguments.tcp
+    return TcpService(
+        arguments.redis, arguments.command, (host or "localhost", port), counts, workers=arguments.workers,
+        connections_max=arguments.connections_max or CONNECTIONS_DEFAULT, lease_s=arguments.lease,
+        description=arguments.description,
+    )  # fmt: skip
+
+
 def _program_service(arguments: argparse.Namespace, program: list[str], counts: "RequestCounts") -> "Service":
     from rmb_peer.commands.serving.handler import ProgramHandler
     from rmb_peer.sdk.service import Service
@@ -279,12 +313,16 @@ def _serve(arguments: argparse.Namespace, program: list[str]) -> int:
 
     normal_url(arguments.redis)  # validate the URL before logging "serving"
     counts = RequestCounts()
-    service = _program_service(arguments, program, counts) if program else _http_service(arguments, counts)
+    tcp = _tcp_service(arguments, counts) if arguments.tcp else None
+    service = tcp or (_program_service(arguments, program, counts) if program else _http_service(arguments, counts))
     tasks = []  # the event loop cancels them when it ends
+
+    def metrics() -> list[str]:
+        return _metrics(counts, arguments.workers) + (tcp.metrics() if tcp else [])
 
     async def export_metrics() -> None:
         try:
-            async with serve_metrics(arguments.metrics, lambda: _metrics(counts, arguments.workers)):
+            async with serve_metrics(arguments.metrics, metrics):
                 await asyncio.Event().wait()
         except MetricsUnavailable as error:
             complain(PROG, str(error))
@@ -299,7 +337,7 @@ def _serve(arguments: argparse.Namespace, program: list[str]) -> int:
         event(
             get_logger("serve"), logging.INFO, "serving", command=arguments.command,
             list=command_list(arguments.command), redis=public_url(arguments.redis), workers=arguments.workers,
-            **({} if program else {"url": str(arguments.http)}),
+            **({"url": str(arguments.http)} if arguments.http else {}),
         )  # fmt: skip
 
     service.run(begun)

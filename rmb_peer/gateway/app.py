@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from rmb_peer import __version__
 from rmb_peer.bao.core.engines import chosen_engine_name
+from rmb_peer.connections.listener import Listener
 from rmb_peer.endpoint.candidate import Candidate
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
 from rmb_peer.endpoint.sealing.prekey_store import PrekeyStore
@@ -87,6 +88,7 @@ class _Parts:
     topics: Topics
     ordered: OrderedLists
     workers: Workers | None
+    listening: asyncio.Task[None]
 
 
 class Gateway:
@@ -356,11 +358,14 @@ class Gateway:
             compression=config.compression == "auto",
             metered=config.metered,
         )
-        rules.restrict(path.streams, twin_id)
+        rules.restrict(path, twin_id)
         tasks.create_task(path.streams.run())
         await self._unless_stopped(path.streams.resume())
         ordered = OrderedLists(self._order_socket, config.order_groups, twin_id, address, queues)
-        return _Parts(endpoint, path, topics, ordered, workers)
+        listener = Listener(path.connections, store.open())
+        listening = tasks.create_task(listener.run())
+        await self._unless_stopped(listener.is_known.wait())  # before a service gets a request for a connection
+        return _Parts(endpoint, path, topics, ordered, workers, listening)
 
     def _start(
         self, parts: _Parts, store: SiteStore, collector: StatusCollector, tasks: asyncio.TaskGroup
@@ -377,6 +382,7 @@ class Gateway:
                 parts.topics,
                 streams=path.streams,
                 ordered=parts.ordered,
+                connections=path.connections,
             )
         )
         if parts.workers is not None:
@@ -384,7 +390,7 @@ class Gateway:
         outbound_task = tasks.create_task(path.cancellations.before(path.outbound.run))
         topics_task, durable_task = tasks.create_task(parts.topics.run()), tasks.create_task(path.durable.run())
         # Not at the reload itself: until a new name is resolved, its rule would end the streams of other sites.
-        restrict_streams = partial(self._rules.restrict, path.streams, endpoint.who.twin_id)
+        restrict_streams = partial(self._rules.restrict, path, endpoint.who.twin_id)
         for work in (
             path.inbound.run(),
             path.cancellations.run(),
@@ -401,7 +407,7 @@ class Gateway:
             collector.run(lambda: self._yield_to_older(store), endpoint.pool.links_changed),
         ):
             tasks.create_task(work)
-        return [outbound_task, durable_task], topics_task
+        return [outbound_task, durable_task, parts.listening], topics_task
 
     async def _drain(self, parts: _Parts, store: SiteStore, collector: StatusCollector) -> None:
         """Wait for the messages in flight, then write their outcomes and the last status."""

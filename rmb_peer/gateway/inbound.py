@@ -114,6 +114,8 @@ class Inbound:
         """
         self.is_cancelled: Callable[[Arrival], bool] = lambda _: False
         """Returns whether a request's caller has cancelled it already; it is then dropped."""
+        self.takes_frame: Callable[[Arrival], bool] = lambda _: False
+        """Handles a response if it is a frame of a connection, and returns whether it was."""
         self.streams = streams
         self._names = names
         self._endpoint = endpoint
@@ -154,6 +156,8 @@ class Inbound:
             and self.streams is not None
             and arrival.envelope.uid.startswith(STREAM_UID_PREFIX)
         ):
+            if self.takes_frame(arrival):
+                return
             outsiders, twin = self._outsiders, arrival.source.twin
             if (outsiders.includes or twin in outsiders.guests) and self.streams.expects(arrival.envelope.uid, twin):
                 outsiders.await_from(twin, _STREAM_AWAITED_S)

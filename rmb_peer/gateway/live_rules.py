@@ -8,6 +8,7 @@ from itertools import chain
 from rmb_peer.endpoint.gate import Gate
 from rmb_peer.gateway.access import Access, site_label, topic_lists, topic_twins, twin_ids
 from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.message_path import MessagePath
 from rmb_peer.gateway.name_refresher import NameRefresher
 from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.topics import Topics
@@ -17,7 +18,6 @@ from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.reloads import Reloads
 from rmb_peer.store.handover import rules_digest
-from rmb_peer.streaming.streams import Streams
 
 JOINING_S = 15.0
 """Seconds for which a twin's durable messages are deferred instead of rejected, if joining a group would allow them.
@@ -53,7 +53,7 @@ class LiveRules:
         self.groups.use(config.used_groups())
         self.groups.on_change = self._regrouped
         self.access = config.access
-        self._streams: Streams | None = None
+        self._path: MessagePath | None = None
         self._denied_at_s: Lru[int, float] = Lru(_WAITING_MAX)
         self._fixed_peers: list[int] = []
         self._group_peers: dict[LiveSet, list[int]] = {}
@@ -86,7 +86,7 @@ class LiveRules:
 
     def enforce_at(self, gate: Gate, own_twin: int) -> None:
         """Make `gate` enforce the access rules, including those of later reloads."""
-        self._enforced_at, self._streams = (gate, own_twin), None
+        self._enforced_at, self._path = (gate, own_twin), None
         gate.is_undecided = self._is_undecided
         self._apply_access(self._reloads.config)
 
@@ -99,10 +99,11 @@ class LiveRules:
         """Return whether the current rules let a twin call a command."""
         return self.access.permits(twin, command)
 
-    def restrict(self, streams: Streams, own_twin: int) -> None:
-        """End the streams of local services to callers that the current rules deny."""
-        self._streams, access = streams, self.access.lenient()
-        streams.sent.restrict(lambda twin, command: twin == own_twin or access.permits(twin, command))
+    def restrict(self, path: MessagePath, own_twin: int) -> None:
+        """End the streams and connections of local services to callers that the current rules deny."""
+        self._path, access = path, self.access.lenient()
+        for part in (path.streams.sent, path.connections):
+            part.restrict(lambda twin, command: twin == own_twin or access.permits(twin, command))
 
     def topic_peers(self) -> list[int]:
         """Return the twins to contact in every topic: those that `topic-peers` lists, and a few of each live set."""
@@ -137,8 +138,9 @@ class LiveRules:
         if self._enforced_at is not None and (names := self._names()) is not None:
             self._enforced_at[0].outsiders.review()
             names.on_change()
-        if self._streams is not None:
-            self._streams.sent.review()
+        if self._path is not None:
+            self._path.streams.sent.review()
+            self._path.connections.review()
         if self.topics is not None:
             self.topics.use_peers(self.topic_peers())
             self.topics.review(twins)

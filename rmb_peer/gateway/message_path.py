@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Callable
 
+from rmb_peer.connections.switch import Switch
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.gateway.cancel_command import CancelCommand
 from rmb_peer.gateway.cancel_marks import CancelMarks
@@ -27,7 +28,7 @@ from rmb_peer.streaming.streams import Streams
 
 
 class MessagePath:
-    """The connected parts for ordinary requests, streams, durable messages and cancellation.
+    """The connected parts for ordinary requests, streams, connections, durable messages and cancellation.
 
     The caller runs them. It must first await `cancel_command.load` and `streams.resume`, so that no message is sent or
     received before the state of an earlier run is known.
@@ -76,6 +77,8 @@ class MessagePath:
         self.inbound = Inbound(
             endpoint, queues, pending, writer, tasks, journal, known, letters, names, streams=streams
         )
+        self.connections = Switch(endpoint)
+        self.inbound.takes_frame = self.connections.takes
         self.cancel_command = CancelCommand(
             CancelSearch(queues.store, queues.service_lists.removed),
             tasks,

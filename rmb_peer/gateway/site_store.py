@@ -58,7 +58,7 @@ class SiteStore:
 
     def address(self) -> StoreAddress:
         """Return the address for further `StoreClient`s."""
-        return StoreAddress.of(self._open())
+        return StoreAddress.of(self.open())
 
     def collector(self, journal: Journal) -> StatusCollector:
         """Return a status collector that writes to this Redis."""
@@ -92,7 +92,7 @@ class SiteStore:
                 why = f"{happened.step.value}: {happened.detail}"
                 journal.note(happened.uid, "service-failed", cmd=happened.command, why=why)
 
-        redis = self._open()
+        redis = self.open()
         unsubscribe = listen(note)
         try:
             await Janitor(redis).run()
@@ -100,7 +100,8 @@ class SiteStore:
             unsubscribe()
             await redis.aclose()
 
-    def _open(self) -> Redis:
+    def open(self) -> Redis:
+        """Return a new client, which the caller closes."""
         redis = open_redis(self.url)
         return redis if self.fence is None else self.fence.apply(redis)
 

@@ -15,6 +15,7 @@ import orjson
 
 from rmb_peer import __version__
 from rmb_peer.bao.core.engines import chosen_engine_name
+from rmb_peer.connections.switch import Switch
 from rmb_peer.durable.backlog import Backlog, Call, read_backlog
 from rmb_peer.endpoint.answers import UnknownCommand
 from rmb_peer.endpoint.endpoint import Endpoint
@@ -76,6 +77,7 @@ class GatewayComponents:
     _: KW_ONLY
     streams: Streams | None = None
     ordered: OrderedLists | None = None
+    connections: Switch | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -360,6 +362,7 @@ class StatusCollector:
         lines += dead_letter_metrics(self._dead_letters)
         lines += self.streams.metrics() if self.streams else []
         if self.parts is not None:
+            lines += self.parts.connections.metrics() if self.parts.connections else []
             lines += self.parts.workers.metrics() if self.parts.workers else []
             lines += self.parts.topics.metrics() if self.parts.topics else []
         lines += family("rmb_gateway_store_up", "gauge", "0 while Redis is failing.", [({}, not live["store_trouble"])])

@@ -233,6 +233,12 @@ CREDIT_PREFIX = "msgbus.system.credit."
 STREAMS_SENT = "rmb:streams:sent"
 """Hash. For each open stream of a local service, as JSON: caller, uid, acknowledged position, credit and timeout."""
 
+CONNECTION_ADVERT = "rmb:connections:gateway"
+"""String. How local programs pass the frames of connections to the running gateway. It expires without that."""
+
+CONNECTION_LIST_PREFIX = "rmb:connections:to:"
+"""Prefix of the lists with encrypted frames, for programs that cannot reach the gateway's socket. They expire."""
+
 STREAM_COMMANDS = "rmb:streams:commands"
 """Hash. The command of each stream in `STREAMS_SENT`, to which the access rules apply."""
 

@@ -12,7 +12,7 @@ from rmb_peer.endpoint.large import DecodedPayload
 from rmb_peer.endpoint.sender import Draft
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.bounded_parser import BoundedParser
-from rmb_peer.protocol.envelope import Envelope
+from rmb_peer.protocol.envelope import FAIL_FAST, Envelope
 from rmb_peer.protocol.errors import NotAllowed, RmbError
 from rmb_peer.protocol.lifetime import ERROR_LIFETIME_S
 from rmb_peer.protocol.names import STREAM_UID_PREFIX
@@ -69,9 +69,14 @@ class Wire:
         self.counts["frame unusable"] += 1
         return None
 
-    def send(self, to: Address, uid: str, data: bytes, done: Done) -> None:
-        """Send a serialised frame. `done` is called once: with `None` when a relay has it, or with the error."""
+    def send(self, to: Address, uid: str, data: bytes, done: Done, *, live: bool = False) -> None:
+        """Send a serialised frame. `done` is called once: with `None` when a relay has it, or with the error.
+
+        A `live` frame is not stored for an offline receiver, and later messages may overtake it.
+        """
         envelope, large = _frame_envelope(to, uid), None
+        if live:
+            envelope.tags, envelope.unordered = FAIL_FAST, True
         if len(data) <= INLINE_BYTES_MAX:
             envelope.plain = data
         else:

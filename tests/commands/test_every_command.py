@@ -85,7 +85,7 @@ AT_THE_SITE = {
     "check-config": ("", 'name = "lisbon"'),
 }
 
-STARTED = {"run", "bridge run", "join", "serve", "proxy"}
+STARTED = {"run", "bridge run", "join", "serve", "proxy", "forward"}
 """These have steps of their own in the test."""
 
 PARSED = {
@@ -282,6 +282,7 @@ async def test_every_command_takes_a_name_the_site_directory_and_a_working_key(n
     await net.must("call porto rmb.version")
     await until_slowly(lambda: _has(net, "where", "to porto"))
     await net.start("proxy --listen 0", "127.0.0.1")
+    await net.start("forward 0 porto pg", "127.0.0.1")
     await until_slowly(lambda: _has(net, "topic peers", PORTO_IN_CHAT))
 
     commands, user = _site_commands(), "--user root" if os.geteuid() == 0 else ""

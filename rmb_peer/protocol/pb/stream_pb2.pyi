@@ -65,3 +65,13 @@ class StreamAck(_message.Message):
     gap_at: int
     closed: bool
     def __init__(self, stored: _Optional[int] = ..., parts_limit: _Optional[int] = ..., bytes_limit: _Optional[int] = ..., timeout_s: _Optional[int] = ..., gap_round: _Optional[int] = ..., gap_at: _Optional[int] = ..., closed: _Optional[bool] = ...) -> None: ...
+
+class ConnectionFrame(_message.Message):
+    __slots__ = ("parts", "ack", "reset")
+    PARTS_FIELD_NUMBER: _ClassVar[int]
+    ACK_FIELD_NUMBER: _ClassVar[int]
+    RESET_FIELD_NUMBER: _ClassVar[int]
+    parts: StreamParts
+    ack: StreamAck
+    reset: StreamError
+    def __init__(self, parts: _Optional[_Union[StreamParts, _Mapping]] = ..., ack: _Optional[_Union[StreamAck, _Mapping]] = ..., reset: _Optional[_Union[StreamError, _Mapping]] = ...) -> None: ...

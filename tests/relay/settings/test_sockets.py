@@ -5,7 +5,8 @@ import socket
 
 import pytest
 
-from relay.settings.sockets import address_of, listen, local_address_of, raise_open_files
+from relay.settings.sockets import address_of, listen, local_address_of
+from rmb_peer.runtime.open_files import raise_open_files
 from tests.support.waiting import PATIENCE_S
 
 

@@ -1,0 +1,1 @@
+"""Two-way byte streams between programs at two sites; see DESIGN.md."""

@@ -1,0 +1,214 @@
+"""The two ways in which messages pass between a program and its gateway: a local socket, or Redis lists.
+
+Both may drop messages, because the ends of a connection retransmit.
+"""
+
+import asyncio
+import struct
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, NamedTuple, cast
+
+import orjson
+from nacl.exceptions import CryptoError
+from nacl.public import Box, PrivateKey, PublicKey
+from redis.asyncio import Redis
+
+from rmb_peer.connections.core.frames import FRAME_BYTES_MAX
+from rmb_peer.queues.keys import CONNECTION_LIST_PREFIX
+from rmb_peer.runtime.lru import Lru
+from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.tasks import TaskGroup
+from rmb_peer.store.library import AWAY
+
+DROPPED = "local message dropped"
+"""Name of the counter of messages for which a socket or list had no room, or that Redis did not take."""
+
+BACKLOG_BYTES_MAX = 32 * 2**20
+"""Maximum bytes that wait for one socket, or for Redis."""
+
+TOKEN_BYTES = 16
+REDIS_S_MAX, RETRY_S = 10.0, 1.0
+ENTRIES_MAX, LIST_TTL_S = 256, 30
+"""Limits on a list whose reader is slow or has died. An entry holds messages up to twice `FRAME_BYTES_MAX`."""
+
+_LENGTH = struct.Struct("!I")
+_MESSAGE_BYTES_MAX = FRAME_BYTES_MAX + 4096
+_KEY_BYTES, _BLOCK_S, _BOXES_MAX = 32, 5, 1024
+
+
+class Advert(NamedTuple):
+    """How programs reach the running gateway. It is stored in Redis, so those who may use Redis may connect.
+
+    Attributes:
+        socket: the address of a Unix socket.
+        program_token, gateway_token: the first message on that socket, and its reply.
+        key: the public key for the lists.
+    """
+
+    socket: str
+    program_token: bytes
+    gateway_token: bytes
+    key: bytes
+
+    def encode(self) -> bytes:
+        """Return the value to store."""
+        return orjson.dumps([self.socket, *(field.hex() for field in self[1:])])
+
+    @classmethod
+    def decode(cls, value: bytes | str | None) -> "Advert | None":
+        """Parse a stored value; `None` if it is missing or unusable."""
+        with suppress(ValueError):
+            match orjson.loads(value or b""):
+                case [str(socket), str(program), str(gateway), str(key), *_] if len(key) == 2 * _KEY_BYTES:
+                    return cls(socket, *map(bytes.fromhex, (program, gateway, key)))
+        return None
+
+
+def _split(data: memoryview, on_message: Callable[[memoryview], None]) -> int:
+    """Pass on each complete message, and return the bytes used. Raise `ValueError` for one that is too long."""
+    used = 0
+    while len(data) - used >= _LENGTH.size:
+        (size,) = _LENGTH.unpack_from(data, used)
+        if size > _MESSAGE_BYTES_MAX:
+            raise ValueError("the message is too long")
+        if (end := used + _LENGTH.size + size) > len(data):
+            break
+        on_message(data[end - size : end])
+        used = end
+    return used
+
+
+class SocketChannel(asyncio.BufferedProtocol):
+    """Messages on a Unix socket, each preceded by its length.
+
+    Attributes:
+        on_message: gets each message, which is valid only during the call. A `ValueError` closes the socket.
+        closed: set when the socket has closed.
+    """
+
+    def __init__(self, on_message: Callable[[memoryview], None], counts: Counter[str]) -> None:
+        self.on_message = on_message
+        self.closed = asyncio.Event()
+        self._counts = counts
+        self._transport: asyncio.Transport | None = None
+        self._buffer = memoryview(bytearray(2 * _MESSAGE_BYTES_MAX))
+        self._start = self._end = 0
+
+    def send(self, head: bytes, frame: bytes | memoryview) -> None:
+        """Send a message, given in two pieces."""
+        transport = self._transport
+        if transport is None or transport.is_closing() or transport.get_write_buffer_size() > BACKLOG_BYTES_MAX:
+            self._counts[DROPPED] += 1
+        else:
+            transport.writelines((_LENGTH.pack(len(head) + len(frame)) + head, frame) if frame else (_framed(head),))
+
+    def close(self) -> None:
+        """Close the socket at once."""
+        if self._transport is not None:
+            self._transport.abort()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.closed.set()
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        if self._start == self._end or len(self._buffer) - self._start < _MESSAGE_BYTES_MAX + _LENGTH.size:
+            held = self._end - self._start
+            self._buffer[:held] = self._buffer[self._start : self._end]
+            self._start, self._end = 0, held
+        return self._buffer[self._end :]
+
+    def buffer_updated(self, nbytes: int) -> None:
+        self._end += nbytes
+        try:
+            self._start += _split(self._buffer[self._start : self._end], lambda message: self.on_message(message))
+        except ValueError:
+            self._counts["local message unusable"] += 1
+            self.close()
+
+
+def _framed(message: bytes) -> bytes:
+    return _LENGTH.pack(len(message)) + message
+
+
+class ListChannel:
+    """Messages in Redis lists. They are encrypted with keys that exist only in the memory of the two processes.
+
+    Attributes:
+        key: the own public key, which names the own list.
+    """
+
+    def __init__(self, redis: Redis, on_message: Callable[[bytes, memoryview], None], counts: Counter[str]) -> None:
+        """`on_message` gets the sender's key and the message, and may raise `ValueError`. The caller closes `redis`."""
+        self._redis: Any = redis
+        self._on_message = on_message
+        self._counts = counts
+        self._secret = PrivateKey.generate()
+        self.key = bytes(self._secret.public_key)
+        self._boxes: Lru[bytes, Box] = Lru(_BOXES_MAX)
+        self._unsent: dict[bytes, list[bytearray]] = {}
+        self._unsent_bytes = 0
+        self._filled = SingleWaiterEvent()
+
+    def send(self, to: bytes, head: bytes, frame: bytes | memoryview) -> None:
+        """Send a message, given in two pieces, to the process with the public key `to`."""
+        if self._unsent_bytes > BACKLOG_BYTES_MAX:
+            self._counts[DROPPED] += 1
+            return
+        entries = self._unsent.setdefault(to, [])
+        if not entries or len(entries[-1]) >= FRAME_BYTES_MAX:
+            entries.append(bytearray())
+        entries[-1] += _framed(head + frame)
+        self._unsent_bytes += len(head) + len(frame)
+        self._filled.set()
+
+    async def run(self) -> None:
+        """Send and receive until cancelled."""
+        async with TaskGroup() as tasks:
+            tasks.create_task(self._receive())
+            while True:
+                await self._filled.wait()
+                self._filled.clear()
+                await self.flush()
+
+    async def flush(self) -> None:
+        """Push the messages that wait."""
+        unsent, self._unsent, self._unsent_bytes = self._unsent, {}, 0
+        for to, entries in unsent.items():
+            sealed, name = [self.key + self._box(to).encrypt(bytes(entry)) for entry in entries], _list_of(to)
+            try:
+                async with asyncio.timeout(REDIS_S_MAX), self._redis.pipeline(transaction=False) as pipe:
+                    pipe.rpush(name, *sealed).ltrim(name, 0, ENTRIES_MAX - 1).expire(name, LIST_TTL_S)
+                    self._counts[DROPPED] += max(0, (await pipe.execute())[0] - ENTRIES_MAX)
+            except AWAY:
+                self._counts[DROPPED] += len(entries)
+
+    async def _receive(self) -> None:
+        while True:
+            try:
+                async with asyncio.timeout(_BLOCK_S + REDIS_S_MAX):
+                    popped = await self._redis.blpop([_list_of(self.key)], _BLOCK_S)
+            except AWAY:
+                await asyncio.sleep(RETRY_S)
+                continue
+            if popped is not None:
+                self._open(popped[1][:_KEY_BYTES], popped[1][_KEY_BYTES:])
+
+    def _open(self, sender: bytes, sealed: bytes) -> None:
+        try:
+            _split(memoryview(self._box(sender).decrypt(sealed)), lambda message: self._on_message(sender, message))
+        except (CryptoError, ValueError):
+            self._counts["local message unusable"] += 1
+
+    def _box(self, other: bytes) -> Box:
+        if (box := self._boxes.get(other)) is None:
+            self._boxes.put(other, box := Box(self._secret, PublicKey(other)))
+        return box
+
+
+def _list_of(key: bytes) -> str:
+    return CONNECTION_LIST_PREFIX + key.hex()

@@ -1,0 +1,224 @@
+"""One connection as its program uses it: reading, writing, half-close and reset."""
+
+import asyncio
+import math
+import secrets
+import time
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+
+from google.protobuf.message import DecodeError
+
+from rmb_peer.connections.core import limits
+from rmb_peer.connections.core.budget import PeerBudget
+from rmb_peer.connections.core.duplex import BROKEN, Duplex
+from rmb_peer.connections.core.frames import End, Kind, message_head, parse_frame, reset_frame
+from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
+
+CLOSED = 499, "the other end has closed the connection"
+
+Send = Callable[[bytes, bytes], None]
+"""Passes a message, as its head and its frame, to the gateway."""
+
+
+class Reset(Exception):
+    """A connection has ended without delivering everything in both directions.
+
+    Attributes:
+        code: the RMB error code.
+    """
+
+    def __init__(self, code: int, text: str) -> None:
+        super().__init__(printable(text))
+        self.code = code
+
+
+class Peer:
+    """A program's connections to one twin. Those that wait for room on the path take turns."""
+
+    def __init__(self, budget: PeerBudget) -> None:
+        self.budget = budget
+        self.connections = 0
+        self.waiting: dict[Connection, None] = {}
+
+    def let_write(self) -> None:
+        """Give the room on the path to the connections that have waited longest."""
+        while self.waiting and self.budget.may_send:
+            connection = next(iter(self.waiting))
+            del self.waiting[connection]
+            connection.take_turn()
+
+
+class Connection:
+    """A two-way byte stream. One task may read while another writes. `close` must be called in every case."""
+
+    def __init__(self, end: End, peer: Peer, send: Send, counts: Counter[str], on_close: Callable[[], None]) -> None:
+        self.end = end
+        self._peer = peer
+        self._send = send
+        self._counts = counts
+        self._on_close = on_close
+        self._head = message_head(Kind.FRAME, end)
+        self._core = Duplex(peer.budget, 1 + secrets.randbits(62), time.monotonic())
+        self._loop = asyncio.get_running_loop()
+        self._readable, self._writable = SingleWaiterEvent(), SingleWaiterEvent()
+        self._ended = asyncio.Event()
+        self._unwritten = b""
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_s = math.inf
+        self._is_closed = False
+        self._flush()
+
+    @property
+    def part_bytes(self) -> int:
+        """How many bytes to pass to `write` at a time. It is less if many connections wait, which bounds memory."""
+        share_bytes = limits.PEER_BYTES // (2 + 2 * self._peer.connections) if self._peer.waiting else math.inf
+        return int(max(limits.SMALL_BYTES, min(self._peer.budget.part_bytes, share_bytes)))
+
+    async def read(self) -> bytes:
+        """Return the next bytes; empty once the other end has half-closed and all its bytes have been read.
+
+        Raises:
+            Reset: the connection has failed, and the bytes that arrived before have been read.
+        """
+        while not (data := self._core.read(time.monotonic())):
+            if self._core.at_end:
+                return b""
+            self._check()
+            self._readable.clear()
+            await self._readable.wait()
+        self._counts["received bytes"] += len(data)
+        self._set_timer()
+        return data
+
+    async def write(self, data: bytes) -> None:
+        """Send bytes, waiting while the path is full or the other end does not read.
+
+        Raises:
+            Reset: the connection has failed.
+        """
+        for start in range(0, len(data), limits.PART_BYTES_MAX):
+            self._check()
+            self._unwritten = data[start : start + limits.PART_BYTES_MAX]
+            self.take_turn()
+            while self._unwritten:
+                self._writable.clear()
+                await self._writable.wait()
+                self._check()
+
+    def write_end(self) -> None:
+        """Half-close. The other end reads the end of the stream after all bytes, and can still write."""
+        if not self._ended.is_set():
+            self._core.write_end()
+            self._flush()
+
+    async def drain(self, timeout_s: float) -> None:
+        """Wait until the other end has all written bytes, the connection has ended, or the timeout."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                while self._core.unacknowledged_bytes and not self._ended.is_set():
+                    self._writable.clear()
+                    await self._writable.wait()
+
+    async def wait_ended(self) -> None:
+        """Wait until both ends have half-closed and all bytes have arrived.
+
+        Raises:
+            Reset: the connection has failed instead.
+        """
+        await self._ended.wait()
+        if self._core.error is not None:
+            raise Reset(*self._core.error)
+
+    def close(self, code: int = CLOSED[0], text: str = CLOSED[1]) -> None:
+        """Release the connection. Unless it has ended, the other end gets a reset with this code and text."""
+        if self._is_closed:
+            return
+        self._is_closed = True
+        if not self._ended.is_set():
+            self._core.fail(code, text)
+            self._finish(tell=True)
+        self._core.discard()
+        self._on_close()
+
+    def _check(self) -> None:
+        if self._core.error is not None or self._is_closed:
+            raise Reset(*self._core.error or CLOSED)
+
+    # --- called by its owner ------------------------------------------------------------------------------------------
+
+    def register(self) -> None:
+        """Make the end known to a gateway that has just been reached."""
+        if not self._ended.is_set():
+            self._send(self._head, b"")
+
+    def on_frame(self, data: bytes) -> None:
+        """Apply a frame of the other end, or a reset by the own gateway."""
+        if self._ended.is_set():
+            return
+        try:
+            frame = parse_frame(data)
+        except DecodeError:
+            self._core.fail(*BROKEN)
+        else:
+            self._core.on_frame(frame, len(data), time.monotonic())
+            if frame.HasField("reset"):
+                self._finish(tell=False)
+                return
+        self._readable.set()
+        self._writable.set()
+        self._flush()
+        self._peer.let_write()
+        self.take_turn()
+
+    def take_turn(self) -> None:
+        """Send the bytes that wait, if there is room. If only the path lacks it, queue for it."""
+        if not self._unwritten or self._ended.is_set():
+            return
+        if self._core.may_write(len(self._unwritten)):
+            self._peer.waiting.pop(self, None)
+            self._counts["sent bytes"] += len(self._unwritten)
+            self._core.write(self._unwritten, time.monotonic())
+            self._unwritten = b""
+            self._writable.set()
+            self._flush()
+        elif self._core.has_credit:
+            self._peer.waiting[self] = None
+
+    # ------------------------------------------------------------------------------------------------------------------
+
+    def _flush(self) -> None:
+        for frame in self._core.frames(time.monotonic()):
+            self._send(self._head, frame.SerializeToString())
+        if self._core.error is not None or self._core.is_complete:
+            self._finish(tell=True)
+        self._set_timer()
+
+    def _set_timer(self) -> None:
+        if not self._ended.is_set() and (at_s := self._core.wake_at_s) < self._timer_s:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer_s, self._timer = at_s, self._loop.call_later(max(0, at_s - time.monotonic()), self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer, self._timer_s = None, math.inf
+        self._flush()
+        self._peer.let_write()
+        self.take_turn()
+
+    def _finish(self, *, tell: bool) -> None:
+        error = self._core.error
+        if tell and error is not None:
+            self._send(self._head, reset_frame(*error))
+        self._send(message_head(Kind.FORGET, self.end), b"")
+        self._counts["completed" if error is None else "reset"] += 1
+        self._counts["part resent"] += self._core.retransmitted
+        self._counts["frame dropped"] += self._core.dropped
+        if self._timer is not None:
+            self._timer.cancel()
+        for flag in (self._ended, self._readable, self._writable):
+            flag.set()
+        self._peer.waiting.pop(self, None)
+        self._peer.let_write()

@@ -1,0 +1,161 @@
+"""The connections of one program: opens them as a caller, accepts them as a service, and routes their frames."""
+
+import asyncio
+import os
+from collections import Counter
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Self
+
+from rmb_peer.connections.connection import Connection, Peer, Reset
+from rmb_peer.connections.core import frames
+from rmb_peer.connections.core.budget import PeerBudget, Usage
+from rmb_peer.connections.core.frames import End, Key, Kind, Side
+from rmb_peer.connections.gateway_link import GatewayLink
+from rmb_peer.monitoring import prometheus
+from rmb_peer.protocol.envelope import FAIL_FAST
+from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.sdk.client import Client
+from rmb_peer.sdk.errors import BAD_REQUEST, ServiceError
+from rmb_peer.sdk.handling import Request
+from rmb_peer.sdk.payloads import Payload
+from rmb_peer.streaming.core.limits import UID_CHARS_MAX
+
+NOT_SUPPORTED = 501
+_NO_GATEWAY = "gateway does not carry connections: it is not running, or is of an earlier release. Start or upgrade it"
+_EARLY_BYTES_MAX = 2 * frames.FRAME_BYTES_MAX
+
+
+@dataclass(slots=True)
+class _Opening:
+    """A caller's end before the response. The service's first frames are faster than that, and wait here."""
+
+    end: End
+    early: list[tuple[int, bytes]] = field(default_factory=list)
+    early_bytes: int = 0
+
+
+class Connections:
+    """Use it with `async with`.
+
+    Attributes:
+        counts: the events and bytes of all connections.
+    """
+
+    def __init__(self, redis_url: str) -> None:
+        self.counts: Counter[str] = Counter()
+        self._link = GatewayLink(redis_url, self._on_message, self._register_all, self.counts)
+        self._open: dict[Key, Connection] = {}
+        self._opening: dict[Key, _Opening] = {}
+        self._peers: dict[int, Peer] = {}
+        self._usage = Usage()
+
+    async def __aenter__(self) -> Self:
+        self._task = asyncio.create_task(self._link.run())
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await asyncio.sleep(0)  # lets the socket write the last frames
+        await end_tasks([self._task])
+
+    def reset_all(self, code: int, text: str) -> None:
+        """Reset every open connection."""
+        for connection in list(self._open.values()):
+            connection.close(code, text)
+
+    async def open(self, client: Client, site: int | str, command: str, protocol: str, timeout_s: float) -> Connection:
+        """Connect to the service of a command.
+
+        Raises:
+            CallError, StoreUnavailable: the request failed, as in `Client.call`.
+            Reset: the own gateway or the service does not support connections.
+        """
+        if not await self._link.is_available():
+            raise Reset(NOT_SUPPORTED, f"this site's {_NO_GATEWAY}, or correct --redis")
+        end = End(Side.CALLER, os.urandom(frames.ID_BYTES))
+        opening = self._opening[end.key] = _Opening(end)
+        self._link.send(frames.message_head(Kind.FRAME, end), b"")
+        try:
+            payload = Payload(frames.encode_opening(end.id, protocol), frames.SCHEMA)
+            response = await client.call(site, command, payload, timeout_s=timeout_s, tag=FAIL_FAST)
+            try:
+                uid = frames.decode_acceptance(response.payload if response.schema == frames.SCHEMA else b"")
+            except ValueError:
+                text = f"{command} has responded, but accepts no connections: offer it with `rmb-peer serve --tcp`"
+                raise Reset(NOT_SUPPORTED, text) from None
+        except BaseException:
+            self._link.send(frames.message_head(Kind.FORGET, end), b"")
+            raise
+        finally:
+            del self._opening[end.key]
+        connection = self._add(End(Side.CALLER, end.id, response.twin, uid, command))
+        for twin, frame in opening.early:
+            if twin == response.twin:
+                connection.on_frame(frame)
+        return connection
+
+    async def check(self, request: Request, protocol: str) -> End:
+        """Return the end that a request asks for. Pass it to `accept` once the service is ready.
+
+        Raises:
+            ServiceError: the request opens no connection of this protocol, or the gateway cannot carry one.
+        """
+        try:
+            id_, wanted = frames.decode_opening(request.payload if request.schema == frames.SCHEMA else b"")
+        except ValueError:
+            id_, wanted = b"", ""
+        if wanted != protocol or ":" in request.source or len(request.uid) > UID_CHARS_MAX or request.one_way:
+            raise ServiceError(BAD_REQUEST, f"this command offers {protocol.upper()}: use `rmb-peer forward`")
+        if not await self._link.is_available():
+            raise ServiceError(NOT_SUPPORTED, f"the serving site's {_NO_GATEWAY}")
+        return End(Side.SERVICE, id_, request.twin, request.uid, request.command)
+
+    def accept(self, end: End) -> tuple[Connection, Payload]:
+        """Return the new connection, and the response to its request.
+
+        Raises:
+            ServiceError: the caller has a connection with this id already.
+        """
+        if end.key in self._open:
+            raise ServiceError(BAD_REQUEST, "the id of the connection is in use")
+        return self._add(end), Payload(frames.encode_acceptance(end.uid), frames.SCHEMA)
+
+    def metrics(self) -> list[str]:
+        """Return the program's metrics of connections as Prometheus text lines."""
+        sizes: list[prometheus.Sample] = [({"way": way}, self.counts[f"{way} bytes"]) for way in ("sent", "received")]
+        events: list[prometheus.Sample] = [
+            ({"event": name}, count) for name, count in sorted(self.counts.items()) if not name.endswith(" bytes")
+        ]
+        return [
+            *prometheus.family("rmb_connections", "gauge", "Open connections.", [({}, len(self._open))]),
+            *prometheus.family("rmb_connection_bytes_total", "counter", "Bytes of connections.", sizes),
+            *prometheus.family("rmb_connection_events_total", "counter", "Events of connections.", events),
+        ]
+
+    def _add(self, end: End) -> Connection:
+        if (peer := self._peers.get(end.twin)) is None:
+            peer = self._peers[end.twin] = Peer(PeerBudget(self._usage))
+        peer.connections += 1
+        self._open[end.key] = Connection(end, peer, self._link.send, self.counts, partial(self._remove, end, peer))
+        return self._open[end.key]
+
+    def _remove(self, end: End, peer: Peer) -> None:
+        del self._open[end.key]
+        peer.connections -= 1
+        if not peer.connections:
+            del self._peers[end.twin]
+
+    def _register_all(self) -> None:
+        for opening in self._opening.values():
+            self._link.send(frames.message_head(Kind.FRAME, opening.end), b"")
+        for connection in self._open.values():
+            connection.register()
+
+    def _on_message(self, message: memoryview) -> None:
+        kind, end, frame = frames.parse_message(message)
+        if (connection := self._open.get(end.key)) is not None:
+            if kind is Kind.RESET or end.twin == connection.end.twin:
+                connection.on_frame(bytes(frame))
+        elif (opening := self._opening.get(end.key)) is not None and opening.early_bytes < _EARLY_BYTES_MAX:
+            opening.early.append((end.twin, bytes(frame)))
+            opening.early_bytes += max(len(frame), 1024)

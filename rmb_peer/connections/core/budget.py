@@ -1,0 +1,69 @@
+"""What the connections of one program share: the path to each peer, and the memory for bytes in transit."""
+
+from rmb_peer.connections.core import limits
+from rmb_peer.protocol.path_estimate import PathEstimate
+from rmb_peer.streaming.core.limits import WINDOW_BYTES, window_bytes
+
+_SLACK_S = 4 * limits.ACK_DELAY_S
+"""Added to the window's duration, because on a short path the delays in the programs exceed the round trip."""
+
+
+class Usage:
+    """The bytes that some connections hold.
+
+    Attributes:
+        unacknowledged: sent, and kept for retransmission.
+        unread: received, and not yet read by the program.
+    """
+
+    def __init__(self) -> None:
+        self.unacknowledged = self.unread = 0
+
+
+class PeerBudget:
+    """The share of the connections to one twin.
+
+    A peer that holds nothing always gets a little, so that others cannot stop it by using up the total.
+    """
+
+    def __init__(self, total: Usage) -> None:
+        self.path = PathEstimate(limits.PATH_BYTES_MIN, limits.PATH_BYTES_MAX)
+        self._own, self._total = Usage(), total
+
+    def add(self, *, unacknowledged: int = 0, unread: int = 0) -> None:
+        """Account for more bytes, or fewer if a number is negative."""
+        for usage in (self._own, self._total):
+            usage.unacknowledged += unacknowledged
+            usage.unread += unread
+
+    @property
+    def path_bytes(self) -> int:
+        """How many bytes may be in flight."""
+        return min(limits.PATH_BYTES_MAX, self.path.window_bytes + int(_SLACK_S * (self.path.bytes_per_s or 0)))
+
+    @property
+    def part_bytes(self) -> int:
+        """The size of the next part: small enough that a slow path acknowledges several in each round trip."""
+        return max(limits.PART_BYTES_MIN, min(limits.PART_BYTES_MAX, self.path_bytes // 8))
+
+    @property
+    def may_send(self) -> bool:
+        """Whether the path and the memory have room for another part."""
+        return self.path.in_flight_bytes < self.path_bytes and _fits(
+            self._own.unacknowledged, self._total.unacknowledged
+        )
+
+    @property
+    def may_receive(self) -> bool:
+        """Whether the memory has room for another part."""
+        return _fits(self._own.unread, self._total.unread)
+
+    @property
+    def credit_bytes(self) -> int:
+        """The credit to grant one connection. It shrinks while readers fall behind."""
+        free_bytes = min(limits.PEER_BYTES - self._own.unread, limits.TOTAL_BYTES - self._total.unread)
+        return window_bytes(free_bytes, limits.PEER_BYTES // WINDOW_BYTES)
+
+
+def _fits(own_bytes: int, total_bytes: int) -> bool:
+    return own_bytes < (limits.PEER_BYTES if total_bytes < limits.TOTAL_BYTES else limits.PATH_BYTES_MIN)

@@ -1,0 +1,224 @@
+"""One end of a connection: a sending and a receiving stream, which end together if either fails."""
+
+import math
+from collections import deque
+
+from rmb_peer.connections.core import limits
+from rmb_peer.connections.core.budget import PeerBudget
+from rmb_peer.protocol.path_estimate import Transfer
+from rmb_peer.protocol.pb.stream_pb2 import ConnectionFrame, StreamPart, StreamParts
+from rmb_peer.streaming.core.limits import PROBE_S_MAX, TEXT_CHARS_MAX, WINDOW_BYTES, WINDOW_PARTS
+from rmb_peer.streaming.core.receiving import Receiving
+from rmb_peer.streaming.core.sending import Saved, Sending
+
+SILENT = 504, f"nothing has arrived from the other site for {limits.SILENCE_S} s"
+BROKEN = 502, "the other end has violated the protocol of connections"
+
+
+class Duplex:
+    """The state of one end.
+
+    Attributes:
+        error: the code and text with which the connection has failed. Bytes that arrived before can still be read.
+        dropped: the number of frames that were dropped for lack of memory, and are sent again.
+    """
+
+    def __init__(self, budget: PeerBudget, first_round: int, now_s: float) -> None:
+        """`first_round` is positive."""
+        self.error: tuple[int, str] | None = None
+        self.dropped = 0
+        self._budget = budget
+        self._sending = Sending(Saved(timeout_s=limits.SILENCE_S), first_round, now_s)
+        self._receiving = Receiving(0, 0, now_s)
+        self._written_parts = self._written_bytes = 0
+        self._wrote_end = self._has_end = False
+        self._transfers: deque[tuple[int, float, Transfer]] = deque()
+        """For each part on the path: the number of parts up to it, and when it counts as lost."""
+        self._unread: deque[bytes] = deque()
+        self._early: dict[int, tuple[StreamParts, int]] = {}
+        self._gap_s = math.inf
+        self._heard_s = self._ack_at_s = now_s
+        self._bytes_since_ack = 0
+
+    @property
+    def retransmitted(self) -> int:
+        """The number of parts that had to be sent again."""
+        return self._sending.retransmitted
+
+    @property
+    def unacknowledged_bytes(self) -> int:
+        """The written bytes that the other end has not confirmed."""
+        return self._written_bytes - self._sending.acknowledged.bytes
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether both ends have half-closed, and all bytes have arrived in both directions."""
+        return self.error is None and self._has_end and self._sending.ended
+
+    @property
+    def at_end(self) -> bool:
+        """Whether the other end has half-closed, and all its bytes have been read."""
+        return self._has_end and not self._unread
+
+    @property
+    def has_credit(self) -> bool:
+        """Whether the other end accepts another part."""
+        return self._sending.credit.allows(self._written_parts, self._written_bytes)
+
+    @property
+    def wake_at_s(self) -> float:
+        """The time at which `frames` must be called even if nothing happens."""
+        times = [self._ack_at_s, self._heard_s + limits.SILENCE_S]
+        if self._transfers:
+            times.append(self._transfers[0][1])
+        return min(times) if self._sending.ended else min(*times, self._sending.wake_at_s)
+
+    def may_write(self, size_bytes: int) -> bool:
+        """Return whether `write` may be called with so many bytes."""
+        is_small = self.unacknowledged_bytes + size_bytes <= limits.SMALL_BYTES
+        return self.has_credit and (is_small or self._budget.may_send)
+
+    def write(self, data: bytes, now_s: float) -> None:
+        """Add at most `PART_BYTES_MAX` bytes."""
+        self._add(StreamPart(payload=data, more=True))
+        self._written_bytes += len(data)
+        path = self._budget.path
+        lost_s = now_s + path.timeout_s(len(data), 2 * PROBE_S_MAX)
+        self._transfers.append((self._written_parts, lost_s, path.start(len(data), now_s)))
+        self._budget.add(unacknowledged=len(data))
+
+    def write_end(self) -> None:
+        """Half-close: nothing more is written."""
+        if not self._wrote_end:
+            self._wrote_end = True
+            self._add(StreamPart())
+
+    def _add(self, part: StreamPart) -> None:
+        self._written_parts += 1
+        self._sending.add("", (self._written_parts, 0), part, None)
+
+    def read(self, now_s: float) -> bytes:
+        """Return the oldest unread part; empty if there is none."""
+        if not self._unread:
+            return b""
+        data = self._unread.popleft()
+        self._budget.add(unread=-len(data))
+        self._receiving.on_stored(self._receiving.take(), len(self._unread), now_s)
+        self._owe_ack(now_s, len(data))
+        return data
+
+    def on_frame(self, frame: ConnectionFrame, size_bytes: int, now_s: float) -> None:
+        """Apply a frame of the other end, which may be late, early or a duplicate."""
+        if self.error is not None:
+            return
+        self._heard_s = now_s
+        if frame.HasField("reset"):
+            self.fail(frame.reset.code, frame.reset.text)
+            return
+        if frame.HasField("parts"):
+            self._on_parts(frame.parts, size_bytes, now_s)
+        if frame.HasField("ack") and self.error is None:
+            self._on_ack(frame, now_s)
+
+    def _on_ack(self, frame: ConnectionFrame, now_s: float) -> None:
+        sending, ack = self._sending, frame.ack
+        if ack.stored > self._written_parts or ack.closed or ack.timeout_s < limits.SILENCE_S:
+            self.fail(*BROKEN)
+            return
+        before_bytes, retransmitted = sending.acknowledged.bytes, sending.retransmitted
+        sending.on_ack(ack, now_s)
+        sending.take_finished_entries()
+        sending.grant(WINDOW_BYTES)
+        self._budget.add(unacknowledged=before_bytes - sending.acknowledged.bytes)
+        while self._transfers and self._transfers[0][0] <= sending.acknowledged.parts:
+            self._budget.path.finish(self._transfers.popleft()[2], now_s)
+        if sending.credit.error is not None:
+            self.fail(*BROKEN)
+        elif sending.retransmitted > retransmitted:
+            self._abandon_transfers()
+
+    def _on_parts(self, parts: StreamParts, size_bytes: int, now_s: float) -> None:
+        is_early = parts.first > self._receiving.stored
+        if not self._budget.may_receive and (self._unread or (is_early and parts.parts)):
+            self.dropped += bool(parts.parts)  # probes too, so that nothing is resent until the reader continues
+            return
+        if not is_early:
+            self._accept(parts, now_s)
+            while self._early and self.error is None and (first := min(self._early)) <= self._receiving.stored:
+                early, early_bytes = self._early.pop(first)
+                self._budget.add(unread=-early_bytes)
+                self._accept(early, now_s)
+        elif now_s - self._gap_s >= limits.REORDER_S:
+            self._gap_s = math.inf
+            self._receiving.on_parts(parts)
+            self._owe_ack(now_s, limits.ACK_BYTES)
+        else:
+            self._gap_s = min(self._gap_s, now_s)
+            if parts.parts and parts.first not in self._early and len(self._early) < WINDOW_PARTS:
+                self._early[parts.first] = parts, size_bytes
+                self._budget.add(unread=size_bytes)
+
+    def _accept(self, parts: StreamParts, now_s: float) -> None:
+        self._receiving.on_parts(parts)
+        batch, size_bytes = self._receiving.take(), 0
+        for part in batch.parts:
+            payload = part.payload
+            if part.HasField("error") or bool(payload) != part.more:
+                self.fail(*BROKEN)
+                return
+            if payload:
+                self._unread.append(payload)
+                self._budget.add(unread=len(payload))
+                size_bytes += len(payload)
+        if batch.parts:
+            self._gap_s, self._has_end = math.inf, batch.is_last
+        self._receiving.on_stored(batch, len(self._unread), now_s)
+        self._owe_ack(now_s, size_bytes)
+
+    def _owe_ack(self, now_s: float, size_bytes: int) -> None:
+        self._bytes_since_ack += size_bytes
+        is_urgent = self._bytes_since_ack >= 2 * limits.ACK_BYTES  # each byte counts when it arrives and when read
+        self._ack_at_s = min(self._ack_at_s, now_s if is_urgent else now_s + limits.ACK_DELAY_S)
+
+    def frames(self, now_s: float) -> list[ConnectionFrame]:
+        """Return the frames that are due."""
+        if now_s >= self._heard_s + limits.SILENCE_S:
+            self.fail(*SILENT)
+        if self.error is not None:
+            return []
+        if self._transfers and now_s >= self._transfers[0][1]:
+            self._abandon_transfers()
+        frames = [ConnectionFrame(parts=frame.parts) for frame in self._sending.frames(now_s, 2 * WINDOW_BYTES)]
+        has_small_frame = bool(frames) and self.unacknowledged_bytes <= limits.SMALL_BYTES
+        if now_s >= self._ack_at_s or has_small_frame or self.is_complete:
+            due = self._receiving.ack(now_s, limits.SILENCE_S, self._budget.credit_bytes)
+            self._ack_at_s, self._bytes_since_ack = now_s + limits.KEEPALIVE_S, 0
+            if due is not None and has_small_frame:
+                frames[0].ack.CopyFrom(due.ack)
+            elif due is not None:
+                frames.insert(0, ConnectionFrame(ack=due.ack))
+        return frames
+
+    def fail(self, code: int, text: str) -> None:
+        """End both directions, unless they have ended."""
+        if self.error is not None or self.is_complete:
+            return
+        self.error = code, text[:TEXT_CHARS_MAX]
+        self._abandon_transfers()
+        early_bytes = sum(size_bytes for _, size_bytes in self._early.values())
+        self._budget.add(unacknowledged=-self.unacknowledged_bytes, unread=-early_bytes)
+        self._sending.close(code, text)
+        self._early.clear()
+
+    def discard(self) -> None:
+        """Release the unread bytes of a connection that has ended. A reader then gets no clean end."""
+        early_bytes = sum(size_bytes for _, size_bytes in self._early.values())
+        self._budget.add(unread=-sum(map(len, self._unread)) - early_bytes)
+        self._has_end = self._has_end and not self._unread
+        self._unread.clear()
+        self._early.clear()
+
+    def _abandon_transfers(self) -> None:
+        """Let the peer's other connections use the path. The duration of these parts says nothing about it."""
+        while self._transfers:
+            self._budget.path.abandon(self._transfers.popleft()[2])

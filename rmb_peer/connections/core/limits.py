@@ -1,0 +1,25 @@
+"""The limits and timers of connections."""
+
+PART_BYTES_MIN, PART_BYTES_MAX = 20 * 1024, 250_000
+"""Range of the size of a download's parts. Links let others overtake all of them, and none is a large envelope."""
+
+SMALL_BYTES = 4096
+"""Bytes that a connection may have in flight outside its peer's window, so that keystrokes wait for no download."""
+
+PATH_BYTES_MIN, PATH_BYTES_MAX = 128 * 1024, 12 * 2**20
+"""Range of the bytes that a program has in flight to one peer."""
+
+PEER_BYTES, TOTAL_BYTES = 16 * 2**20, 32 * 2**20
+"""Limits on a program's unacknowledged bytes, and likewise on its unread ones: for one peer, and for all."""
+
+ACK_DELAY_S, ACK_BYTES = 0.01, 2**20
+"""An acknowledgement waits so long for data that it can accompany, unless it covers so many bytes."""
+
+REORDER_S = 2.0
+"""Seconds without progress after which a missing part counts as lost. A small envelope may overtake a large one."""
+
+KEEPALIVE_S = 30.0
+"""Seconds between the acknowledgements of an idle connection."""
+
+SILENCE_S = 120
+"""Seconds without a frame after which a connection is reset."""

@@ -1,0 +1,120 @@
+"""`forward`: joins each local TCP client, or the standard streams, to a connection to another site's service."""
+
+import asyncio
+import logging
+import socket
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from rmb_peer.connections.connection import Reset
+from rmb_peer.connections.connections import Connections
+from rmb_peer.connections.pipes import LOCAL_RESET, Pipe, StandardPipe, TcpPipe, join
+from rmb_peer.connections.tcp_service import PROTOCOL
+from rmb_peer.runtime.address import address_text
+from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import TaskSet, end_tasks
+from rmb_peer.sdk.client import Client
+from rmb_peer.sdk.errors import CallError, StoreUnavailable
+
+ACCEPT_AGAIN_S = 0.5
+"""Pause after a failed accept, as when no file descriptor is left."""
+
+_LOG = get_logger("forward")
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """The service to connect to, and the timeout for it to accept."""
+
+    site: int | str
+    command: str
+    timeout_s: float
+
+
+async def _forward(pipe: Pipe, connections: Connections, client: Client, target: Target) -> None:
+    """Raise `Reset` for every failure."""
+    try:
+        connection = await connections.open(client, target.site, target.command, PROTOCOL, target.timeout_s)
+    except (CallError, StoreUnavailable, Reset) as error:
+        connections.counts["rejected"] += 1
+        code = 502 if isinstance(error, StoreUnavailable) else error.code
+        raise Reset(code, f"cannot connect: {without_wire_prefix(str(error))}") from None
+    await join(pipe, connection, "the client")
+
+
+async def forward_standard_streams(redis_url: str, target: Target) -> None:
+    """Carry one connection on standard input and output.
+
+    Raises:
+        Reset: it could not be opened, or has failed.
+    """
+    async with Client(redis_url) as client, Connections(redis_url) as connections:
+        await _forward(StandardPipe(), connections, client, target)
+
+
+class Forwarder:
+    """The server of `rmb-peer forward`.
+
+    Attributes:
+        listening: set when it accepts connections.
+    """
+
+    def __init__(
+        self, redis_url: str, listeners: Sequence[socket.socket], target: Target, connections_max: int
+    ) -> None:
+        """The caller closes `listeners`."""
+        self._client, self._connections = Client(redis_url), Connections(redis_url)
+        self._listeners, self._target, self._connections_max = listeners, target, connections_max
+        self._joined: TaskSet[asyncio.Task[None]] = TaskSet()
+        self._stopped = asyncio.Event()
+        self.listening = asyncio.Event()
+
+    def stop(self) -> None:
+        """Stop listening, and reset the open connections."""
+        self._stopped.set()
+
+    def metrics(self) -> list[str]:
+        """Return the metrics as Prometheus text lines."""
+        return self._connections.metrics()
+
+    async def run(self) -> None:
+        """Serve until `stop` is called."""
+        async with self._client, self._connections:
+            accepting = [asyncio.create_task(self._accept(listener)) for listener in self._listeners]
+            event(_LOG, logging.INFO, "listening", address=address_text(*self._listeners[0].getsockname()[:2]))
+            self.listening.set()
+            try:
+                await self._stopped.wait()
+            finally:
+                await end_tasks(accepting)
+                await end_tasks(self._joined)
+
+    async def _accept(self, listener: socket.socket) -> None:
+        listener.setblocking(False)
+        while True:
+            try:
+                accepted, address = await asyncio.get_running_loop().sock_accept(listener)
+            except OSError as error:
+                event(_LOG, logging.WARNING, "cannot accept a connection", reason=error.strerror)
+                await asyncio.sleep(ACCEPT_AGAIN_S)
+                continue
+            pipe = TcpPipe(accepted)
+            if len(self._joined) < self._connections_max:
+                self._joined.keep(asyncio.create_task(self._join(pipe, address[0])))
+                continue
+            pipe.close(cleanly=False)
+            self._connections.counts["rejected"] += 1
+            text = f"{len(self._joined)} connections are open: close some, or raise --connections-max"
+            event(_LOG, logging.WARNING, "connection failed", client=address[0], code=429, reason=text)
+
+    async def _join(self, pipe: TcpPipe, client: str) -> None:
+        cleanly = False
+        try:
+            await _forward(pipe, self._connections, self._client, self._target)
+            cleanly = True
+        except Reset as error:
+            level = logging.INFO if error.code == LOCAL_RESET else logging.WARNING
+            event(_LOG, level, "connection failed", client=client, code=error.code, reason=str(error))
+        finally:
+            pipe.close(cleanly=cleanly)

@@ -1,0 +1,140 @@
+"""A program's link to its gateway: the local socket if it can be reached, and otherwise Redis lists."""
+
+import asyncio
+import hmac
+import logging
+import socket
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+from rmb_peer.connections.channels import DROPPED, REDIS_S_MAX, RETRY_S, Advert, ListChannel, SocketChannel
+from rmb_peer.connections.connection import Send
+from rmb_peer.queues.keys import CONNECTION_ADVERT
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.tasks import end_tasks, is_set_within
+from rmb_peer.store.library import AWAY, open_redis
+
+LAST_WORDS_S_MAX = 2.0
+"""Timeout for pushing the last resets to Redis when the program stops."""
+
+_LOG = get_logger("connections")
+
+
+class GatewayLink:
+    """Follows the active gateway through restarts and takeovers."""
+
+    def __init__(
+        self,
+        redis_url: str,
+        on_message: Callable[[memoryview], None],
+        on_link: Callable[[], None],
+        counts: Counter[str],
+    ) -> None:
+        """`on_link` is called whenever a gateway has been reached that does not know the program's ends yet."""
+        self._redis = open_redis(redis_url)
+        self._on_message, self._on_link, self._counts = on_message, on_link, counts
+        self._send: Send | None = None
+        self._hurry = SingleWaiterEvent()
+        self._looked = asyncio.Event()
+        self._advert: Advert | None = None
+
+    def send(self, head: bytes, frame: bytes) -> None:
+        """Pass a message to the gateway, or drop it if there is none."""
+        if self._send is None:
+            self._counts[DROPPED] += 1
+        else:
+            self._send(head, frame)
+
+    async def is_available(self) -> bool:
+        """Return whether a gateway that carries connections has run in the last half minute."""
+        if self._send is None:
+            for _ in range(2):  # the first look may have begun before this call
+                self._hurry.set()
+                await self._looked.wait()
+                if self._send is not None:
+                    break
+        return self._send is not None
+
+    async def run(self) -> None:
+        """Keep the link until cancelled."""
+        try:
+            while True:
+                if (advert := await self._look()) is not None and not await self._use_socket(advert):
+                    await self._use_lists(advert)
+                elif advert is None:
+                    self._use(None)
+                    await is_set_within(self._hurry, RETRY_S)
+        finally:
+            await self._redis.aclose()
+
+    async def _look(self, otherwise: Advert | None = None) -> Advert | None:
+        self._hurry.clear()
+        with suppress(*AWAY):
+            async with asyncio.timeout(REDIS_S_MAX):
+                return Advert.decode(await self._redis.get(CONNECTION_ADVERT))
+        return otherwise
+
+    def _use(self, send: Send | None) -> None:
+        self._send = send
+        if send is not None:
+            self._on_link()
+        looked, self._looked = self._looked, asyncio.Event()
+        looked.set()
+
+    async def _use_socket(self, advert: Advert) -> bool:
+        """Use the socket until it closes. Return false if it cannot be reached."""
+
+        def authenticate(message: memoryview) -> None:
+            if not hmac.compare_digest(bytes(message), advert.gateway_token):
+                raise ValueError("wrong token")
+            channel.on_message = self._on_message
+            timer.cancel()
+            self._advert = advert
+            event(_LOG, logging.DEBUG, "connections use the gateway's local socket")
+            self._use(channel.send)
+
+        loop, channel = asyncio.get_running_loop(), SocketChannel(authenticate, self._counts)
+        connected = socket.socket(socket.AF_UNIX)
+        connected.setblocking(False)
+        try:
+            connected.connect(advert.socket)  # it does not block; uvloop cannot connect to an abstract address
+        except (OSError, ValueError):
+            connected.close()
+            return False
+        await loop.create_unix_connection(lambda: channel, sock=connected)
+        timer = loop.call_later(REDIS_S_MAX, channel.close)
+        try:
+            channel.send(advert.program_token, b"")
+            await channel.closed.wait()
+        finally:
+            timer.cancel()
+            channel.close()
+            self._send = None
+        if self._advert == advert:
+            await asyncio.sleep(RETRY_S / 10)
+        return self._advert == advert
+
+    async def _use_lists(self, advert: Advert) -> None:
+        """Use the lists until another gateway, or none, is active."""
+
+        def received(sender: bytes, message: memoryview) -> None:
+            if sender == advert.key:
+                self._on_message(message)
+
+        if advert != self._advert:  # otherwise the gateway has just stopped
+            event(_LOG, logging.INFO, "the gateway's local socket is not reachable, so connections use Redis lists")
+        lists = ListChannel(self._redis, received, self._counts)
+        task = asyncio.create_task(lists.run())
+        try:
+            self._use(partial(lists.send, advert.key))
+            while await self._look(advert) == advert:  # noqa: ASYNC110 - Redis cannot announce the change
+                await asyncio.sleep(RETRY_S)
+        finally:
+            self._send = None
+            await end_tasks([task])
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LAST_WORDS_S_MAX):
+                    await lists.flush()

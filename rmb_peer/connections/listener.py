@@ -1,0 +1,113 @@
+"""Lets local programs reach the gateway's switch, and tells them how through Redis."""
+
+import asyncio
+import hmac
+import logging
+import os
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+
+from redis.asyncio import Redis
+
+from rmb_peer.connections.channels import REDIS_S_MAX, TOKEN_BYTES, Advert, ListChannel, SocketChannel
+from rmb_peer.connections.switch import Switch
+from rmb_peer.queues.keys import CONNECTION_ADVERT
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import TaskGroup, is_set_within
+from rmb_peer.store.full import call_despite_full
+from rmb_peer.store.library import AWAY
+
+ADVERT_EVERY_S, ADVERT_TTL_S = 5.0, 30
+STRANGERS_MAX, TOKEN_S_MAX = 32, 10.0
+"""Limits on the sockets that have not sent the token: their number, beyond which the oldest is closed, and time."""
+
+_LOG = get_logger("gateway")
+
+
+class Listener:
+    """The gateway's socket and list for the frames of local programs."""
+
+    def __init__(self, switch: Switch, redis: Redis) -> None:
+        """`redis` is closed when `run` ends."""
+        self._switch = switch
+        self._redis = redis
+        self._lists = ListChannel(redis, self._from_list, switch.counts)
+        self._tokens = os.urandom(TOKEN_BYTES), os.urandom(TOKEN_BYTES)
+        self._strangers: dict[SocketChannel, None] = {}
+        self.is_known = asyncio.Event()
+        """Set after the first attempt to tell programs of this gateway."""
+
+    async def run(self) -> None:
+        """Serve until cancelled. That resets no connection: the programs continue with the next gateway."""
+        try:
+            with _socket_address() as address:
+                async with TaskGroup() as tasks:
+                    tasks.create_task(self._lists.run())
+                    server = await self._listen(address, tasks)
+                    try:
+                        await self._advertise(Advert("" if server is None else address, *self._tokens, self._lists.key))
+                    finally:
+                        self._switch.stop()
+                        if server is not None:
+                            server.close()
+        finally:
+            await self._redis.aclose()
+
+    async def _listen(self, address: str, tasks: asyncio.TaskGroup) -> asyncio.Server | None:
+        try:
+            return await asyncio.get_running_loop().create_unix_server(partial(self._accept, tasks), address)
+        except OSError as error:
+            event(_LOG, logging.WARNING, "no local socket, so connections use Redis lists", reason=error.strerror)
+            return None
+
+    async def _advertise(self, advert: Advert) -> None:
+        call = self._redis.execute_command
+        while True:
+            with suppress(*AWAY):  # other parts of the gateway report a Redis outage
+                async with asyncio.timeout(REDIS_S_MAX):
+                    await call_despite_full(call, "SET", CONNECTION_ADVERT, advert.encode(), "EX", ADVERT_TTL_S)
+            self.is_known.set()
+            await asyncio.sleep(ADVERT_EVERY_S)
+            self._switch.review()
+
+    def _from_list(self, sender: bytes, message: memoryview) -> None:
+        self._switch.from_program(sender, partial(self._lists.send, sender), message)
+
+    def _accept(self, tasks: asyncio.TaskGroup) -> SocketChannel:
+        def authenticate(message: memoryview) -> None:
+            if not hmac.compare_digest(bytes(message), self._tokens[0]):
+                raise ValueError("wrong token")
+            self._strangers.pop(channel, None)
+            channel.on_message = partial(self._switch.from_program, channel, channel.send)
+            channel.send(self._tokens[1], b"")
+
+        if len(self._strangers) >= STRANGERS_MAX:
+            oldest = next(iter(self._strangers))
+            del self._strangers[oldest]
+            oldest.close()
+        channel = SocketChannel(authenticate, self._switch.counts)
+        self._strangers[channel] = None
+        tasks.create_task(self._watch(channel))
+        return channel
+
+    async def _watch(self, channel: SocketChannel) -> None:
+        try:
+            if not await is_set_within(channel.closed, TOKEN_S_MAX) and channel not in self._strangers:
+                await channel.closed.wait()
+            self._switch.program_ended(channel)
+        finally:
+            self._strangers.pop(channel, None)
+            channel.close()
+
+
+@contextmanager
+def _socket_address() -> Iterator[str]:
+    """Yield a new address. On Linux it is abstract, so that other users and the containers of a pod can connect."""
+    if sys.platform == "linux":
+        yield f"\0rmb-peer-{os.urandom(12).hex()}"
+    else:
+        with tempfile.TemporaryDirectory(prefix="rmb-") as folder:
+            yield f"{folder}/socket"

@@ -1,0 +1,186 @@
+"""Copies bytes between a connection and a TCP socket or the standard streams, including half-close and reset."""
+
+import asyncio
+import os
+import queue
+import select
+import socket
+import struct
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+from rmb_peer.connections.connection import Connection, Reset
+from rmb_peer.connections.core.limits import PART_BYTES_MIN
+from rmb_peer.runtime.tasks import end_tasks
+
+LAST_BYTES_S = 5.0
+"""Seconds for which the bytes that preceded a reset are still delivered, such as a server's error message."""
+
+LOCAL_RESET = 499
+
+T = TypeVar("T")
+
+
+class Pipe(Protocol):
+    """The local side of a connection. Its methods raise `OSError` if it fails."""
+
+    async def read(self, bytes_max: int) -> bytes:
+        """Return the next bytes; empty at the end."""
+        ...
+
+    async def write(self, data: bytes) -> None:
+        """Write all bytes."""
+        ...
+
+    def write_end(self) -> None:
+        """Half-close."""
+        ...
+
+
+class TcpPipe:
+    """A TCP socket that its peer sees reset unless it is closed cleanly, also if this process is killed."""
+
+    def __init__(self, connected: socket.socket) -> None:
+        self._socket = connected
+        self._loop = asyncio.get_running_loop()
+        connected.setblocking(False)
+        with suppress(OSError):  # some systems reject this once the peer has reset, which `read` then reports
+            self._reset_on_close(True)
+            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        self._failure: OSError | None = None
+
+    async def read(self, bytes_max: int) -> bytes:
+        data = await self._loop.sock_recv(self._socket, bytes_max)
+        if not data and self._failure is not None:  # the kernel reports a reset once, and then the end of the stream
+            raise self._failure
+        return data
+
+    async def write(self, data: bytes) -> None:
+        try:
+            await self._loop.sock_sendall(self._socket, data)
+        except OSError as error:
+            self._failure = error
+            raise
+
+    def write_end(self) -> None:
+        try:
+            self._socket.shutdown(socket.SHUT_WR)
+        except OSError as error:
+            self._failure = error
+            raise
+
+    def close(self, *, cleanly: bool) -> None:
+        """Close the socket. If `cleanly`, the kernel still delivers what was written."""
+        with suppress(OSError):
+            self._reset_on_close(not cleanly)
+        self._socket.close()
+
+    def _reset_on_close(self, is_on: bool) -> None:
+        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", is_on, 0))
+
+
+class StandardPipe:
+    """Standard input and output. Threads do the I/O, because these may be files, or be shared with other programs."""
+
+    def __init__(self) -> None:
+        self._reader, self._writer = _Thread(), _Thread()
+
+    async def read(self, bytes_max: int) -> bytes:
+        return await self._reader.call(partial(_read_input, bytes_max))
+
+    async def write(self, data: bytes) -> None:
+        await self._writer.call(partial(_write_output, data))
+
+    def write_end(self) -> None:
+        with suppress(OSError), socket.socket(fileno=os.dup(1)) as output:  # it may be one socket with the input
+            output.shutdown(socket.SHUT_WR)
+        nothing = os.open(os.devnull, os.O_WRONLY)
+        os.dup2(nothing, 1)
+        os.close(nothing)
+
+
+def _read_input(bytes_max: int) -> bytes:
+    select.select([0], [], [])
+    return os.read(0, bytes_max)
+
+
+def _write_output(data: bytes) -> None:
+    rest = memoryview(data)
+    while rest:
+        select.select([], [1], [])
+        rest = rest[os.write(1, rest) :]
+
+
+class _Thread:
+    """Runs blocking calls in turn. Unlike a thread of an executor, it does not delay the end of the process."""
+
+    def __init__(self) -> None:
+        self._calls: queue.SimpleQueue[tuple[Callable[[], Any], asyncio.Future[Any]]] = queue.SimpleQueue()
+        threading.Thread(target=self._run, daemon=True).start()
+
+    async def call(self, function: Callable[[], T]) -> T:
+        result: asyncio.Future[T | OSError] = asyncio.get_running_loop().create_future()
+        self._calls.put((function, result))
+        if isinstance(outcome := await result, OSError):
+            raise outcome
+        return outcome
+
+    def _run(self) -> None:
+        while True:
+            function, result = self._calls.get()
+            try:
+                outcome = function()
+            except OSError as error:
+                outcome = error
+            with suppress(RuntimeError):  # the event loop has closed
+                result.get_loop().call_soon_threadsafe(_resolve, result, outcome)
+
+
+def _resolve(result: asyncio.Future[Any], outcome: object) -> None:
+    if not result.done():
+        result.set_result(outcome)
+
+
+async def join(pipe: Pipe, connection: Connection, whose: str) -> None:
+    """Copy both directions until both have ended, and close the connection. `whose` names the pipe in errors.
+
+    Raises:
+        Reset: either side has failed.
+    """
+    sending, receiving = asyncio.create_task(_send(pipe, connection)), asyncio.create_task(_receive(pipe, connection))
+    tasks = [sending, receiving, asyncio.create_task(connection.wait_ended())]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
+        error = next((error for task in tasks if task in done and (error := task.exception())), None)
+        if isinstance(error, OSError):
+            await asyncio.wait([sending], timeout=LAST_BYTES_S)
+            await end_tasks([sending])
+            await connection.drain(LAST_BYTES_S)
+            error = Reset(LOCAL_RESET, f"{whose} has ended the connection: {error.strerror or error}")
+            connection.close(error.code, str(error))
+        elif error is not None:
+            await asyncio.wait([receiving], timeout=LAST_BYTES_S)
+        if error is not None:
+            raise error
+    finally:
+        connection.close()
+        await end_tasks(tasks)
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def _send(pipe: Pipe, connection: Connection) -> None:
+    """The reads grow with the traffic, so that many connections that wake at once hold little."""
+    data = b""
+    while data := await pipe.read(min(connection.part_bytes, max(PART_BYTES_MIN, 2 * len(data)))):
+        await connection.write(data)
+    connection.write_end()
+
+
+async def _receive(pipe: Pipe, connection: Connection) -> None:
+    while data := await connection.read():
+        await pipe.write(data)
+    pipe.write_end()

@@ -1,0 +1,132 @@
+"""`serve --tcp`: a service that joins each caller's connection to one TCP address."""
+
+import asyncio
+import logging
+import os
+import socket
+from collections import Counter
+from collections.abc import Coroutine
+
+from aiohappyeyeballs import start_connection
+
+from rmb_peer.connections.connection import Connection, Reset
+from rmb_peer.connections.connections import Connections
+from rmb_peer.connections.pipes import LOCAL_RESET, TcpPipe, join
+from rmb_peer.monitoring.request_counts import RequestCounts
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.server import collect_seldom, event_loop_factory
+from rmb_peer.runtime.tasks import TaskSet, end_tasks
+from rmb_peer.sdk.errors import STOPPED, ServiceError
+from rmb_peer.sdk.handling import Request
+from rmb_peer.sdk.payloads import Payload
+from rmb_peer.sdk.service import Service
+
+PROTOCOL = "tcp"
+CONNECT_S_MAX = 10.0
+RESERVE = 8
+"""One in so many connections is kept for sites that have less than that share."""
+
+_LOG = get_logger("serve")
+
+
+class TcpService(Service):
+    """A `Service` for one command. Its workers only open connections, and are then free again."""
+
+    def __init__(
+        self,
+        redis_url: str,
+        command: str,
+        address: tuple[str, int],
+        counts: RequestCounts,
+        *,
+        workers: int,
+        connections_max: int,
+        lease_s: float,
+        description: str | None = None,
+    ) -> None:
+        super().__init__(redis_url, lease_s=lease_s, retries=0)
+        self._address = address
+        self._counts = counts
+        self._connections_max = connections_max
+        self._connections = Connections(self._url)
+        self._by_twin: Counter[int] = Counter()
+        self._joined: TaskSet[asyncio.Task[None]] = TaskSet()
+        self.add(command, self._accept, concurrency=workers, description=description)
+
+    def metrics(self) -> list[str]:
+        """Return the service's metrics as Prometheus text lines."""
+        return self._connections.metrics()
+
+    def _run_loop(self, main: Coroutine[None, None, None]) -> None:
+        with asyncio.Runner(loop_factory=event_loop_factory()) as runner:
+            collect_seldom()
+            runner.run(main)
+
+    async def serve(self) -> None:
+        """Serve until `stop` is called, then reset the open connections."""
+        async with self._connections:
+            try:
+                await super().serve()
+            finally:
+                self._connections.reset_all(STOPPED, "the service was stopped")
+                await asyncio.sleep(0)  # a task that is cancelled before its first step would not close its socket
+                await end_tasks(self._joined)
+
+    async def _accept(self, request: Request) -> Payload:
+        try:
+            with self._counts.request():
+                return await self._open(request)
+        except ServiceError as error:
+            self._counts.errors[error.code] += 1
+            event(
+                _LOG, logging.WARNING, "connection rejected", source=request.source, code=error.code, reason=error.text
+            )
+            raise
+
+    async def _open(self, request: Request) -> Payload:
+        end, pipe = await self._connections.check(request, PROTOCOL), None
+        self._enter(end.twin)
+        try:
+            pipe = TcpPipe(await self._connect())
+            connection, response = self._connections.accept(end)
+        except BaseException:
+            self._leave(end.twin, pipe, cleanly=False)
+            raise
+        self._joined.keep(asyncio.create_task(self._join(pipe, connection)))
+        return response
+
+    def _enter(self, twin: int) -> None:
+        reserve, count = self._connections_max // RESERVE, self._by_twin.total()
+        if count >= self._connections_max - (reserve if self._by_twin[twin] >= reserve else 0):
+            raise ServiceError(429, f"{count} connections are open: close some, or raise --connections-max of serve")
+        self._by_twin[twin] += 1
+
+    def _leave(self, twin: int, pipe: TcpPipe | None, *, cleanly: bool) -> None:
+        self._by_twin -= Counter({twin: 1})
+        if pipe is not None:
+            pipe.close(cleanly=cleanly)
+
+    async def _connect(self) -> socket.socket:
+        """Errors are not encrypted, so they never name the address."""
+        try:
+            async with asyncio.timeout(CONNECT_S_MAX):
+                found = await asyncio.get_running_loop().getaddrinfo(*self._address, type=socket.SOCK_STREAM)
+                return await start_connection(found, happy_eyeballs_delay=0.25)
+        except TimeoutError:
+            raise ServiceError(504, f"the TCP service did not accept within {CONNECT_S_MAX:g} s") from None
+        except (socket.gaierror, UnicodeError):
+            raise ServiceError(502, "the host name of the TCP service cannot be resolved") from None
+        except OSError as error:
+            cause = os.strerror(error.errno) if error.errno else "no connection"
+            raise ServiceError(502, f"the TCP service is not reachable ({cause}); check that it is running") from None
+
+    async def _join(self, pipe: TcpPipe, connection: Connection) -> None:
+        end, cleanly = connection.end, False
+        try:
+            await join(pipe, connection, "the TCP service")
+            cleanly = True
+        except Reset as error:
+            level = logging.INFO if error.code == LOCAL_RESET else logging.WARNING
+            event(_LOG, level, "connection reset", uid=end.uid, source=end.twin, code=error.code, reason=str(error))
+        finally:
+            self._leave(end.twin, pipe, cleanly=cleanly)

@@ -1,0 +1,284 @@
+"""`forward` and `serve --tcp` between real gateways and a relay."""
+
+import asyncio
+import os
+import random
+import signal
+import socket
+import struct
+import sys
+from contextlib import AsyncExitStack, suppress
+
+import pytest
+import pytest_asyncio
+
+from rmb_peer.connections import gateway_link
+from rmb_peer.connections.forwarder import Forwarder, Target
+from rmb_peer.connections.tcp_service import TcpService
+from rmb_peer.monitoring.request_counts import RequestCounts
+from rmb_peer.queues import keys
+from rmb_peer.sdk import Client, RemoteError, Service
+from tests.sdk.test_service import serving
+from tests.support.ports import CLOSED
+from tests.support.programs import Program, network, running
+from tests.support.waiting import PATIENCE_S, until
+
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
+
+DATA = random.Random(1).randbytes(3_000_000)
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def shared(tmp_path_factory):
+    """The caller's rules let the serving site call nothing."""
+    config = tmp_path_factory.mktemp("tcp") / "gateway.toml"
+    config.touch()
+    async with network(config.parent, ("--name", "porto", "--allow", "99:nothing"), ("--config", str(config))) as net:
+        yield net, config
+
+
+class Setup:
+    """A TCP server at the second site, whose accepted connections the test gets."""
+
+    def __init__(self, net, config, stack):
+        self.net, self.config, self.stack = net, config, stack
+        self.near, self.far = net.sites
+        self.accepted = asyncio.Queue()
+
+    async def listen(self):
+        def accept(reader, writer):
+            self.stack.callback(writer.transport.abort)
+            self.accepted.put_nowait((reader, writer))
+
+        server = await asyncio.start_server(accept, "127.0.0.1", 0)
+        self.stack.callback(server.close)
+        self.server_port = server.sockets[0].getsockname()[1]
+
+    async def serve(self, port=None, command="db", connections_max=1000):
+        self.service = TcpService(
+            self.far.store.url, command, ("127.0.0.1", port or self.server_port), RequestCounts(), workers=4,
+            connections_max=connections_max, lease_s=30,
+        )  # fmt: skip
+        await self.stack.enter_async_context(serving(self.service))
+
+    async def forward(self, command="db", site=None):
+        listener = self.stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        target = Target(self.far.twin, command, PATIENCE_S)
+        self.forwarder = Forwarder((site or self.near).store.url, [listener], target, 1000)
+        self.stack.push_async_callback(asyncio.wait_for, asyncio.create_task(self.forwarder.run()), PATIENCE_S)
+        self.stack.callback(self.forwarder.stop)
+        self.port = listener.getsockname()[1]
+
+    async def connect(self):
+        reader, writer = await asyncio.open_connection("127.0.0.1", self.port)
+        self.stack.callback(writer.transport.abort)
+        return reader, writer
+
+    async def pair(self):
+        """Return the client's and the server's streams of a connection that works."""
+        client = await self.connect()
+        server = await asyncio.wait_for(self.accepted.get(), PATIENCE_S)
+        await exchange(client, server, b"hello")
+        return client, server
+
+    async def reload(self, text):
+        self.config.write_text(text)
+        self.far.gateway.events.clear()
+        os.kill(self.far.gateway.pid, signal.SIGHUP)
+        await self.far.gateway.event("configuration reloaded")
+
+    async def is_rejected(self, caplog, words):
+        with pytest.raises(ConnectionResetError):
+            await (await self.connect())[0].read()
+        assert words in repr([getattr(record, "fields", "") for record in caplog.records])
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def setup(shared):
+    async with AsyncExitStack() as stack:
+        made = Setup(*shared, stack)
+        await made.listen()
+        yield made
+
+
+async def exchange(client, server, data):
+    for (_, writer), (reader, _) in ((client, server), (server, client)):
+        writer.write(data)
+        is_intact = await asyncio.wait_for(reader.readexactly(len(data)), PATIENCE_S) == data
+        assert is_intact
+
+
+async def is_reset(*ends):
+    for reader, _ in ends:
+        with pytest.raises(ConnectionResetError):
+            await asyncio.wait_for(reader.read(), PATIENCE_S)
+
+
+@pytest.fixture(params=["socket", "lists"])
+def channel(request, monkeypatch):
+    use_socket = gateway_link.GatewayLink._use_socket
+
+    def use_socket_of_another_host(link, advert):
+        return use_socket(link, advert._replace(socket="/nowhere/socket"))
+
+    if request.param == "lists":
+        monkeypatch.setattr(gateway_link.GatewayLink, "_use_socket", use_socket_of_another_host)
+    return request.param
+
+
+async def test_each_direction_ends_by_itself_and_redis_sees_no_byte(setup, channel):
+    async def received_by_redis():
+        return (await setup.far.redis.info("stats"))["total_net_input_bytes"]
+
+    await setup.serve()
+    await setup.forward()
+    data, before = b"SELECT salary" * 1000 + DATA, await received_by_redis()
+    client, server = await setup.pair()
+    for (_, writer), (reader, _) in ((client, server), (server, client)):
+        writer.write(data)
+        writer.write_eof()
+        is_intact = await reader.read() == data
+        assert is_intact
+    await until(lambda: 'rmb_connection_events_total{event="completed"} 1' in setup.service.metrics())
+    await until(lambda: "rmb_connections 0" in setup.forwarder.metrics())
+    files = list(setup.config.parent.glob("site*/**/*.aof"))
+    assert files and not any(b"SELECT salary" in file.read_bytes() for file in files)
+    assert (await received_by_redis() - before > len(DATA)) == (channel == "lists")
+
+
+@pytest.mark.smoke
+async def test_a_site_connects_to_its_own_service(setup):
+    await setup.serve()
+    await setup.forward(site=setup.far)
+    await exchange(*await setup.pair(), DATA)
+
+
+async def test_a_reader_that_pauses_stops_its_writer_and_no_other_connection(setup):
+    await setup.serve()
+    await setup.forward()
+    (client, server), written = await setup.pair(), 0
+    with suppress(TimeoutError):
+        while written < 40:
+            server[1].write(DATA)
+            written += 1
+            await asyncio.wait_for(server[1].drain(), 1)
+    assert written < 30  # the credit, and the buffers of four sockets
+    await exchange(*await setup.pair(), DATA)
+    assert all([await client[0].readexactly(len(DATA)) == DATA for _ in range(written)])
+
+
+async def test_a_reset_follows_the_bytes_before_it(setup):
+    await setup.serve()
+    await setup.forward()
+    with socket.create_connection(("127.0.0.1", setup.port), PATIENCE_S) as client:
+        reader, writer = await setup.accepted.get()
+        writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        client.sendall(b"?")
+        await reader.readexactly(1)
+        writer.write(b"FATAL")
+        writer.close()
+        assert await asyncio.to_thread(client.recv, 9) == b"FATAL"
+        with pytest.raises(ConnectionResetError):
+            await asyncio.to_thread(client.recv, 9)
+
+
+@pytest.mark.parametrize("victim", ["relay", "near", "far"])
+async def test_a_transfer_survives_a_kill(setup, victim):
+    await setup.serve()
+    await setup.forward()
+    client, server = await setup.pair()
+    program = setup.net.relay if victim == "relay" else getattr(setup, victim).gateway
+    for _, writer in (client, server):
+        writer.write(DATA * 10)
+        writer.write_eof()
+    assert len(await client[0].readexactly(len(DATA))) == len(DATA)
+    await program.kill()
+    await program.start()
+    received = await asyncio.wait_for(asyncio.gather(client[0].read(), server[0].read()), 3 * PATIENCE_S)
+    assert [received[0] == DATA * 9, received[1] == DATA * 10] == [True, True]
+
+
+@pytest.mark.parametrize("victim", ["serve", "forward"])
+async def test_a_killed_program_gives_both_ends_a_reset(setup, victim):
+    serve = Program("rmb_peer", "serve", victim, "--tcp", str(setup.server_port), "-r", setup.far.store.url)
+    forward = Program("rmb_peer", "forward", "0", str(setup.far.twin), victim, "-r", setup.near.store.url)
+    async with running(serve), running(forward):
+        setup.port = int((await forward.event("listening"))["address"].rpartition(":")[2])
+        ends = await setup.pair()
+        await (serve if victim == "serve" else forward).kill()
+        await is_reset(*ends)
+    logged = repr((serve.events, forward.events))
+    assert "Traceback" not in logged and "Redis lists" not in logged
+
+
+async def test_a_denied_caller_loses_its_connection_and_gets_no_other(setup, caplog):
+    await setup.serve(command="other")
+    await setup.forward("other")
+    kept = await setup.pair()
+    await setup.serve()
+    await setup.forward()
+    ends = await setup.pair()
+    await setup.reload('deny = ["porto:db"]')
+    try:
+        await is_reset(*ends)
+        await setup.is_rejected(caplog, "no longer allowed")
+        await exchange(*kept, b"more")
+    finally:
+        await setup.reload("")
+    assert setup.accepted.empty()
+
+
+async def test_a_connection_that_cannot_be_opened_is_reset_with_a_reason(setup, caplog):
+    await setup.serve(CLOSED, "down")
+    await setup.forward("down")
+    await setup.is_rejected(caplog, "not reachable (Connection refused)")
+    plain = Service(setup.far.store.url)
+    plain.add("plain", lambda request: b"text")
+    await setup.stack.enter_async_context(serving(plain))
+    await setup.forward("plain")
+    await setup.is_rejected(caplog, "accepts no connections")
+    await setup.serve(connections_max=1)
+    await setup.forward()
+    await setup.pair()
+    await setup.is_rejected(caplog, "raise --connections-max")
+    async with Client(setup.near.store.url) as client:
+        with pytest.raises(RemoteError, match="use `rmb-peer forward`"):
+            await client.call(setup.far.twin, "db", b"GET /")
+
+
+@pytest.mark.parametrize(("site", "words"), [("near", "this site's gateway"), ("far", "the serving site's gateway")])
+async def test_an_earlier_gateway_gives_a_clear_error(setup, caplog, monkeypatch, site, words):
+    """Such a gateway writes no key about connections, so here the programs overlook it."""
+    decode = gateway_link.Advert.decode
+    hidden = await getattr(setup, site).redis.get(keys.CONNECTION_ADVERT)
+    monkeypatch.setattr(gateway_link.Advert, "decode", lambda value: decode(None if value == hidden else value))
+    await setup.serve()
+    await setup.forward()
+    await setup.is_rejected(caplog, f"{words} does not carry connections")
+
+
+async def test_the_socket_needs_the_token(setup):
+    advert = gateway_link.Advert.decode(await setup.near.redis.get(keys.CONNECTION_ADVERT))
+    for token, reply in ((bytes(16), b""), (advert.program_token, b"\0\0\0\x10" + advert.gateway_token)):
+        reader, writer = await asyncio.open_unix_connection(advert.socket)
+        setup.stack.callback(writer.close)
+        writer.write(b"\0\0\0\x10" + token)
+        assert await reader.read(20) == reply
+
+
+@pytest.mark.parametrize("ends_cleanly", [True, False])
+async def test_standard_streams_carry_one_connection(setup, ends_cleanly):
+    await setup.serve()
+    words = ("-m", "rmb_peer", "forward", "--stdio", str(setup.far.twin), "db", "-r", setup.near.store.url)
+    process = await asyncio.create_subprocess_exec(sys.executable, *words, stdin=-1, stdout=-1, stderr=-1)
+    output = asyncio.ensure_future(process.communicate(DATA))
+    reader, writer = await asyncio.wait_for(setup.accepted.get(), PATIENCE_S)
+    assert len(await reader.read()) == len(DATA)
+    if ends_cleanly:
+        writer.write(DATA)
+        writer.close()
+    else:
+        setup.service.stop()
+    out, err = await output
+    expected = (True, b"", 0) if ends_cleanly else (False, b"rmb-peer forward: the service was stopped\n", 1)
+    assert (out == DATA, err, process.returncode) == expected
