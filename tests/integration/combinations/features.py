@@ -25,6 +25,7 @@ from rmb_peer.http.proxy.server import Proxy
 from rmb_peer.http.service import HttpService
 from rmb_peer.sdk import Call, CallError, DirectClient, RelayUnavailable, SyncClient
 from tests.integration.combinations.machines import CommandFailed, serve
+from tests.integration.combinations.tunnels import Tunnel
 from tests.support.s3 import contents
 from tests.support.waiting import NEVER_S, PATIENCE_S, until, until_slowly
 
@@ -121,6 +122,14 @@ async def http(net, shop):
         with suppress(TimeoutError):  # until the site has heard of its removal
             status, body = await asyncio.wait_for(get(f"{at_shop}/{net.office.twin}/web/{text(LATE)}"), HOPELESS_S)
             assert status == 403 and "removed" in body, body
+
+
+async def tcp_connection(net, shop):
+    async with AsyncExitStack() as stack:
+        tunnels = [await Tunnel(stack, *way).open() for way in both_ways(net, shop)]
+        yield
+        for tunnel in tunnels:
+            await tunnel.is_cut(HOPELESS_S, removed=shop)
 
 
 @asynccontextmanager
@@ -439,7 +448,7 @@ async def backup_and_restore(net, shop):
 
 
 async def everything_stops_with_the_partnership(net):
-    """One side ends it alone, while streams are open and a topic and the bridges are in use."""
+    """One side ends it alone, while streams and connections are open and a topic and the bridges are in use."""
     ways = both_ways(net, net.shop)
     await net.start_bridges()
     await _objects_are_copied(net, net.shop)
@@ -452,6 +461,7 @@ async def everything_stops_with_the_partnership(net):
             endless = site.client.stream(other.known_as, "endless", site.name.encode(), timeout_s=NEVER_S)
             streams.append(await stack.enter_async_context(endless))
             assert (await anext(streams[-1])).payload == b"first"
+        tunnels = [await Tunnel(stack, *way).open() for way in ways]
 
         await net.relays[0].run("partner", "end", "globex")
 
@@ -459,6 +469,8 @@ async def everything_stops_with_the_partnership(net):
             with pytest.raises(CallError, match=ENDED):
                 await asyncio.wait_for(anext(opened), PATIENCE_S)
         await until(lambda: not any(site.streams for site in net.sites))
+        for tunnel in tunnels:
+            await tunnel.is_cut(PATIENCE_S)
         for site, other in ways:
             await until_slowly(partial(_has_no_link, site, other, "neighbors"))
             await until_slowly(partial(_subscriptions_that_ended, site), equals=[True, True])

@@ -55,6 +55,7 @@ TABLE = {
     features.call:               (OK,  OK,  OK,           OK,  OUT,         OK),
     features.stream:             (OK,  OK,  OK,           OK,  OUT,         OK),
     features.http:               (OK,  OK,  OK,           OK,  OUT,         OK),
+    features.tcp_connection:     (OK,  OK,  OK,           OK,  OUT,         OK),
     features.topic:              (OK,  OK,  OK,           OK,  OUT,         OK),
     features.ordered_list:       (OK,  OK,  OK,           OK,  OWN_MEMBERS, OK),
     features.s3_bridge:          (OK,  OK,  OK,           OK,  OUT,         OK),
