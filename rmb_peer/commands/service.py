@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from rmb_peer.commands import proxy, serve
+from rmb_peer.commands import forward, proxy, serve
 from rmb_peer.commands.shared.command_line import (
     EXIT_FAILED,
     EXIT_OK,
@@ -20,7 +20,19 @@ from rmb_peer.commands.shared.site import require_config
 from rmb_peer.commands.systemd.manager import CannotServe as CannotServe
 from rmb_peer.commands.systemd.manager import Manager as Manager
 from rmb_peer.commands.systemd.manager import account_of
-from rmb_peer.commands.systemd.programs import BRIDGE, GATEWAY, KINDS, PROXY, PX, RELAY, SERVE, Program, find_running
+from rmb_peer.commands.systemd.programs import (
+    BRIDGE,
+    FORWARD,
+    GATEWAY,
+    GATEWAY_CLIENTS,
+    KINDS,
+    PROXY,
+    PX,
+    RELAY,
+    SERVE,
+    Program,
+    find_running,
+)
 from rmb_peer.commands.systemd.units import unit_for as unit_for
 from rmb_peer.runtime.arguments import DiscreetParser
 from rmb_peer.runtime.installed_units import InstalledUnit, installed_units, is_same_file, read_unit, unit_directories
@@ -38,15 +50,17 @@ examples:
   sudo rmb-peer service install relay --config /etc/rmb/relay.toml --user rmb
   sudo rmb-peer service install serve greet -- sh greet.sh
   sudo rmb-peer service install proxy --listen 7000
+  sudo rmb-peer service install forward 15432 lisbon pg
   sudo rmb-peer service install px cluster/alpha.json
   rmb-peer service install --config ~/gateway.toml      without root: a user service
   rmb-peer service show relay --config /etc/rmb/relay.toml
   sudo rmb-peer service remove relay
   sudo rmb-peer service remove serve greet
+  sudo rmb-peer service remove forward lisbon pg
 
-relay, serve, proxy and px are followed by the program's own arguments. If the same command is running by hand, install
-stops it and starts the service in its place. Existing data stays where it is. New data goes to /var/lib/NAME unless the
-settings say otherwise. remove deletes no data.
+relay, serve, proxy, forward and px are followed by the program's own arguments. If the same command is running by hand,
+install stops it and starts the service in its place. Existing data stays where it is. New data goes to /var/lib/NAME
+unless the settings say otherwise. remove deletes no data.
 
 exit codes:
   0  done
@@ -89,7 +103,7 @@ def build_parser() -> argparse.ArgumentParser:
         action.add_argument(
             "--name",
             help="service name, to run several (default rmb-peer, rmb-bridge, rmb-relay, rmb-serve-COMMAND, rmb-proxy, "
-            "rmb-px)",
+            "rmb-forward-SITE-COMMAND, rmb-px)",
         )
         if name != "remove":
             add_config_flag(action, _select_config)
@@ -103,7 +117,7 @@ def _select_config(arguments: argparse.Namespace) -> None:
     kind = KINDS[arguments.kind]
     if kind in (GATEWAY, BRIDGE):
         require_config(arguments)
-    elif kind in (SERVE, PROXY):
+    elif kind in GATEWAY_CLIENTS:
         arguments.config = named_config(arguments.config) or nearby_config()
     elif arguments.config is not None:
         arguments.config = file_path(arguments.config)
@@ -115,7 +129,8 @@ def main(argv: list[str]) -> int:
     manager = Manager(is_root=os.geteuid() == 0)
     try:
         if arguments.action == "remove":
-            manager.remove(_name(arguments, "".join(arguments.words[:1])))
+            is_forward = KINDS[arguments.kind] is FORWARD
+            manager.remove(_name(arguments, arguments.words[-2:] if is_forward else arguments.words[:1]))
         else:
             _install(arguments, manager)
     except ValueError as error:
@@ -129,8 +144,8 @@ def main(argv: list[str]) -> int:
 
 def _install(arguments: argparse.Namespace, manager: Manager) -> None:
     """Install the service, or only print its unit."""
-    program, command = _program(arguments)
-    name = _name(arguments, command)
+    program, subject = _program(arguments)
+    name = _name(arguments, subject)
     program, running = find_running(program, account_of(arguments.user).pw_uid if manager.is_root else os.geteuid())
     kind, config = program.kind, program.config
     if kind is RELAY and running is None and not (config or program.words):
@@ -138,7 +153,7 @@ def _install(arguments: argparse.Namespace, manager: Manager) -> None:
     if kind is RELAY and config and program.words:
         raise ValueError(f"a relay's service takes either flags or --config: move the flags into {config}")
     previous = read_unit(manager.folder / f"{name}.service", unit_directories(is_root=manager.is_root)[1])
-    other = _other_use(previous, program, command, is_running=running is not None) if previous else ""
+    other = _other_use(previous, program, subject, is_running=running is not None) if previous else ""
     if other and not arguments.name and (running or program.words or kind in (PROXY, PX)):
         raise CannotServe(
             f"the service {name} runs with {other}: add a second one with another --name, or replace it with "
@@ -155,47 +170,56 @@ def _install(arguments: argparse.Namespace, manager: Manager) -> None:
         print("This site's gateway is not a service yet: run rmb-peer service install")
 
 
-def _other_use(previous: InstalledUnit, program: Program, command: str, *, is_running: bool) -> str:
+def _other_use(previous: InstalledUnit, program: Program, subject: list[str], *, is_running: bool) -> str:
     """Return the file or the arguments of an installed unit, if it is not an earlier form of `program`."""
     file = Path(previous.words[2]) if previous.purpose == PX.purpose else previous.config
     if file is not None and os.path.lexists(file) and not is_same_file(file, program.config):
         return str(file)
     is_other_relay = is_running and file is None and previous.words[1:] != program.command()[1:]
-    return "other arguments" if is_other_relay or (command and command not in previous.words) else ""
+    return "other arguments" if is_other_relay or not set(subject) <= set(previous.words) else ""
 
 
-def _program(arguments: argparse.Namespace) -> tuple[Program, str]:
-    """Return the program that the arguments describe, and the command that it serves, if any.
+def _program(arguments: argparse.Namespace) -> tuple[Program, list[str]]:
+    """Return the program that the arguments describe, and the words that tell it from others of its kind.
 
     Raises:
         ValueError, SystemExit: the arguments are wrong.
     """
-    kind, config, words, command = KINDS[arguments.kind], arguments.config, list(arguments.words), ""
+    kind, config, words = KINDS[arguments.kind], arguments.config, list(arguments.words)
+    subject: list[str] = []
     own = ["--config", str(config), *words] if config else words
     if kind is SERVE:
-        command = serve.parse_arguments(own)[0].command
+        subject = [serve.parse_arguments(own)[0].command]
     elif kind is PROXY:
         proxy.build_parser().parse_args(own)
+    elif kind is FORWARD:
+        flags = forward.parse_arguments(own)
+        if flags.stdio:
+            raise ValueError("a service has no standard input: give a port instead of --stdio")
+        subject = [str(flags.site), flags.command]
     elif kind is PX:
         if len(words) != (0 if config else 1):
             raise ValueError("give only the member's configuration file, as in: px cluster/alpha.json")
         config = config or file_path(words.pop())
-    return Program(kind, config and config.absolute(), tuple(words)), command
+    return Program(kind, config and config.absolute(), tuple(words)), subject
 
 
-def _name(arguments: argparse.Namespace, command: str) -> str:
+def _name(arguments: argparse.Namespace, subject: list[str]) -> str:
     """Return the service's name.
 
     Raises:
-        ValueError: it is invalid, or a command is missing.
+        ValueError: it is invalid, or a site or command is missing.
     """
     kind = KINDS[arguments.kind]
     if arguments.name:
         if not re.fullmatch(r"[\w-]*[^\W_][\w-]*", arguments.name, re.ASCII):
             raise ValueError(f"--name {arguments.name!r}: expected letters, digits, - and _")
         return str(arguments.name)
-    if kind is not SERVE:
+    if kind not in (SERVE, FORWARD):
         return kind.name
-    if not command:
+    if kind is FORWARD and len(subject) < 2:
+        raise ValueError("give the site and the command, or the service's --name")
+    if not any(subject):
         raise ValueError("give the served command, or the service's --name")
-    return kind.name + "-" + re.sub(r"[^\w-]", "_", command, flags=re.ASCII)  # after a dot, systemctl expects a type
+    name = "-".join([kind.name, *subject])
+    return re.sub(r"[^\w-]", "_", name, flags=re.ASCII)  # after a dot, systemctl expects a type

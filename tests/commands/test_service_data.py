@@ -153,6 +153,33 @@ def test_two_sites_and_their_programs(machine):
     assert machine.unit("rmb-serve-a_greet") is None
 
 
+def test_each_forward_gets_its_own_service(machine):
+    config = machine.site("lisbon")
+    os.chdir(config.parent.parent)
+    by_hand = [machine.by_hand("rmb-peer", "forward", port, "ghent", "pg", cwd=Path.cwd()) for port in ("7001", "7009")]
+    for words in ((7001, "ghent", "pg"), (7002, "ghent", "a.b"), (7003, 12, "pg", "--timeout", 5)):
+        machine.install("forward", *words)
+    assert [process.poll() is None for process in by_hand] == [False, True]
+    assert machine.unit("rmb-forward-ghent-pg").words[1:] == ("forward", "--config", str(config), "7001", "ghent", "pg")
+    text = (machine.units / "rmb-forward-12-pg.service").read_text()
+    assert "rmb-peer.service" in text and "ExecReload" not in text
+    assert "--name" in machine.install("forward", 7004, "ghent", "a_b", code=1)
+    machine.install("forward", 7005, "ghent", "pg")
+    assert "7005" in machine.unit("rmb-forward-ghent-pg").words
+    assert service.main(["remove", "forward", "pg"]) == 2
+    for words in (("ghent", "a.b"), ("7005", "ghent", "pg")):
+        assert service.main(["remove", "forward", *words]) == 0
+    assert [file.stem for file in machine.units.glob("*.service")] == ["rmb-forward-12-pg"]
+
+
+def test_a_forward_that_cannot_be_a_service_is_rejected(machine):
+    assert "instead of --stdio" in machine.install("forward", "--stdio", "ghent", "ssh", code=2)
+    with pytest.raises(SystemExit):
+        machine.install("forward", "0.0.0.0:7001", "ghent", "pg")
+    assert "--allow-remote" in machine.capsys.readouterr().err
+    assert not list(machine.units.glob("*.service"))
+
+
 @pytest.mark.parametrize(
     "words",
     [
@@ -246,10 +273,15 @@ def test_the_invitation_file_is_always_new_and_private(machine):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["serve", "proxy", "px"])
+@pytest.mark.parametrize("kind", ["serve", "proxy", "forward", "px"])
 def test_the_command_of_a_unit_reports_readiness_and_feeds_the_watchdog(machine, kind):
     port, config = free_port(), machine.site("lisbon")
-    words = {"serve": ("a", "--", "cat"), "proxy": ("--listen", port), "px": ("cluster/a.json",)}[kind]
+    words = {
+        "serve": ("a", "--", "cat"),
+        "proxy": ("--listen", port),
+        "forward": (port, "ghent", "pg"),
+        "px": ("cluster/a.json",),
+    }[kind]
     if kind == "px":
         px(["certs", "new", "cluster", f"a=127.0.0.1:{port}"])
     machine.install(kind, "--name", "x", *(() if kind == "px" else ("--config", config)), *words)
@@ -260,5 +292,5 @@ def test_the_command_of_a_unit_reports_readiness_and_feeds_the_watchdog(machine,
         machine.processes.append(subprocess.Popen(machine.unit("x").words, cwd=Path("/"), env=variables))
         assert b"READY=1" in (manager.recv(100) for _ in range(600))
         assert manager.recv(100) == b"WATCHDOG=1"
-    if kind == "proxy":
+    if kind in ("proxy", "forward"):
         socket.create_connection(("127.0.0.1", port)).close()

@@ -26,9 +26,21 @@ BRIDGE = Kind("rmb-bridge", installed_units.BRIDGE, ("rmb-peer", "bridge"))
 RELAY = Kind("rmb-relay", installed_units.RELAY, ("rmb-relay",), low_ports=True)
 SERVE = Kind("rmb-serve", "RMB command handler", ("rmb-peer", "serve"))
 PROXY = Kind("rmb-proxy", "RMB HTTP proxy", ("rmb-peer", "proxy"), low_ports=True)
+FORWARD = Kind("rmb-forward", "RMB TCP forwarder", ("rmb-peer", "forward"), low_ports=True)
 PX = Kind("rmb-px", "RMB px member", ("rmb-peer", "px"))
 
-KINDS = {"gateway": GATEWAY, "bridge": BRIDGE, "relay": RELAY, "serve": SERVE, "proxy": PROXY, "px": PX}
+KINDS = {
+    "gateway": GATEWAY,
+    "bridge": BRIDGE,
+    "relay": RELAY,
+    "serve": SERVE,
+    "proxy": PROXY,
+    "forward": FORWARD,
+    "px": PX,
+}
+
+GATEWAY_CLIENTS = (SERVE, PROXY, FORWARD)
+"""The programs that read their site's file only to find its gateway."""
 
 
 @dataclass(frozen=True, slots=True)

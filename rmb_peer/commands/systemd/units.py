@@ -15,7 +15,7 @@ from rmb_peer.commands.shared.unit_file import Unit, check_word
 from rmb_peer.commands.systemd.directories import data_of, working_directory
 from rmb_peer.commands.systemd.hand_run import Process
 from rmb_peer.commands.systemd.manager import CannotServe, account_of, rights_of
-from rmb_peer.commands.systemd.programs import BRIDGE, GATEWAY, PROXY, PX, RELAY, SERVE, Kind, Program
+from rmb_peer.commands.systemd.programs import BRIDGE, GATEWAY, GATEWAY_CLIENTS, PX, RELAY, SERVE, Kind, Program
 from rmb_peer.embedded.valkey import url_in
 from rmb_peer.px.settings import read_settings
 from rmb_peer.runtime.installed_units import installed_units, read_unit, take_flag, unit_directories
@@ -87,9 +87,9 @@ def unit_for(
             sees_tmp=any(f"{text}/".startswith(_TEMPORARY) for text in paths_text),
             writable=_protected(place if kind is SERVE else data) if account else None,
             directory=None if is_own else place,
-            gateway=next((unit.name for unit in gateways), GATEWAY.name) if kind in (SERVE, PROXY) else None,
+            gateway=next((unit.name for unit in gateways), GATEWAY.name) if kind in GATEWAY_CLIENTS else None,
             search_path=_search_path(running, is_root=is_root) if kind is SERVE and "--" in words else None,
-            reloads=kind not in (SERVE, PROXY),
+            reloads=kind not in GATEWAY_CLIENTS,
             may_finish=kind is PX,  # a member that was removed from its cluster
             data=data,
             secrets=secrets,
