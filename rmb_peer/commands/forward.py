@@ -15,8 +15,9 @@ from rmb_peer.commands.shared.command_line import (
     make_parser,
     redis_unreachable,
 )
-from rmb_peer.commands.shared.connection_flags import CONNECTIONS_DEFAULT, add_connections_flag
+from rmb_peer.commands.shared.connection_flags import add_connections_flag
 from rmb_peer.commands.shared.metrics_port import MetricsUnavailable, add_metrics_flag, listen_address, serve_metrics
+from rmb_peer.connections.core.limits import CONNECTIONS_DEFAULT
 from rmb_peer.monitoring.status_page.access import is_loopback_host
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.quantities import read_duration

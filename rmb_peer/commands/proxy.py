@@ -1,6 +1,7 @@
 """`rmb-peer proxy`: lets HTTP clients call the HTTP services of other sites. `http/proxy/` has the server."""
 
 import argparse
+import math
 
 from rmb_peer.commands.shared.command_line import (
     EXIT_FAILED,
@@ -12,7 +13,9 @@ from rmb_peer.commands.shared.command_line import (
     make_parser,
     redis_unreachable,
 )
+from rmb_peer.commands.shared.connection_flags import add_connections_flag
 from rmb_peer.commands.shared.metrics_port import MetricsUnavailable, add_metrics_flag, listen_address, serve_metrics
+from rmb_peer.connections.core.limits import CONNECTIONS_DEFAULT
 from rmb_peer.monitoring.status_page.access import is_loopback_host, read_token
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.address import address_text
@@ -30,8 +33,10 @@ REQUESTS_MAX = 1000
 """Upper limit for `--requests-max`. It must not exceed the SDK's `STREAMS_MAX`."""
 
 BODY_BYTES_DEFAULT = 8 * 2**20
+"""Without `--body-max`, the largest request body for a service that accepts no connections."""
+
 BODY_BYTES_MAX = 15 * 2**20
-"""Upper limit for `--body-max`: a request is one message of at most 16 MiB."""
+"""The same with `--body-max`: a request is one message of at most 16 MiB."""
 
 TIMEOUT_S_DEFAULT = 60.0
 TIMEOUT_S_MAX = 1800.0
@@ -52,8 +57,8 @@ as a bearer token, as the password of any user, or in X-Rmb-Token, which clients
 follow a redirect. The proxy has no TLS.
 
 A response with the header X-Rmb-Error is not the service's own: 403 denied, 404 unknown site or command, 413 too
-large, 429 busy, 502 unreachable, 504 timeout. Its body says what to do. WebSocket is not supported (501).
-With X-Should-Retry: false, the request may have run.
+large, 429 busy, 502 unreachable, 504 timeout. Its body says what to do. With X-Should-Retry: false, the request may
+have run. WebSocket (501) and bodies above 8 MiB (413) fail if serve or a gateway is of an earlier release.
 
 exit codes:
   0  stopped by a signal
@@ -91,14 +96,14 @@ def build_parser() -> argparse.ArgumentParser:
         metavar="SECONDS",
         type=timeout,
         default=TIMEOUT_S_DEFAULT,
-        help=f"time limit for a client to send a request, or to continue reading (default {TIMEOUT_S_DEFAULT:g})",
+        help=f"time limit for a client to send a request, and for a pause in an upload or in reading "
+        f"(default {TIMEOUT_S_DEFAULT:g})",
     )
     parser.add_argument(
         "--body-max",
         metavar="BYTES",
-        type=flag_type(read_size, 1, BODY_BYTES_MAX),
-        default=BODY_BYTES_DEFAULT,
-        help=f"maximum size of a request body (default {BODY_BYTES_DEFAULT})",
+        type=flag_type(read_size, 1),
+        help="maximum size of a request body (default: no limit)",
     )
     parser.add_argument(
         "--requests-max",
@@ -107,6 +112,8 @@ def build_parser() -> argparse.ArgumentParser:
         default=REQUESTS_DEFAULT,
         help=f"requests that may run at the same time (default {REQUESTS_DEFAULT})",
     )
+    text = f"uploads, downloads and WebSockets that may be open beside those (default {CONNECTIONS_DEFAULT})"
+    add_connections_flag(parser, text, CONNECTIONS_DEFAULT)
     add_metrics_flag(parser)
     add_redis_flag(parser, replicas=True)
     add_log_flags(parser)
@@ -140,10 +147,15 @@ def main(argv: list[str]) -> int:
     from rmb_peer.http.proxy.limits import Limits
     from rmb_peer.http.proxy.server import Proxy
     from rmb_peer.runtime.logs import setup_logging
+    from rmb_peer.runtime.open_files import raise_open_files
     from rmb_peer.runtime.server import run_until_signalled
 
     setup_logging(arguments.debug, arguments.log_format)
-    limits = Limits(arguments.requests_max, arguments.body_max, arguments.timeout, arguments.client_timeout)
+    raise_open_files()
+    limits = Limits(
+        arguments.requests_max, min(arguments.body_max or BODY_BYTES_DEFAULT, BODY_BYTES_MAX), arguments.timeout,
+        arguments.client_timeout, upload_bytes=arguments.body_max or math.inf, connections=arguments.connections_max,
+    )  # fmt: skip
 
     class MeasuredProxy(Proxy):
         async def run(self) -> None:

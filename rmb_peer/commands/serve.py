@@ -20,8 +20,9 @@ from rmb_peer.commands.shared.command_line import (
     make_parser,
     redis_unreachable,
 )
-from rmb_peer.commands.shared.connection_flags import CONNECTIONS_DEFAULT, add_connections_flag
+from rmb_peer.commands.shared.connection_flags import add_connections_flag
 from rmb_peer.commands.shared.metrics_port import MetricsUnavailable, add_metrics_flag, listen_address, serve_metrics
+from rmb_peer.connections.core.limits import CONNECTIONS_DEFAULT
 from rmb_peer.queues.lease_settings import LEASE_S_DEFAULT, LEASE_S_MAX, LEASE_S_MIN, RETRIES_DEFAULT, RETRIES_MAX
 from rmb_peer.runtime.executable import obstacle
 from rmb_peer.runtime.quantities import read_duration, read_integer, read_size
@@ -31,6 +32,7 @@ from rmb_peer.store.url import normal_url, public_url
 if TYPE_CHECKING:
     from rmb_peer.connections.tcp_service import TcpService
     from rmb_peer.http.base_url import BaseUrl
+    from rmb_peer.http.service import HttpService
     from rmb_peer.monitoring.request_counts import RequestCounts
     from rmb_peer.sdk.service import Service
 
@@ -67,7 +69,9 @@ With --tcp, callers can connect to that address and no other, with rmb-peer forw
 
 With --http, each request is forwarded to that base URL and can reach nothing outside it; callers use rmb-peer proxy.
 The service gets the verified caller in the headers X-Rmb-Source and X-Rmb-Source-Name. Errors: 400 invalid request or
-path, 502 service down, or response incomplete or too large without a stream, 504 timeout.
+path, 502 service down, or response incomplete or too large without a stream, 504 timeout. WebSockets,
+uploads and streamed responses need no worker and count against --connections-max. If you give --workers, it limits all
+requests but WebSockets.
 
 The program is started without a shell, once per request. It gets
   standard input   the payload
@@ -121,7 +125,7 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--tcp", metavar="[HOST:]PORT", type=listen_address, help="join callers' connections to this TCP address"
     )
-    text = f"with --tcp: connections that may be open at the same time (default {CONNECTIONS_DEFAULT})"
+    text = f"with --tcp or --http: connections that may be open at the same time (default {CONNECTIONS_DEFAULT})"
     add_connections_flag(parser, text, None)
     parser.add_argument(
         "--host",
@@ -209,8 +213,8 @@ def parse_arguments(argv: list[str]) -> tuple[argparse.Namespace, list[str]]:
     parser = build_parser()
     split = argv.index("--") if "--" in argv else len(argv)  # by hand: argparse versions differ on "--"
     arguments, program = parser.parse_args(argv[:split]), argv[split + 1 :]
-    if arguments.connections_max is not None and arguments.tcp is None:
-        parser.error("--connections-max needs --tcp")
+    if arguments.connections_max is not None and arguments.tcp is None and arguments.http is None:
+        parser.error("--connections-max needs --tcp or --http")
     if arguments.tcp is not None:
         others = ["http", "host", "unix_socket", "pin", "spare_workers", "schema", "pass_variable", "stream", "retries"]
         if program or any(getattr(arguments, name) for name in others):
@@ -237,6 +241,7 @@ def main(argv: list[str]) -> int:
     arguments, program = parse_arguments(argv)
     if program and not _check_program(program[0]):
         return EXIT_USAGE
+    arguments.workers_limit_load = arguments.workers is not None
     if arguments.workers is None:
         arguments.workers = 1 if program else HTTP_WORKERS_DEFAULT
     if arguments.retries is None:
@@ -263,17 +268,20 @@ def _check_program(name: str) -> bool:
     return True
 
 
-def _http_service(arguments: argparse.Namespace, counts: "RequestCounts") -> "Service":
+def _http_service(arguments: argparse.Namespace, counts: "RequestCounts") -> "HttpService":
     from dataclasses import replace
 
     from rmb_peer.http.service import HttpService
+    from rmb_peer.runtime.open_files import raise_open_files
 
+    raise_open_files()
     base = replace(arguments.http, host=arguments.host)
     return HttpService(
         arguments.redis, arguments.command, base, workers=arguments.workers, timeout_s=arguments.timeout,
         whole_bytes_max=arguments.output_max, lease_s=arguments.lease, retries=arguments.retries,
         description=arguments.description, spare_workers=arguments.spare_workers, unix_socket=arguments.unix_socket,
-        pins=arguments.pin, counts=counts,
+        pins=arguments.pin, counts=counts, connections_max=arguments.connections_max or CONNECTIONS_DEFAULT,
+        workers_limit_load=arguments.workers_limit_load,
     )  # fmt: skip
 
 
@@ -313,12 +321,12 @@ def _serve(arguments: argparse.Namespace, program: list[str]) -> int:
 
     normal_url(arguments.redis)  # validate the URL before logging "serving"
     counts = RequestCounts()
-    tcp = _tcp_service(arguments, counts) if arguments.tcp else None
-    service = tcp or (_program_service(arguments, program, counts) if program else _http_service(arguments, counts))
+    server = None if program else (_tcp_service if arguments.tcp else _http_service)(arguments, counts)
+    service = server or _program_service(arguments, program, counts)
     tasks = []  # the event loop cancels them when it ends
 
     def metrics() -> list[str]:
-        return _metrics(counts, arguments.workers) + (tcp.metrics() if tcp else [])
+        return _metrics(counts, arguments.workers) + (server.metrics() if server else [])
 
     async def export_metrics() -> None:
         try:

@@ -3,6 +3,8 @@
 import asyncio
 import os
 from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Self
@@ -23,11 +25,12 @@ from rmb_peer.streaming.core.limits import UID_CHARS_MAX
 
 NOT_SUPPORTED = 501
 _NO_GATEWAY = "gateway does not carry connections: it is not running, or is of an earlier release. Start or upgrade it"
+_PROGRAMS = {"tcp": "forward", "http": "proxy"}
 _EARLY_BYTES_MAX = 2 * frames.FRAME_BYTES_MAX
 
 
 @dataclass(slots=True)
-class _Opening:
+class Opening:
     """A caller's end before the response. The service's first frames are faster than that, and wait here."""
 
     end: End
@@ -46,7 +49,7 @@ class Connections:
         self.counts: Counter[str] = Counter()
         self._link = GatewayLink(redis_url, self._on_message, self._register_all, self.counts)
         self._open: dict[Key, Connection] = {}
-        self._opening: dict[Key, _Opening] = {}
+        self._opening: dict[Key, Opening] = {}
         self._peers: dict[int, Peer] = {}
         self._usage = Usage()
 
@@ -57,6 +60,11 @@ class Connections:
     async def __aexit__(self, *_: object) -> None:
         await asyncio.sleep(0)  # lets the socket write the last frames
         await end_tasks([self._task])
+
+    @property
+    def is_linked(self) -> bool:
+        """Whether a gateway that carries connections is reached at this moment."""
+        return self._link.is_linked
 
     def reset_all(self, code: int, text: str) -> None:
         """Reset every open connection."""
@@ -72,27 +80,48 @@ class Connections:
         """
         if not await self._link.is_available():
             raise Reset(NOT_SUPPORTED, f"this site's {_NO_GATEWAY}, or correct --redis")
-        end = End(Side.CALLER, os.urandom(frames.ID_BYTES))
-        opening = self._opening[end.key] = _Opening(end)
-        self._link.send(frames.message_head(Kind.FRAME, end), b"")
-        try:
-            payload = Payload(frames.encode_opening(end.id, protocol), frames.SCHEMA)
+        with self.offer() as opening:
+            payload = Payload(frames.encode_opening(opening.end.id, protocol), frames.SCHEMA)
             response = await client.call(site, command, payload, timeout_s=timeout_s, tag=FAIL_FAST)
             try:
                 uid = frames.decode_acceptance(response.payload if response.schema == frames.SCHEMA else b"")
             except ValueError:
-                text = f"{command} has responded, but accepts no connections: offer it with `rmb-peer serve --tcp`"
+                text = (
+                    f"{command} has responded, but accepts no connections: offer it with `rmb-peer serve --{protocol}`"
+                )
                 raise Reset(NOT_SUPPORTED, text) from None
-        except BaseException:
-            self._link.send(frames.message_head(Kind.FORGET, end), b"")
-            raise
+            return self.establish(opening, response.twin, uid, command)
+
+    @contextmanager
+    def offer(self) -> Iterator[Opening]:
+        """Register a caller's end, whose id a request can name. It is forgotten unless the block calls `establish`."""
+        end = End(Side.CALLER, os.urandom(frames.ID_BYTES))
+        opening = self._opening[end.key] = Opening(end)
+        self._link.send(frames.message_head(Kind.FRAME, end), b"")
+        try:
+            yield opening
         finally:
-            del self._opening[end.key]
-        connection = self._add(End(Side.CALLER, end.id, response.twin, uid, command))
-        for twin, frame in opening.early:
-            if twin == response.twin:
+            if self._opening.pop(end.key, None) is not None:
+                self._link.send(frames.message_head(Kind.FORGET, end), b"")
+
+    def establish(self, opening: Opening, twin: int, uid: str, command: str) -> Connection:
+        """Return the connection for an offer that `twin` has accepted."""
+        del self._opening[opening.end.key]
+        connection = self._add(End(Side.CALLER, opening.end.id, twin, uid, command))
+        for sender, frame in opening.early:
+            if sender == twin:
                 connection.on_frame(frame)
+        opening.early.clear()
         return connection
+
+    def offered(self, request: Request, id_hex: str) -> End | None:
+        """Return the end for an id that a request offers, if it is usable. It can be passed to `accept`."""
+        with suppress(ValueError):
+            id_ = bytes.fromhex(id_hex)
+            is_plain = ":" not in request.source and len(request.uid) <= UID_CHARS_MAX and not request.one_way
+            if is_plain and len(id_) == frames.ID_BYTES:
+                return End(Side.SERVICE, id_, request.twin, request.uid, request.command)
+        return None
 
     async def check(self, request: Request, protocol: str) -> End:
         """Return the end that a request asks for. Pass it to `accept` once the service is ready.
@@ -104,11 +133,12 @@ class Connections:
             id_, wanted = frames.decode_opening(request.payload if request.schema == frames.SCHEMA else b"")
         except ValueError:
             id_, wanted = b"", ""
-        if wanted != protocol or ":" in request.source or len(request.uid) > UID_CHARS_MAX or request.one_way:
-            raise ServiceError(BAD_REQUEST, f"this command offers {protocol.upper()}: use `rmb-peer forward`")
+        if wanted != protocol or (end := self.offered(request, id_.hex())) is None:
+            text = f"this command offers {protocol.upper()}: use `rmb-peer {_PROGRAMS[protocol]}`"
+            raise ServiceError(BAD_REQUEST, text)
         if not await self._link.is_available():
             raise ServiceError(NOT_SUPPORTED, f"the serving site's {_NO_GATEWAY}")
-        return End(Side.SERVICE, id_, request.twin, request.uid, request.command)
+        return end
 
     def accept(self, end: End) -> tuple[Connection, Payload]:
         """Return the new connection, and the response to its request.

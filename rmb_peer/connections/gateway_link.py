@@ -48,6 +48,11 @@ class GatewayLink:
         else:
             self._send(head, frame)
 
+    @property
+    def is_linked(self) -> bool:
+        """Whether a gateway is reached at this moment."""
+        return self._send is not None
+
     async def is_available(self) -> bool:
         """Return whether a gateway that carries connections has run in the last half minute."""
         if self._send is None:

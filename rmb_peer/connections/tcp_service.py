@@ -4,11 +4,11 @@ import asyncio
 import logging
 import os
 import socket
-from collections import Counter
 from collections.abc import Coroutine
 
 from aiohappyeyeballs import start_connection
 
+from rmb_peer.connections.admission import Admission
 from rmb_peer.connections.connection import Connection, Reset
 from rmb_peer.connections.connections import Connections
 from rmb_peer.connections.pipes import LOCAL_RESET, TcpPipe, join
@@ -23,8 +23,6 @@ from rmb_peer.sdk.service import Service
 
 PROTOCOL = "tcp"
 CONNECT_S_MAX = 10.0
-RESERVE = 8
-"""One in so many connections is kept for sites that have less than that share."""
 
 _LOG = get_logger("serve")
 
@@ -47,9 +45,8 @@ class TcpService(Service):
         super().__init__(redis_url, lease_s=lease_s, retries=0)
         self._address = address
         self._counts = counts
-        self._connections_max = connections_max
+        self._admission = Admission(connections_max)
         self._connections = Connections(self._url)
-        self._by_twin: Counter[int] = Counter()
         self._joined: TaskSet[asyncio.Task[None]] = TaskSet()
         self.add(command, self._accept, concurrency=workers, description=description)
 
@@ -85,7 +82,7 @@ class TcpService(Service):
 
     async def _open(self, request: Request) -> Payload:
         end, pipe = await self._connections.check(request, PROTOCOL), None
-        self._enter(end.twin)
+        self._admission.enter(end.twin)
         try:
             pipe = TcpPipe(await self._connect())
             connection, response = self._connections.accept(end)
@@ -95,14 +92,8 @@ class TcpService(Service):
         self._joined.keep(asyncio.create_task(self._join(pipe, connection)))
         return response
 
-    def _enter(self, twin: int) -> None:
-        reserve, count = self._connections_max // RESERVE, self._by_twin.total()
-        if count >= self._connections_max - (reserve if self._by_twin[twin] >= reserve else 0):
-            raise ServiceError(429, f"{count} connections are open: close some, or raise --connections-max of serve")
-        self._by_twin[twin] += 1
-
     def _leave(self, twin: int, pipe: TcpPipe | None, *, cleanly: bool) -> None:
-        self._by_twin -= Counter({twin: 1})
+        self._admission.leave(twin)
         if pipe is not None:
             pipe.close(cleanly=cleanly)
 

@@ -1,14 +1,17 @@
 """The connections to an offered HTTP service. Callers never share one, because a login may be bound to it."""
 
 import asyncio
+import os
 import ssl
 from collections import Counter
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import aiohttp
+from aiohttp.client_proto import ResponseHandler
 
 from rmb_peer.http.messages import HEAD_BYTES_MAX, HttpRequest
 from rmb_peer.runtime.tasks import TaskSet
@@ -28,6 +31,27 @@ _Owner = tuple[str, object]
 class _Pool:
     session: aiohttp.ClientSession
     requests: int = 0
+
+
+class _Handler(ResponseHandler):
+    """Reads a response that the service sent before it closed. A failed write of an upload would discard it."""
+
+    def set_exception(self, exc: BaseException, *cause: BaseException) -> None:
+        if isinstance(exc, aiohttp.ClientOSError):
+            self._read_rest()
+        super().set_exception(exc, *cause)
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        if isinstance(exc, ConnectionError):
+            self._read_rest()
+        super().connection_lost(exc)
+
+    def _read_rest(self) -> None:
+        transport = self.transport
+        if transport is not None and self._parser is not None and not transport.get_extra_info("sslcontext"):
+            with suppress(OSError, AttributeError, ValueError):  # the socket may be closed already
+                if data := os.read(transport.get_extra_info("socket").fileno(), 4 * HEAD_BYTES_MAX):
+                    self.data_received(data)
 
 
 class ConnectionPools:
@@ -92,10 +116,14 @@ class ConnectionPools:
         self._closing.keep(asyncio.create_task(self._pools.pop(owner).session.close()))
 
     def _new_session(self, idle_s: float) -> aiohttp.ClientSession:
-        return aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(limit=0, keepalive_timeout=idle_s, ssl=self._tls or True)
+        connector = (
+            aiohttp.TCPConnector(limit=0, keepalive_timeout=idle_s, ssl=self._tls or True)
             if self._unix_socket is None
-            else aiohttp.UnixConnector(str(self._unix_socket), limit=0, keepalive_timeout=idle_s),
+            else aiohttp.UnixConnector(str(self._unix_socket), limit=0, keepalive_timeout=idle_s)
+        )
+        connector._factory = partial(_Handler, loop=asyncio.get_running_loop())  # type: ignore[assignment]
+        return aiohttp.ClientSession(
+            connector=connector,
             cookie_jar=aiohttp.DummyCookieJar(),
             skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
             auto_decompress=False,

@@ -12,8 +12,13 @@ from typing import Any
 import orjson
 
 from rmb_peer.protocol.names import HTTP_SCHEMA
+from rmb_peer.streaming.core.limits import UID_CHARS_MAX
 
 SCHEMA = HTTP_SCHEMA
+PROTOCOL = "http"
+"""The protocol in the request that opens a connection."""
+
+UPGRADE = (("Connection", "Upgrade"), ("Upgrade", "websocket"))
 SOURCE_HEADER = "X-Rmb-Source"
 SOURCE_NAME_HEADER = "X-Rmb-Source-Name"
 
@@ -49,6 +54,9 @@ class HttpRequest:
         prefix: the part of the client's path that the proxy has removed.
         origin: the client's `Origin`, which the proxy has found to be its own.
         bare: the client's path ended with the prefix, so that the slash in `target` was added.
+        offer: the id of a connection on which the caller accepts the response's body.
+        length: on a connection, the size of the body if it is known.
+        upgrade: on a connection, the client asks for a WebSocket.
     """
 
     method: str
@@ -60,30 +68,45 @@ class HttpRequest:
     prefix: str = field(default="", kw_only=True)
     origin: str | None = field(default=None, kw_only=True)
     bare: bool = field(default=False, kw_only=True)
+    offer: str | None = field(default=None, kw_only=True)
+    length: int | None = field(default=None, kw_only=True)
+    upgrade: bool = field(default=False, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
 class HttpResponse:
-    """An HTTP response, or the first part of a streamed one. `reason` is the phrase after the status."""
+    """An HTTP response, or the first part of a streamed one.
+
+    Attributes:
+        reason: the phrase after the status.
+        connections: the service prefers a connection for large request bodies.
+        accepted: the request's uid, if the rest of the body follows on the offered connection.
+    """
 
     status: int
     headers: Headers = ()
     body: bytes = b""
     reason: str | None = field(default=None, kw_only=True, compare=False)
+    connections: bool = field(default=False, kw_only=True, compare=False)
+    accepted: str | None = field(default=None, kw_only=True)
 
 
 def encode_request(request: HttpRequest) -> bytes:
     """Return the payload for a request."""
-    head = {"method": request.method, "target": request.target, "headers": request.headers}
-    head |= {key: value for key in ("client", "host", "prefix", "origin", "bare") if (value := getattr(request, key))}
+    head: dict[str, object] = {"method": request.method, "target": request.target, "headers": request.headers}
+    optional = ("client", "host", "prefix", "origin", "bare", "offer")
+    head |= {key: value for key in optional if (value := getattr(request, key))}
+    if request.length is not None:
+        head["length"] = request.length
+    if request.upgrade:
+        head["upgrade"] = "websocket"
     return orjson.dumps(head) + b"\n" + request.body
 
 
 def encode_response(response: HttpResponse) -> bytes:
     """Return the payload for a response, or for its first part."""
     head: dict[str, object] = {"status": response.status, "headers": response.headers}
-    if response.reason:
-        head["reason"] = response.reason
+    head |= {key: value for key in ("reason", "connections", "accepted") if (value := getattr(response, key))}
     return orjson.dumps(head) + b"\n" + response.body
 
 
@@ -102,24 +125,31 @@ def decode_request(payload: bytes) -> HttpRequest:
     host = _optional_text(head, "host")
     if host is not None and not is_host(host):
         raise BadHttpMessage("`host` must be a host name or address, with an optional port")
+    length = head.get("length")
     return HttpRequest(
         method, target, _headers(head), body, client=_optional_text(head, "client"), host=host,
         prefix=_optional_text(head, "prefix") or "", origin=_optional_text(head, "origin"),
-        bare=head.get("bare") is True,
+        bare=head.get("bare") is True, offer=_optional_text(head, "offer"),
+        length=length if type(length) is int and length >= 0 else None, upgrade=head.get("upgrade") == "websocket",
     )  # fmt: skip
 
 
-def decode_response(payload: bytes) -> HttpResponse:
-    """Parse a response, or its first part.
+def decode_response(payload: bytes, *, upgrade: bool = False) -> HttpResponse:
+    """Parse a response, or its first part. With `upgrade`, the status may be 101.
 
     Raises:
         BadHttpMessage: the payload is malformed.
     """
     head, body = _split(payload)
     status = head.get("status")
-    if not isinstance(status, int) or not 200 <= status <= 999:
+    if not isinstance(status, int) or not (200 <= status <= 999 or (upgrade and status == 101)):
         raise BadHttpMessage("`status` must be a final HTTP status, from 200 to 999")
-    return HttpResponse(status, _headers(head), body, reason=_optional_text(head, "reason"))
+    accepted = _optional_text(head, "accepted")
+    return HttpResponse(
+        status, _headers(head), body, reason=_optional_text(head, "reason"),
+        connections=head.get("connections") is True,
+        accepted=accepted if accepted and len(accepted) <= UID_CHARS_MAX else None,
+    )  # fmt: skip
 
 
 def is_host(text: str) -> bool:

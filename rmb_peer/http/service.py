@@ -1,41 +1,35 @@
 """A service that forwards each request of one command to an HTTP server, and streams the response back."""
 
 import asyncio
-import logging
 import math
-import os
-import re
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Collection, Coroutine, Iterator
-from contextlib import aclosing, contextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Collection, Coroutine
+from contextlib import AsyncExitStack, aclosing, suppress
 from dataclasses import replace
 from pathlib import Path
+from typing import NamedTuple, cast
 
 import aiohttp
-from aiohttp.http import HttpProcessingError
-from yarl import URL
 
-from rmb_peer.http.base_url import CALLER, BaseUrl
+from rmb_peer.connections.connections import Connections
+from rmb_peer.connections.core import frames
+from rmb_peer.connections.core.limits import CONNECTIONS_DEFAULT
+from rmb_peer.http.base_url import BaseUrl
+from rmb_peer.http.connected import ConnectedExchanges
 from rmb_peer.http.connection_pools import ConnectionPools
 from rmb_peer.http.messages import (
-    HEAD_BYTES_MAX,
-    HEADERS_MAX,
     SCHEMA,
-    BadHttpMessage,
-    Headers,
-    HttpRequest,
     HttpResponse,
     decode_request,
     encode_response,
-    read_headers,
-    response_headers,
 )
+from rmb_peer.http.upstream import BAD_GATEWAY, DROPPED, Upstream
 from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.runtime.former_names import keep_former_names
-from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.relay_trust import PinMismatch, pinned_context
+from rmb_peer.runtime.relay_trust import pinned_context
 from rmb_peer.runtime.server import collect_seldom, event_loop_factory
-from rmb_peer.sdk.errors import BAD_REQUEST, TOOK_TOO_LONG, ServiceError
+from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.sdk.errors import STOPPED, ServiceError
 from rmb_peer.sdk.handling import Request
 from rmb_peer.sdk.payloads import Payload
 from rmb_peer.sdk.service import Service
@@ -58,11 +52,14 @@ does not meet a connection that the server is just closing.
 HEARTBEAT_S_MIN, HEARTBEAT_S_MAX = 0.5, 10.0
 """Range of the interval between the empty parts that keep a quiet event stream from timing out."""
 
-BAD_GATEWAY = 502
+STOP_S = 10.0
+"""Seconds that exchanges on connections get to finish when the service stops."""
 
-_WRONG_NAME = (62, 64)  # the X.509 errors for another host name and another IP address
 
-_LOG = get_logger("serve")
+class _First(NamedTuple):
+    response: HttpResponse
+    more: bool
+    offer: str | None
 
 
 class HttpService(Service):
@@ -84,6 +81,8 @@ class HttpService(Service):
         unix_socket: Path | None = None,
         pins: Collection[str] = (),
         counts: RequestCounts | None = None,
+        connections_max: int = CONNECTIONS_DEFAULT,
+        workers_limit_load: bool = True,
     ) -> None:
         """Configure the service.
 
@@ -102,22 +101,26 @@ class HttpService(Service):
             unix_socket: where to connect, in place of the host and port of `base`.
             pins: the TLS keys by which the server is accepted, in place of a CA.
             counts: where requests are counted.
+            connections_max: number of exchanges that may run on connections.
+            workers_limit_load: whether those count against the number of workers too, apart from WebSockets.
         """
         super().__init__(redis_url, lease_s=lease_s, retries=retries)
-        self._base = base
-        self._origin = URL(base.origin)
         self._timeout_s = timeout_s
         self._whole_bytes_max = whole_bytes_max
-        self._counts = counts or RequestCounts()
-        self._tls_name = None
-        if base.host and base.host != CALLER and self._origin.scheme == "https":
-            self._tls_name = re.sub(r":[0-9]+$", "", base.host).strip("[]")
         tls = pinned_context(base.origin, set(pins)) if pins else None
-        self._pools = ConnectionPools(IDLE_CONNECTION_S, PART_BYTES, unix_socket=unix_socket, tls=tls)
+        pools = ConnectionPools(IDLE_CONNECTION_S, PART_BYTES, unix_socket=unix_socket, tls=tls)
         if spare_workers is None:
             spare_workers = 0 if workers == 1 else math.ceil(workers / 4)
         self._spare_workers = spare_workers
+        load_max = workers + spare_workers if workers_limit_load else None
+        self._upstream = Upstream(base, pools, counts or RequestCounts(), timeout_s, load_max)
+        self._connections = Connections(self._url)
+        self._connected = ConnectedExchanges(self._connections, self._upstream, connections_max)
         self.add(command, self._respond, concurrency=workers, description=description)
+
+    def metrics(self) -> list[str]:
+        """Return the metrics of the service's connections as Prometheus text lines."""
+        return self._connections.metrics()
 
     def _run_loop(self, main: Coroutine[None, None, None]) -> None:
         with asyncio.Runner(loop_factory=event_loop_factory()) as runner:
@@ -126,90 +129,67 @@ class HttpService(Service):
 
     async def serve(self) -> None:
         """Serve until `stop` is called, then close the connections to the HTTP server."""
-        async with aclosing(self._pools):
-            await super().serve()
+        connected = self._connected
+        async with aclosing(self._upstream.pools), self._connections:
+            try:
+                await super().serve()
+                until_s = time.monotonic() + STOP_S
+                while len(connected.tasks) > connected.websockets and not self.aborted and time.monotonic() < until_s:
+                    await asyncio.wait(connected.tasks, timeout=0.1)
+            finally:
+                self._connections.reset_all(STOPPED, "the service was stopped")
+                await asyncio.sleep(0)  # a task that is cancelled before its first step would not clean up
+                await end_tasks(connected.tasks)
 
     async def _respond(self, request: Request) -> Payload | AsyncIterator[Payload]:
+        if request.schema == frames.SCHEMA:
+            return await self._connected.open(request)
         exchange = self._exchange(request)
-        first, more = await anext(exchange)
-        if more:
-            return _parts(first, exchange)
-        await exchange.aclose()
-        return Payload(first, SCHEMA)
+        first = await anext(exchange)
+        assert isinstance(first, _First)
+        response = replace(first.response, connections=self._connected.is_preferred)
+        rest = cast(AsyncGenerator[bytes, None], exchange)
+        if not first.more:
+            await exchange.aclose()
+        elif self._connected.take_over(request, first.offer, rest):
+            response = replace(response, accepted=request.uid)
+        else:
+            return _parts(encode_response(response), rest)
+        return Payload(encode_response(response), SCHEMA)
 
-    async def _exchange(self, request: Request) -> AsyncGenerator[tuple[bytes, bool], None]:
-        """Yield each part, and whether more may follow. Closing the generator closes an unfinished connection."""
-        with self._counts.request(), self._service_errors(request):
-            deadline = asyncio.get_running_loop().time() + self._timeout_s
-            upstream = self._base.upstream_request(decode_request(request.payload), request.twin, request.source_name)
+    async def _exchange(self, request: Request) -> AsyncGenerator[_First | bytes, None]:
+        """Yield the first part, then the rest of the body. Closing the generator closes an unfinished connection."""
+        service = self._upstream
+        with service.counts.request(), service.errors(request):
+            message = decode_request(request.payload)
+            upstream = service.base.upstream_request(message, request.twin, request.source_name)
             async with (
-                self._pools.session(request.source, upstream) as session,
-                await self._send(session, upstream, deadline) as response,
+                service.load(),
+                service.pools.session(request.source, upstream) as session,
+                AsyncExitStack() as stack,
             ):
-                head = self._head_of(response, upstream)
-                self._counts.responses[head.status] += 1
+                deadline = asyncio.get_running_loop().time() + self._timeout_s
+                async with asyncio.timeout_at(deadline):
+                    response = await stack.enter_async_context(await service.send(session, upstream))
+                head = service.head_of(response, upstream)
                 content = response.content
                 if response.content_type == "text/event-stream" and not content.is_eof():
                     if not request.stream:
                         raise ServiceError(BAD_GATEWAY, _NO_STREAM.format("an event stream"))
-                    yield encode_response(head), True
+                    yield _First(head, True, message.offer)
                     interval_s = min(max((request.ends_at_s - time.time()) / 3, HEARTBEAT_S_MIN), HEARTBEAT_S_MAX)
                     while not _complete(content):
-                        yield await _read_for(content, interval_s), True
+                        yield await _read_for(content, interval_s)
                     return
                 async with asyncio.timeout_at(deadline):
                     body = await (self._first_bytes(response) if request.stream else self._whole_body(content))
-                yield encode_response(replace(head, body=body)), not _complete(content)
+                yield _First(replace(head, body=body), not _complete(content), message.offer)
                 while True:
                     async with asyncio.timeout(self._timeout_s):
                         body = await content.read(PART_BYTES)
                     if not body:
                         return
-                    yield body, True
-
-    async def _send(
-        self, session: aiohttp.ClientSession, upstream: HttpRequest, deadline: float
-    ) -> aiohttp.ClientResponse:
-        """Send the request. If the connection breaks, aiohttp repeats it once, and only for an idempotent method."""
-
-        async def send(request: HttpRequest) -> aiohttp.ClientResponse:
-            return await session.request(
-                request.method,
-                self._origin.with_path(request.target, encoded=True),  # with the query, which then is not normalised
-                headers=_one_spelling(request.headers),
-                data=request.body or None,
-                allow_redirects=False,
-                server_hostname=self._tls_name,
-            )
-
-        async with asyncio.timeout_at(deadline):
-            response = await send(upstream)
-            if again := self._base.without_slash(upstream, response.status, response.headers.get("Location", "")):
-                response.release()
-                return await send(again)
-            return response
-
-    def _head_of(self, response: aiohttp.ClientResponse, upstream: HttpRequest) -> HttpResponse:
-        """Return the response for the caller, without its body."""
-        if response.status < 200:
-            raise ServiceError(BAD_GATEWAY, "the HTTP service switched protocols, which is not supported")
-        codings = ",".join(response.headers.getall("Transfer-Encoding", ())).lower().replace(",", " ").split()
-        if set(codings) - {"chunked", "identity"}:
-            raise ServiceError(BAD_GATEWAY, _DROPPED.format("it has a Transfer-Encoding other than chunked"))
-        received = response_headers(read_headers(response.raw_headers))
-        headers = self._base.with_relative_locations(received, upstream=upstream)
-        if len(headers) < len(received):
-            removed = {name.lower() for name, _ in received} - {name.lower() for name, _ in headers}
-            if "location" in removed and 300 <= response.status < 400:
-                cause = "it redirects to a path outside the base URL; offer a base URL that contains that path"
-                raise ServiceError(BAD_GATEWAY, _DROPPED.format(cause))
-            event(_LOG, logging.INFO, "removed response headers that point outside the base URL", url=str(self._base))
-        reason = response.reason if response.reason and response.reason.isascii() else None
-        head = HttpResponse(response.status, headers, reason=reason)
-        if len(headers) > HEADERS_MAX or len(encode_response(head)) > HEAD_BYTES_MAX:
-            cause = f"it has more than {HEADERS_MAX} headers, or more than {HEAD_BYTES_MAX} bytes of them"
-            raise ServiceError(BAD_GATEWAY, _DROPPED.format(cause))
-        return head
+                    yield body
 
     async def _first_bytes(self, response: aiohttp.ClientResponse) -> bytes:
         """Return a small body completely, and otherwise what is available soon."""
@@ -231,36 +211,14 @@ class HttpService(Service):
                 raise ServiceError(BAD_GATEWAY, _NO_STREAM.format(size))
         return bytes(body)
 
-    @contextmanager
-    def _service_errors(self, request: Request) -> Iterator[None]:
-        """Log a failure and turn it into the caller's error. Errors are not encrypted, so they never name a URL."""
-        try:
-            try:
-                yield
-            except BadHttpMessage as error:
-                raise ServiceError(BAD_REQUEST, f"invalid HTTP request: {error}") from None
-            except (aiohttp.ClientError, HttpProcessingError, ConnectionError) as error:
-                raise ServiceError(BAD_GATEWAY, _describe(error)) from None
-            except TimeoutError:
-                text = f"the HTTP service did not respond within {self._timeout_s:g} s (--timeout of serve)"
-                raise ServiceError(TOOK_TOO_LONG, f"{text}; the request may have run") from None
-        except ServiceError as error:
-            self._counts.errors[error.code] += 1
-            event(
-                _LOG, logging.WARNING, "HTTP request failed", url=str(self._base), uid=request.uid,
-                source=request.source, code=error.code, reason=error.text,
-            )  # fmt: skip
-            raise
+
+_NO_STREAM = DROPPED.format("it is {}, and the caller or a gateway does not accept streams")
 
 
-_DROPPED = "the request has run, but its response was dropped: {}"
-_NO_STREAM = _DROPPED.format("it is {}, and the caller or a gateway does not accept streams")
-
-
-async def _parts(first: bytes, rest: AsyncGenerator[tuple[bytes, bool], None]) -> AsyncIterator[Payload]:
+async def _parts(first: bytes, rest: AsyncGenerator[bytes, None]) -> AsyncIterator[Payload]:
     async with aclosing(rest):
         yield Payload(first, SCHEMA)
-        async for body, _ in rest:
+        async for body in rest:
             yield Payload(body, SCHEMA)
 
 
@@ -274,41 +232,3 @@ async def _read_for(content: aiohttp.StreamReader, timeout_s: float) -> bytes:
 
 def _complete(content: aiohttp.StreamReader) -> bool:
     return content.at_eof() and content.exception() is None
-
-
-def _one_spelling(headers: Headers) -> list[tuple[str, str]]:
-    """Spell a repeated name the same way each time; otherwise aiohttp keeps only the last value."""
-    spellings: dict[str, str] = {}
-    return [(spellings.setdefault(name.lower(), name), value) for name, value in headers]
-
-
-def _describe(error: Exception) -> str:
-    match error:
-        case aiohttp.ClientConnectorCertificateError(certificate_error=PinMismatch(found=found)):
-            return f"the TLS key of the HTTP service is not the one in --pin (it has {found}); the request was not sent"
-        case aiohttp.ClientConnectorCertificateError():
-            reason = getattr(error.certificate_error, "verify_code", None)
-            if reason in _WRONG_NAME:
-                return "the certificate of the HTTP service is for another name; give that name in --host, or use --pin"
-            return (
-                f"the certificate of the HTTP service is not trusted (X.509 error {reason}); "
-                "set SSL_CERT_FILE to its CA, or use --pin"
-            )
-        case aiohttp.ClientSSLError():
-            return "the TLS handshake with the HTTP service failed; check the scheme and port of --http"
-        case aiohttp.ClientConnectorDNSError():
-            return "the host name of the HTTP service cannot be resolved; the request was not sent"
-        case aiohttp.ClientConnectorError():
-            cause = os.strerror(error.errno) if error.errno else "no connection"
-            return f"the HTTP service is not reachable ({cause}); check that it is running"
-        case aiohttp.ClientPayloadError():
-            return "the response of the HTTP service is incomplete: its connection ended before the body did"
-        case aiohttp.ClientResponseError() | HttpProcessingError():
-            return (
-                "the HTTP service sent an invalid response: a malformed or oversized head, bytes beyond its "
-                "Content-Length, or a body where none is allowed (HEAD, 204, 304)"
-            )
-        case _:
-            return (
-                "the HTTP service closed the connection before its response was complete; it may have run the request"
-            )

@@ -1,6 +1,8 @@
 """Unmodified programs through the commands `proxy --to` and `serve --http`, and the metrics of both."""
 
 import asyncio
+import os
+import random
 import socket
 import sys
 import zipfile
@@ -10,12 +12,16 @@ from io import BytesIO
 import aiohttp
 import boto3
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 from botocore.config import Config
+from websockets.asyncio.client import connect
+from websockets.asyncio.server import serve as serve_websocket
 
 from rmb_peer.embedded.seaweed import ACCESS_KEY
 from tests.support.programs import Program, running
 from tests.support.s3 import s3_server
-from tests.support.scripted_http import scripted_http, sends
+from tests.support.scripted_http import rejecting_server, scripted_http, sends
 from tests.support.shared_network import shared_network
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
@@ -76,7 +82,7 @@ async def test_pip_installs_from_an_index_with_absolute_paths(shared, tmp_path):
     assert (tmp_path / "stock.py").read_text() == "COUNT = 17\n"
 
 
-async def test_signed_s3_requests_are_accepted_with_the_host_of_the_caller(shared, tmp_path):
+async def test_signed_s3_requests_and_a_multipart_upload_are_accepted_with_the_host_of_the_caller(shared, tmp_path):
     def store_and_read(port, secret_key):
         client = boto3.client(
             "s3", endpoint_url=f"http://127.0.0.1:{port}", aws_access_key_id=ACCESS_KEY, region_name="us-east-1",
@@ -85,10 +91,78 @@ async def test_signed_s3_requests_are_accepted_with_the_host_of_the_caller(share
         client.create_bucket(Bucket="stock")
         client.put_object(Bucket="stock", Key="50%15 ü.txt", Body=b"text")
         (listed,) = client.list_objects_v2(Bucket="stock")["Contents"]
+        large = random.Random(1).randbytes(20 * 2**20)
+        client.upload_fileobj(BytesIO(large), "stock", "large")
+        stored = client.get_object(Bucket="stock", Key="large")
+        assert stored["ETag"].endswith('-3"') and stored["Body"].read() == large
         return client.get_object(Bucket="stock", Key=listed["Key"])["Body"].read()
 
     async with s3_server(tmp_path) as s3, tunnel(shared, "--http", s3.url, "--host", "caller") as (port, *_):
         assert await asyncio.to_thread(store_and_read, port, s3.secret_key) == b"text"
+
+
+async def git(folder, *words, **options):
+    settings = {"PATH": os.environ["PATH"], "GIT_CONFIG_NOSYSTEM": "1", **options.pop("env", {})}
+    flags = ("-c", "user.name=test", "-c", "user.email=test@example.com", "-c", "core.compression=0")
+    return await asyncio.create_subprocess_exec("git", "-C", folder, *flags, *words, env=settings, **options)
+
+
+@pytest.mark.parametrize("megabytes", [20, pytest.param(100, marks=pytest.mark.long_simulation)])
+async def test_git_pushes_and_clones(shared, tmp_path, megabytes):
+    async def backend(request):
+        variables = {
+            "GIT_PROJECT_ROOT": str(tmp_path), "GIT_HTTP_EXPORT_ALL": "1", "REMOTE_USER": "test",
+            "REQUEST_METHOD": request.method, "PATH_INFO": request.path, "QUERY_STRING": request.query_string,
+            "CONTENT_TYPE": request.content_type,
+        }  # fmt: skip
+        process = await git(tmp_path, "http-backend", env=variables, stdin=-1, stdout=-1)
+        head, _, body = (await process.communicate(await request.content.read()))[0].partition(b"\r\n\r\n")
+        return web.Response(body=body, headers=[line.split(": ", 1) for line in head.decode().splitlines()])
+
+    data = random.Random(1).randbytes(megabytes * 10**6)
+    (tmp_path / "work").mkdir()
+    (tmp_path / "work/data").write_bytes(data)
+    async with RawTestServer(backend) as server, tunnel(shared, "--http", str(server.make_url(""))) as (port, _, proxy):
+        url = f"http://127.0.0.1:{port}/stock.git"
+        for line in (
+            "init -q --bare -b main stock.git", "init -q -b main work", "-C work add data", "-C work commit -qm data",
+            f"-C work push -q {url} main", f"clone -q {url} copy",
+        ):  # fmt: skip
+            assert await (await git(tmp_path, *line.split())).wait() == 0, line
+        sizes = [line.split()[1] for line in await metrics_of(proxy) if line.startswith("rmb_connection_bytes_total")]
+    assert (tmp_path / "copy/data").read_bytes() == data
+    assert len(sizes) == 2 and all(float(size) > 0.9 * len(data) for size in sizes)
+
+
+async def test_a_websocket_echoes(shared):
+    async def echo(websocket):
+        async for message in websocket:
+            await websocket.send(message)
+
+    async with serve_websocket(echo, "127.0.0.1", 0, max_size=None) as server:
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        async with tunnel(shared, "--http", url) as (port, serve, proxy):
+            async with connect(f"ws://127.0.0.1:{port}/", max_size=None, compression=None, proxy=None) as client:
+                for message in ("text", bytes(5_000_000)):
+                    await client.send(message)
+                    assert await client.recv() == message
+                assert "rmb_connections 1" in await metrics_of(serve)
+            assert client.close_code == 1000
+    assert "Traceback" not in repr((serve.events, proxy.events))
+
+
+async def test_an_early_response_to_an_upload_arrives(shared):
+    """The programs have another event loop than the tests of their classes."""
+    with rejecting_server(10) as url:
+        async with tunnel(shared, "--http", url) as (port, *_):
+            for _ in range(10):
+                reader, writer = await asyncio.open_connection("127.0.0.1", port)
+                writer.write(
+                    b"PUT /x HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000000000\r\n\r\n" + bytes(3_000_000)
+                )
+                line = await reader.readline()
+                writer.transport.abort()
+                assert line.startswith(b"HTTP/1.1 401")
 
 
 async def test_errors_are_counted_and_a_port_alone_includes_ipv6(shared):

@@ -2,9 +2,11 @@
 
 import asyncio
 import re
+import socket
 import ssl
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 
 Script = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
@@ -67,3 +69,18 @@ async def scripted_http(tls: ssl.SSLContext | None = None) -> AsyncIterator[Scri
         for task in scripted.connections:
             task.cancel()
         await asyncio.gather(*scripted.connections, return_exceptions=True)
+
+
+@contextmanager
+def rejecting_server(count: int) -> Iterator[str]:
+    """The URL of a server that responds to `count` requests with 401, and closes without reading their bodies."""
+
+    def reject() -> None:
+        for _ in range(count):
+            with suppress(OSError), listener.accept()[0] as accepted:
+                accepted.recv(100)
+                accepted.sendall(b"HTTP/1.1 401 Unauthorized\r\nContent-Length: 2\r\n\r\nno")
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=reject, daemon=True).start()
+        yield f"http://127.0.0.1:{listener.getsockname()[1]}"

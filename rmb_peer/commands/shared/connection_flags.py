@@ -5,7 +5,7 @@ import argparse
 from rmb_peer.runtime.quantities import read_integer
 from rmb_peer.runtime.settings import flag_type
 
-CONNECTIONS_DEFAULT, CONNECTIONS_MAX = 4096, 65_536
+CONNECTIONS_MAX = 65_536
 
 
 def add_connections_flag(parser: argparse.ArgumentParser, text: str, default: int | None) -> None:

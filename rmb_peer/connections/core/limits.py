@@ -23,3 +23,6 @@ KEEPALIVE_S = 30.0
 
 SILENCE_S = 120
 """Seconds without a frame after which a connection is reset."""
+
+CONNECTIONS_DEFAULT = 4096
+"""Default limit on the open connections of a program."""

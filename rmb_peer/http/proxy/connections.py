@@ -35,11 +35,17 @@ class Connections(web.Server):
     """
 
     def __init__(
-        self, handle: Callable[[web.BaseRequest], Awaitable[web.StreamResponse]], count_max: int, idle_s: float
+        self,
+        handle: Callable[[web.BaseRequest], Awaitable[web.StreamResponse]],
+        count_max: int,
+        idle_s: float,
+        *,
+        exempt: Callable[[], int] = int,
     ) -> None:
-        """Serve with `handle`, which is cancelled if its client disconnects."""
+        """Serve with `handle`, which is cancelled if its client disconnects. `exempt` connections are not counted."""
         super().__init__(handle, handler_cancellation=True)
         self._count_max = count_max
+        self._exempt = exempt
         self._idle_s = idle_s
         self._open: dict[web.RequestHandler, asyncio.Transport] = {}
         self._idle: dict[web.RequestHandler, asyncio.TimerHandle] = {}
@@ -57,7 +63,7 @@ class Connections(web.Server):
             transport.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES)
         self._open[handler] = transport
         self.set_idle(handler)
-        if len(self._open) > self._count_max:
+        if len(self._open) > self._count_max + self._exempt():
             event(_LOG, logging.WARNING, "closed an idle connection at the limit", connections=self._count_max)
             self._close(next(iter(self._idle)))
 

@@ -4,7 +4,7 @@ import re
 
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.printable import printable
-from rmb_peer.sdk.errors import CallError, NoAnswer, NotTaken, RelayError, RemoteError
+from rmb_peer.sdk.errors import CallError, NoAnswer, NotTaken, RelayError, RemoteError, StoreUnavailable
 
 ERROR_HEADER = "X-Rmb-Error"
 """Marks a response that is not the service's own. Its value is the RMB error code, or `proxy`."""
@@ -89,3 +89,14 @@ def failed_call(error: CallError) -> ProxyError:
     not_sent = status < 500 or isinstance(error, NotTaken) or _NOT_SENT.search(text) is not None
     cause = text if not_sent else _RETRY_ADVICE.sub("", text)
     return ProxyError(status, f"{cause}. {advice}", error.code, not_sent=not_sent)
+
+
+def failed_connection(code: int, text: str) -> ProxyError:
+    """Return the error response for a connection that was reset."""
+    status, advice = _BY_CODE[code] if code in (400, 403, 429, 504) else (502, _ASK_OPERATOR)
+    return ProxyError(status, f"{text.rstrip('.')}. {advice}", code)
+
+
+def redis_failed(error: StoreUnavailable) -> ProxyError:
+    """Return the error response for an unreachable Redis."""
+    return ProxyError(502, f"{error}. Start this site's gateway, or correct --redis.")

@@ -2,7 +2,9 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+
+from rmb_peer.connections.core.limits import CONNECTIONS_DEFAULT
 
 OWN_BYTES = 576 * 1024
 """Body bytes that each request, and each response, may always hold. Two parts from `rmb-peer serve` fit."""
@@ -17,15 +19,19 @@ class Limits:
 
     Attributes:
         requests: maximum number of running requests. Twice as many connections may be open.
-        body_bytes: maximum size of a request body.
+        body_bytes: maximum size of a request body that is sent as one message.
         timeout_s: limit for the first part of a response, and for each pause after it.
         client_timeout_s: limit for a client to send a request head, to send a body, and to continue reading.
+        upload_bytes: maximum size of a request body on a connection, if that is more than `body_bytes`.
+        connections: maximum number of exchanges on connections. They do not count as running requests.
     """
 
     requests: int
     body_bytes: int
     timeout_s: float
     client_timeout_s: float
+    upload_bytes: float = field(default=0, kw_only=True)
+    connections: int = field(default=CONNECTIONS_DEFAULT, kw_only=True)
 
 
 class MemoryBudget:

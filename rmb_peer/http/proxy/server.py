@@ -1,50 +1,30 @@
-"""Forwards each HTTP request as one streamed call, and writes the response's parts to the client as it reads them."""
+"""The proxy's server: checks each client's request, and runs its exchange within the limits."""
 
 import asyncio
 import errno
 import logging
-from collections.abc import AsyncIterator, Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, aclosing, contextmanager
 from pathlib import Path
 
 from aiohttp import web
-from aiohttp.http import HttpProcessingError
 
-from rmb_peer.http.messages import (
-    HEAD_BYTES_MAX,
-    HEADERS_MAX,
-    SCHEMA,
-    BadHttpMessage,
-    HttpRequest,
-    decode_response,
-    encode_request,
-    read_headers,
-)
-from rmb_peer.http.proxy.access import check_client, check_origin, is_browser, is_navigation, without_token
+from rmb_peer.http.proxy.access import check_client, check_origin, is_navigation
+from rmb_peer.http.proxy.connected import ServiceConnections
 from rmb_peer.http.proxy.connections import (
     Connections,
-    StreamedResponse,
-    WholeResponse,
-    client_id,
     error_response,
-    truncate,
-    while_reading,
 )
-from rmb_peer.http.proxy.errors import ProxyError, failed_call
-from rmb_peer.http.proxy.limits import Limits, MemoryBudget, MemoryShare
+from rmb_peer.http.proxy.errors import ProxyError
+from rmb_peer.http.proxy.exchange import Exchange
+from rmb_peer.http.proxy.limits import Limits, MemoryBudget
 from rmb_peer.http.proxy.routes import Route
-from rmb_peer.http.references import with_references
 from rmb_peer.monitoring.prometheus import family
 from rmb_peer.monitoring.request_counts import RequestCounts, by_code
 from rmb_peer.monitoring.status_page.access import TokenFile
-from rmb_peer.protocol.envelope import FAIL_FAST
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.sdk.calls import Answer
 from rmb_peer.sdk.client import Client
-from rmb_peer.sdk.errors import CallError, StoreUnavailable
-from rmb_peer.sdk.payloads import Payload
 
 STOP_S = 2.0
 """Seconds that running requests get to finish when the proxy stops."""
@@ -85,7 +65,10 @@ class Proxy:
         self._limits = limits
         self._memory = MemoryBudget()
         self._counts = RequestCounts()
-        self._connections = Connections(self._handle, 2 * limits.requests, limits.client_timeout_s)
+        self._services = ServiceConnections(redis_url, limits)
+        self._connections = Connections(
+            self._handle, 2 * limits.requests, limits.client_timeout_s, exempt=lambda: self._services.count
+        )
         self._stopped = asyncio.Event()
         self.listening = asyncio.Event()
 
@@ -101,7 +84,7 @@ class Proxy:
         """
         runner = web.ServerRunner(self._connections, shutdown_timeout=STOP_S / 2)  # aiohttp waits twice
         await runner.setup()
-        async with self._client:
+        async with self._client, self._services.connections, aclosing(self._services):
             try:
                 await web.TCPSite(runner, None if self._host == "::" else self._host, self.port).start()
                 self.port = runner.addresses[0][1]
@@ -129,6 +112,7 @@ class Proxy:
             *family("proxy_requests_running", "gauge", "Requests in progress.", [({}, counts.running)]),
             *family("proxy_requests_max", "gauge", "The value of --requests-max.", [({}, self._limits.requests)]),
             *family("proxy_connections", "gauge", "Open connections of clients.", [({}, connections)]),
+            *self._services.connections.metrics(),
         ]
 
     async def _listen_on_ipv6(self, runner: web.BaseRunner) -> None:
@@ -151,183 +135,27 @@ class Proxy:
         if is_navigation(request.method, headers) and (url := route.in_host_form()):
             return web.Response(status=307, headers={"Location": url, "Cache-Control": "no-store"})
         try:
-            with self._slot(request), self._memory.share() as memory, self._memory.share() as response_memory:
-                exchange = _Exchange(request, route, self._limits, memory, response_memory, self._counts)
+            with (
+                self._slot(request) as free_slot,
+                self._memory.share() as memory,
+                self._memory.share() as response_memory,
+            ):
+                exchange = Exchange(
+                    request, route, self._limits, memory, response_memory, self._counts, self._services, free_slot
+                )
                 return await exchange.run(self._client, token)
         except ProxyError as error:
             self._counts.errors[error.status] += 1
             return error_response(request, error, site=route.site, command=route.command)
 
     @contextmanager
-    def _slot(self, request: web.BaseRequest) -> Iterator[None]:
+    def _slot(self, request: web.BaseRequest) -> Iterator[Callable[[], None]]:
         if (running := self._counts.running) >= self._limits.requests:
             raise ProxyError(429, f"{running} requests are running. Try again later, or raise --requests-max.")
         self._connections.set_busy(request.protocol)
         try:
-            with self._counts.request():
-                yield
+            with ExitStack() as counted:
+                counted.enter_context(self._counts.request())
+                yield counted.close
         finally:
             self._connections.set_idle(request.protocol)
-
-
-@dataclass(slots=True)
-class _Exchange:
-    """One request and its response."""
-
-    request: web.BaseRequest
-    route: Route
-    limits: Limits
-    memory: MemoryShare
-    response_memory: MemoryShare
-    """Separate from `memory`, so that a request body cannot take the room for its response."""
-    counts: RequestCounts
-
-    async def run(self, client: Client, token: str | None) -> web.StreamResponse:
-        """Call the service and send its response. Cancelling this cancels the call.
-
-        Raises:
-            ProxyError: the request failed before its response was started.
-        """
-        route = self.route
-        payload = Payload(await self._read_request(token), SCHEMA)
-        async with client.stream(
-            route.site, route.command, payload, timeout_s=self.limits.timeout_s, tag=FAIL_FAST
-        ) as parts:
-            first = await _next_part(parts)
-            response, body, length = self._response_of(first)
-            self._hold(len(body))
-            self.counts.responses[response.status] += 1
-            try:
-                await self._send(response, body, length, parts if first is not None and first.more else None)
-            except ProxyError as error:
-                truncate(self.request)
-                self.counts.errors[error.status] += 1
-                event(
-                    _LOG, logging.WARNING, "response truncated", client=self.request.remote, site=route.site,
-                    command=route.command, reason=error.text,
-                )  # fmt: skip
-            except ConnectionError:
-                truncate(self.request)
-            except BaseException:
-                truncate(self.request)
-                raise
-        return response
-
-    async def _read_request(self, token: str | None) -> bytes:
-        request, route = self.request, self.route
-        if "websocket" in request.headers.get("Upgrade", "").lower():  # other offers may be ignored (RFC 9110, 7.8)
-            raise ProxyError(501, "WebSocket is not supported. Use server-sent events or polling.")
-        headers = without_token(read_headers(request.raw_headers), token)
-        headers = self.route.request_headers(headers, is_browser(request.headers))
-        try:
-            headers = with_references(request.method, headers, self.route.target_of)
-        except BadHttpMessage as error:
-            raise ProxyError(400, f"The request is invalid: {error}.") from None
-        origin = request.headers.get("Origin")
-        message = HttpRequest(
-            request.method, route.target, headers, client=client_id(request), host=request.headers["Host"],
-            prefix=route.prefix, origin=f"http://{route.host}" if origin == "null" else origin, bare=route.bare,
-        )  # fmt: skip
-        head = encode_request(message)
-        if len(headers) > HEADERS_MAX or len(head) > HEAD_BYTES_MAX:
-            raise ProxyError(431, f"Send at most {HEADERS_MAX} headers with {HEAD_BYTES_MAX} bytes in total.")
-        return head + await self._read_body() if request.body_exists else head
-
-    async def _read_body(self) -> bytearray:
-        request, body = self.request, bytearray()
-        self._check_size(request.content_length or 0)
-        try:
-            async with asyncio.timeout(self.limits.client_timeout_s):
-                if request.version >= (1, 1) and request.headers.get("Expect", "").lower() == "100-continue":
-                    await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
-                while chunk := await request.content.readany():
-                    body += chunk
-                    self._check_size(len(body))
-                    if not self.memory.add(len(chunk)):
-                        raise ProxyError(429, "Too many large bodies are in transit. Try again later.")
-        except TimeoutError:
-            raise ProxyError(
-                408, "The body did not arrive in time. Send it faster, or raise --client-timeout."
-            ) from None
-        except (web.RequestPayloadError, HttpProcessingError, ConnectionError):
-            raise ProxyError(400, "The body is incomplete, or its chunks are malformed.") from None
-        return body
-
-    def _check_size(self, size: int) -> None:
-        if size > self.limits.body_bytes:
-            raise ProxyError(413, f"The body is larger than {self.limits.body_bytes} bytes (--body-max). Send less.")
-
-    def _response_of(self, first: Answer | None) -> tuple[web.StreamResponse, bytes, int | None]:
-        """Return the response for a first part, that part's body, and the length of the whole body if it is known."""
-        try:
-            if first is None or first.schema != SCHEMA:
-                raise BadHttpMessage(f"its schema is not {SCHEMA}")
-            message = decode_response(first.payload)
-            headers = self.route.response_headers(message.headers, is_browser(self.request.headers))
-            length = _declared_length(headers)
-        except BadHttpMessage as error:
-            raise ProxyError(
-                502, f"The response is not HTTP: {error}. Offer the service with `rmb-peer serve --http`."
-            ) from None
-        kind = StreamedResponse if first.more else WholeResponse
-        response = kind(status=message.status, reason=message.reason, headers=headers)
-        response.headers.setdefault("Server", "rmb-peer")
-        if self.request.method == "HEAD" or message.status in (204, 304):
-            return response, b"", 0
-        if not first.more:
-            if length not in (None, len(message.body)):
-                raise ProxyError(502, _WRONG_LENGTH)
-            length = len(message.body)
-        if length is not None:
-            response.headers["Content-Length"] = str(length)
-        return response, message.body, length
-
-    async def _send(
-        self, response: web.StreamResponse, body: bytes, length: int | None, parts: AsyncIterator[Answer] | None
-    ) -> None:
-        """Send the response. The next part is popped only when the client has accepted the previous one."""
-        if isinstance(response, web.Response):
-            response.body = body or None
-        await response.prepare(self.request)
-        if parts is not None and length != 0:
-            sent = held = 0
-            while True:
-                sent += len(body)
-                if length is not None and sent > length:
-                    raise ProxyError(502, _WRONG_LENGTH)
-                async with while_reading(self.request, self.limits.client_timeout_s):
-                    await response.write(body)
-                if (part := await _next_part(parts)) is None:
-                    break
-                body = part.payload
-                self._hold(len(body) - held)
-                held = len(body)
-            if length not in (None, sent):
-                raise ProxyError(502, _WRONG_LENGTH)
-        async with while_reading(self.request, self.limits.client_timeout_s):
-            await response.write_eof()
-
-    def _hold(self, count: int) -> None:
-        if not self.response_memory.add(count):
-            raise ProxyError(502, "The response was dropped, because too many large bodies are in transit.")
-
-
-_WRONG_LENGTH = "The service's body does not match its Content-Length. Tell the service's operator."
-
-
-async def _next_part(parts: AsyncIterator[Answer]) -> Answer | None:
-    try:
-        return await anext(parts, None)
-    except CallError as error:
-        raise failed_call(error) from None
-    except StoreUnavailable as error:
-        raise ProxyError(502, f"{error}. Start this site's gateway, or correct --redis.") from None
-
-
-def _declared_length(headers: list[tuple[str, str]]) -> int | None:
-    values = [value for name, value in headers if name.lower() == "content-length"]
-    if not values:
-        return None
-    if len(values) > 1 or not (values[0].isascii() and values[0].isdigit() and len(values[0]) < 20):
-        raise BadHttpMessage("its Content-Length is invalid")
-    return int(values[0])

@@ -75,7 +75,7 @@ class Setup:
         proxy = Proxy(self.network.sites[0].store.url, "127.0.0.1", 0, token, replace(LIMITS, **changes))
         await self.stack.enter_async_context(background(proxy.run(), proxy.stop))
         await proxy.listening.wait()
-        self.connections = proxy._connections
+        self.proxy, self.connections = proxy, proxy._connections
         self.port, self.root = proxy.port, f"http://127.0.0.1:{proxy.port}"
         self.url = f"{self.root}/{self.twin}/web"
         self.http = await self.stack.enter_async_context(aiohttp.ClientSession(auto_decompress=False))
@@ -254,7 +254,7 @@ async def test_errors_are_marked_and_say_what_to_do(setup):
         (setup.url, {"data": BytesIO(bytes(2**20 + 1)), "expect100": True}, 413, "proxy", b"--body-max"),
         (setup.url, {"data": BytesIO(bytes(2**20 + 1)), "chunked": True}, 413, "proxy", b"--body-max"),
         (setup.url, {"headers": {f"H{n}": "x" * 9000 for n in range(8)}}, 431, "proxy", b"headers"),
-        (setup.url, {"headers": {"Connection": "Upgrade", "Upgrade": "websocket"}}, 501, "proxy", b"WebSocket"),
+        (setup.url, {"headers": {"Connection": "Upgrade", "Upgrade": "h2c, websocket"}}, 400, "proxy", b"WebSocket"),
         (raw, {}, 502, "proxy", b"serve --http"),
         (setup.url, {}, 502, "502", b"invalid response"),
     ]:

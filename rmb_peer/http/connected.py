@@ -1,0 +1,197 @@
+"""The exchanges of `serve --http` that run on a connection, and so need no worker: uploads, downloads, WebSocket."""
+
+import asyncio
+import time
+from collections.abc import AsyncGenerator, AsyncIterator, Coroutine
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
+from dataclasses import replace
+
+from rmb_peer.connections.admission import Admission
+from rmb_peer.connections.connection import Connection, Reset
+from rmb_peer.connections.connections import Connections
+from rmb_peer.connections.core.frames import End
+from rmb_peer.http.messages import PROTOCOL, UPGRADE, BadHttpMessage, decode_request, encode_response
+from rmb_peer.http.raw_io import read_head, tunnel
+from rmb_peer.http.upstream import Upstream
+from rmb_peer.runtime.tasks import TaskSet, end_tasks
+from rmb_peer.sdk.errors import ServiceError
+from rmb_peer.sdk.handling import Request
+from rmb_peer.sdk.payloads import Payload
+
+
+class ConnectedExchanges:
+    """Accepts connections, and runs the exchange of each in a task.
+
+    Attributes:
+        tasks: the running exchanges.
+        websockets: the number of them that are a WebSocket.
+    """
+
+    def __init__(self, connections: Connections, upstream: Upstream, connections_max: int) -> None:
+        self._connections = connections
+        self._upstream = upstream
+        self._admission = Admission(connections_max)
+        self.tasks: TaskSet[asyncio.Task[None]] = TaskSet()
+        self.websockets = 0
+
+    @property
+    def is_preferred(self) -> bool:
+        """Whether to use connections also for what fits into messages. With a load limit, workers share it fairly."""
+        return self._connections.is_linked and not self._upstream.has_load_limit
+
+    async def open(self, request: Request) -> Payload:
+        """Accept a connection for a whole exchange, or raise `ServiceError`."""
+        with self._upstream.errors(request):
+            connection, response = self._accept(await self._connections.check(request, PROTOCOL))
+        self._start(connection, self._exchange(connection, request))
+        return response
+
+    def take_over(self, request: Request, offer: str | None, rest: AsyncGenerator[bytes, None]) -> bool:
+        """Send the rest of a response on the connection that its request offers. Return false if that cannot be."""
+        if offer is None or not self.is_preferred or (end := self._connections.offered(request, offer)) is None:
+            return False
+        try:
+            connection, _ = self._accept(end)
+        except ServiceError:
+            return False
+        self._start(connection, _send_all(connection, rest))
+        return True
+
+    def _accept(self, end: End) -> tuple[Connection, Payload]:
+        self._admission.enter(end.twin)
+        try:
+            return self._connections.accept(end)
+        except ServiceError:
+            self._admission.leave(end.twin)
+            raise
+
+    def _start(self, connection: Connection, work: Coroutine[None, None, None]) -> None:
+        self.tasks.keep(asyncio.create_task(self._run(connection, asyncio.create_task(work))))
+
+    async def _run(self, connection: Connection, work: asyncio.Task[None]) -> None:
+        """A reset by the caller cancels the work, and a failure of the work resets the connection."""
+        tasks = [work, asyncio.create_task(connection.wait_ended())]
+        try:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
+            if work in done:
+                work.result()
+        except ServiceError as error:
+            connection.close(error.code, error.text)
+        except Reset:
+            pass  # the caller has cancelled, or has got the reason
+        finally:
+            connection.close()
+            self._admission.leave(connection.end.twin)
+            await end_tasks(tasks)
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _exchange(self, connection: Connection, request: Request) -> None:
+        service = self._upstream
+        async with AsyncExitStack() as stack:
+            stack.enter_context(service.counts.request())
+            stack.enter_context(service.errors(request))
+            try:
+                async with asyncio.timeout(service.timeout_s):
+                    message = decode_request(await read_head(connection.read))
+            except TimeoutError:
+                raise BadHttpMessage(f"its first line did not arrive within {service.timeout_s:g} s") from None
+            upstream = service.base.upstream_request(replace(message, body=b""), request.twin, request.source_name)
+            if message.upgrade:
+                if upstream.method != "GET" or message.length:
+                    raise BadHttpMessage("a WebSocket must be opened by GET without a body")
+                upstream = replace(upstream, headers=(*upstream.headers, *UPGRADE), upgrade=True)
+            elif message.length:
+                upstream = replace(upstream, headers=(*upstream.headers, ("Content-Length", str(message.length))))
+            load = await stack.enter_async_context(AsyncExitStack())
+            await load.enter_async_context(service.load())
+            upload = _Upload(connection, message.body, message.length, service.timeout_s)
+            session = await stack.enter_async_context(service.pools.session(request.source, upstream))
+            async with upload.limit():
+                body = None if message.upgrade or message.length == 0 else upload.parts()
+                response = await stack.enter_async_context(await service.send(session, upstream, body))
+            head = replace(service.head_of(response, upstream), connections=self.is_preferred)
+            await connection.write(encode_response(head))
+            if head.status == 101 and response.connection is not None and response.connection.protocol is not None:
+                await load.aclose()
+                self.websockets += 1
+                try:
+                    await tunnel(response.connection.protocol, connection, message.body)
+                finally:
+                    self.websockets -= 1
+                return
+            while True:
+                async with upload.limit(is_timed=response.content_type != "text/event-stream"):
+                    data = await response.content.read(connection.part_bytes)
+                if not data:
+                    break
+                await connection.write(data)
+            connection.write_end()
+
+
+class _Upload:
+    """A request body that arrives on a connection. While it makes progress, the service need not respond."""
+
+    def __init__(self, connection: Connection, first: bytes, length: int | None, timeout_s: float) -> None:
+        self._connection, self._first, self._length, self._timeout_s = connection, first, length, timeout_s
+        self._limit: asyncio.Timeout | None = None
+        self._failure: Exception | None = None
+        self._waiting_since_s: float | None = None
+
+    async def parts(self) -> AsyncIterator[bytes]:
+        """Yield the body. It ends without an exception only if it is complete."""
+        data, size = self._first, 0
+        try:
+            while data or (data := await self._read()):
+                size += len(data)
+                if self._length is not None and size > self._length:
+                    break
+                yield data
+                data = b""
+            if self._length not in (None, size):
+                raise BadHttpMessage("the size of the body differs from `length`")
+        except (BadHttpMessage, Reset) as error:
+            self._failure = error
+            self._reschedule(0)
+            raise
+
+    @asynccontextmanager
+    async def limit(self, *, is_timed: bool = True) -> AsyncIterator[None]:
+        """Limit a wait for the service. If the upload has failed, raise that failure."""
+        try:
+            async with asyncio.timeout(self._timeout_s if is_timed else None) as limit:
+                self._limit = limit if is_timed else None
+                yield
+        except Exception as error:
+            if self._failure is not None:
+                raise self._failure from None
+            if isinstance(error, TimeoutError) and self._waiting_since_s is not None:
+                pause_s = time.monotonic() - self._waiting_since_s
+                raise ServiceError(
+                    504, f"the request body has paused for {pause_s:.0f} s (--timeout of serve)"
+                ) from None
+            raise
+        finally:
+            self._limit = None
+
+    async def _read(self) -> bytes:
+        self._waiting_since_s = time.monotonic()
+        data = await self._connection.read()
+        self._waiting_since_s = None
+        self._reschedule(self._timeout_s)
+        return data
+
+    def _reschedule(self, delay_s: float) -> None:
+        if self._limit is not None:
+            with suppress(RuntimeError):  # it has just expired
+                self._limit.reschedule(asyncio.get_running_loop().time() + delay_s)
+
+
+async def _send_all(connection: Connection, parts: AsyncGenerator[bytes, None]) -> None:
+    async with aclosing(parts):
+        async for data in parts:
+            rest = memoryview(data)
+            while rest:
+                size = connection.part_bytes
+                await connection.write(bytes(rest[:size]))
+                rest = rest[size:]
+    connection.write_end()

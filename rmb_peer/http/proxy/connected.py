@@ -1,0 +1,178 @@
+"""The proxy's side of exchanges that run on a connection: uploads, downloads and WebSocket."""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager, suppress
+
+from rmb_peer.connections.connection import Connection, Reset
+from rmb_peer.connections.connections import NOT_SUPPORTED, Connections
+from rmb_peer.connections.core.limits import SILENCE_S
+from rmb_peer.http.messages import PROTOCOL
+from rmb_peer.http.proxy.errors import ProxyError, failed_call, failed_connection, redis_failed
+from rmb_peer.http.proxy.limits import Limits
+from rmb_peer.http.proxy.routes import Route
+from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.lru import Lru
+from rmb_peer.runtime.tasks import TaskSet, end_tasks
+from rmb_peer.sdk.client import Client
+from rmb_peer.sdk.errors import BAD_REQUEST, CallError, RemoteError, StoreUnavailable
+
+SERVICES_MAX = 4096
+"""Number of services for which the proxy remembers that they accept connections."""
+
+LINGER_S = 10.0
+"""Seconds for which a finished exchange waits for its last acknowledgement, so that it is not counted as reset."""
+
+
+class Unsupported(Exception):
+    """The service or a gateway has no connections. The request was not sent."""
+
+
+class ServiceConnections:
+    """The proxy's connections to services.
+
+    Attributes:
+        count: the number of exchanges that run on a connection.
+    """
+
+    def __init__(self, redis_url: str, limits: Limits) -> None:
+        self.connections = Connections(redis_url)
+        self.count = 0
+        self._limits = limits
+        self._supporting: Lru[tuple[int | str, str], bool] = Lru(SERVICES_MAX)
+        self._lingering: TaskSet[asyncio.Task[None]] = TaskSet()
+
+    def is_supported(self, route: Route) -> bool:
+        """Return whether the service's last response has announced connections."""
+        return bool(self._supporting.get((route.site, route.command)))
+
+    def note(self, route: Route, is_supported: bool) -> None:
+        """Remember what a response has announced."""
+        if is_supported:
+            self._supporting.put((route.site, route.command), True)
+        else:
+            self._supporting.drop((route.site, route.command))
+
+    @contextmanager
+    def counted(self) -> Iterator[None]:
+        """Count an exchange on a connection."""
+        self.count += 1
+        try:
+            yield
+        finally:
+            self.count -= 1
+
+    async def open(self, client: Client, route: Route) -> Connection:
+        """Open a connection for a whole exchange.
+
+        Raises:
+            Unsupported, ProxyError: it cannot be opened.
+        """
+        if self.count >= self._limits.connections:
+            raise ProxyError(429, f"{self.count} connections are open. Try again later, or raise --connections-max.")
+        try:
+            with self.counted():
+                return await self.connections.open(client, route.site, route.command, PROTOCOL, self._limits.timeout_s)
+        except StoreUnavailable as error:
+            raise redis_failed(error) from None
+        except (CallError, Reset) as error:
+            if isinstance(error, CallError) and not (
+                isinstance(error, RemoteError) and error.code in (BAD_REQUEST, NOT_SUPPORTED)
+            ):
+                raise failed_call(error) from None
+            self.note(route, False)
+            if error.code == BAD_REQUEST:
+                raise Unsupported("the service accepts no HTTP connections: upgrade `rmb-peer serve --http`") from None
+            raise Unsupported(without_wire_prefix(str(error))) from None
+
+    def close_later(self, connection: Connection) -> None:
+        """Close a connection once the end of both directions is acknowledged."""
+
+        async def linger() -> None:
+            with suppress(Reset, TimeoutError):
+                async with asyncio.timeout(LINGER_S):
+                    await connection.wait_ended()
+
+        self._lingering.keep(asyncio.create_task(linger())).add_done_callback(lambda _: connection.close())
+
+    async def aclose(self) -> None:
+        """Close the connections of finished exchanges."""
+        await end_tasks(self._lingering)
+
+
+class Transfer:
+    """One exchange on a connection. The request is sent while the response is read, which may therefore come early.
+
+    Attributes:
+        timeout_s: limit for each wait for the response, once the request has arrived.
+    """
+
+    def __init__(self, owner: ServiceConnections, connection: Connection, timeout_s: float) -> None:
+        self.connection = connection
+        self.timeout_s: float | None = timeout_s
+        self._owner = owner
+        self._sending: asyncio.Task[None] | None = None
+        self._failure: ProxyError | None = None
+        self._is_sent = self._is_received = False
+
+    def end_request(self) -> None:
+        """Tell the service that the request is complete."""
+        self.connection.write_end()
+        self._is_sent = True
+
+    def start_request(self, parts: AsyncIterator[bytes]) -> None:
+        """Send a request in the background. If `parts` raises `ProxyError`, so does `read`."""
+        self._sending = asyncio.create_task(self._send(parts, self.timeout_s))
+
+    async def write(self, data: bytes) -> None:
+        """Send bytes, or raise `ProxyError`."""
+        try:
+            await self.connection.write(data)
+        except Reset as error:
+            raise failed_connection(error.code, str(error)) from None
+
+    async def read(self) -> bytes:
+        """Return the next bytes of the response, or none at its end. Raise `ProxyError` for every failure."""
+        while True:
+            is_timed = self._sending is None or self._sending.done()
+            try:
+                async with asyncio.timeout(self.timeout_s):
+                    data = await self.connection.read()
+            except Reset as error:
+                raise self._failure or failed_connection(error.code, str(error)) from None
+            except TimeoutError:
+                if is_timed:
+                    raise failed_connection(504, f"the service sent nothing for {self.timeout_s:g} s") from None
+            else:
+                self._is_received = not data
+                return data
+
+    async def aclose(self) -> None:
+        """End the exchange. The service gets a reset unless both directions are complete."""
+        if self._is_sent and self._is_received:
+            self._owner.close_later(self.connection)
+        else:
+            self.connection.close()
+        if self._sending is not None:
+            await end_tasks([self._sending])
+
+    async def _send(self, parts: AsyncIterator[bytes], timeout_s: float | None) -> None:
+        connection = self.connection
+        try:
+            async for data in parts:
+                rest = memoryview(data)
+                while rest:
+                    size = connection.part_bytes
+                    async with asyncio.timeout(timeout_s):
+                        await connection.write(bytes(rest[:size]))
+                    rest = rest[size:]
+            self.end_request()
+            await connection.drain(SILENCE_S)
+        except Reset:
+            return  # `read` reports it
+        except TimeoutError:
+            self._failure = failed_connection(504, f"the service accepted nothing of the body for {timeout_s:g} s")
+        except ProxyError as error:
+            self._failure = error
+        if self._failure is not None:
+            connection.close()

@@ -1,0 +1,345 @@
+"""One request of a client and its response, carried in messages or on a connection."""
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, nullcontext
+from dataclasses import dataclass, field, replace
+from functools import partial
+
+from aiohttp import web
+from aiohttp.http import HttpProcessingError
+
+from rmb_peer.connections.connection import Connection, Reset
+from rmb_peer.http.messages import (
+    HEAD_BYTES_MAX,
+    HEADERS_MAX,
+    SCHEMA,
+    UPGRADE,
+    BadHttpMessage,
+    HttpRequest,
+    HttpResponse,
+    decode_response,
+    encode_request,
+    read_headers,
+)
+from rmb_peer.http.proxy.access import is_browser, without_token
+from rmb_peer.http.proxy.connected import ServiceConnections, Transfer, Unsupported
+from rmb_peer.http.proxy.connections import (
+    StreamedResponse,
+    WholeResponse,
+    client_id,
+    truncate,
+    while_reading,
+)
+from rmb_peer.http.proxy.errors import ProxyError, failed_call, redis_failed
+from rmb_peer.http.proxy.limits import Limits, MemoryShare
+from rmb_peer.http.proxy.routes import Route
+from rmb_peer.http.raw_io import read_head, tunnel
+from rmb_peer.http.references import with_references
+from rmb_peer.monitoring.request_counts import RequestCounts
+from rmb_peer.protocol.envelope import FAIL_FAST
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.sdk.calls import Answer
+from rmb_peer.sdk.client import Client
+from rmb_peer.sdk.errors import CallError, StoreUnavailable
+from rmb_peer.sdk.payloads import Payload
+
+SMALL_BODY_BYTES = 256 * 1024
+"""A request body up to this size is always sent as one message, which saves a round trip."""
+
+_ADDED_BYTES = 128
+"""Room in a request's head for the fields about connections."""
+
+_LOG = get_logger("proxy")
+
+_Next = Callable[[], Awaitable[bytes | None]]
+"""Returns the next bytes of a response's body, or `None` at its end."""
+
+
+@dataclass(slots=True)
+class Exchange:
+    """One request and its response."""
+
+    request: web.BaseRequest
+    route: Route
+    limits: Limits
+    memory: MemoryShare
+    response_memory: MemoryShare
+    """Separate from `memory`, so that a request body cannot take the room for its response."""
+    counts: RequestCounts
+    services: ServiceConnections
+    free_slot: Callable[[], None]
+    """Stops counting the exchange as a running request."""
+    _body: bytearray = field(default_factory=bytearray)
+    _is_continued: bool = False
+
+    async def run(self, client: Client, token: str | None) -> web.StreamResponse:
+        """Call the service and send its response. Cancelling this cancels the call.
+
+        Raises:
+            ProxyError: the request failed before its response was started.
+        """
+        message, length, limit = self._message(token), self.request.content_length, self.limits.body_bytes
+        self._check_size(length or 0)
+        if self.request.body_exists and length is None:  # collected, because many services need a Content-Length
+            await self._collect_body()
+        size = length or len(self._body)
+        is_repeatable = message.target.partition("?")[0] == "/"  # `serve` may have to follow a redirect with the body
+        is_better = (length or 0) > SMALL_BODY_BYTES and self.services.is_supported(self.route) and not is_repeatable
+        if message.upgrade or size > limit or is_better:
+            try:
+                connection = await self.services.open(client, self.route)
+            except Unsupported as error:
+                if message.upgrade:
+                    raise ProxyError(501, f"WebSocket is not available, because {error}.") from None
+                if size > limit:
+                    raise ProxyError(413, f"The body is larger than {limit} bytes, and {error}.") from None
+            else:
+                return await self._on_connection(connection, replace(message, length=length if size else 0))
+        if length:
+            await self._collect_body()
+        return await self._in_messages(client, message)
+
+    async def _in_messages(self, client: Client, message: HttpRequest) -> web.StreamResponse:
+        route, connections = self.route, self.services.connections
+        may_offer = connections.is_linked and self.services.count + self.counts.running <= self.limits.connections
+        async with AsyncExitStack() as stack:
+            opening = stack.enter_context(connections.offer() if may_offer else nullcontext())
+            head = encode_request(replace(message, offer=None if opening is None else opening.end.id.hex()))
+            payload = Payload(head + self._body, SCHEMA)
+            self._body.clear()
+            parts = await stack.enter_async_context(
+                client.stream(route.site, route.command, payload, timeout_s=self.limits.timeout_s, tag=FAIL_FAST)
+            )
+            first = await _next_part(parts)
+            with _expecting_http():
+                if first is None or first.schema != SCHEMA:
+                    raise BadHttpMessage(f"its schema is not {SCHEMA}")
+                response = decode_response(first.payload)
+            if opening is None or response.accepted is None:
+                return await self._respond(response, partial(_next_payload, parts) if first.more else None)
+            connection = connections.establish(opening, first.twin, response.accepted, route.command)
+            transfer = await stack.enter_async_context(self._transfer(connection))
+            transfer.end_request()
+            return await self._respond_from(transfer, response)
+
+    async def _on_connection(self, connection: Connection, message: HttpRequest) -> web.StreamResponse:
+        async with self._transfer(connection) as transfer:
+            if message.upgrade:
+                await transfer.write(encode_request(message))
+            else:
+                transfer.start_request(self._upload(encode_request(message)))
+            with _expecting_http():
+                response = decode_response(await read_head(transfer.read), upgrade=message.upgrade)
+            if response.status == 101:
+                return await self._switch(connection, response)
+            if message.upgrade:
+                transfer.end_request()
+            return await self._respond_from(transfer, response)
+
+    @asynccontextmanager
+    async def _transfer(self, connection: Connection) -> AsyncIterator[Transfer]:
+        self.free_slot()
+        with self.services.counted():
+            async with aclosing(Transfer(self.services, connection, self.limits.timeout_s)) as transfer:
+                yield transfer
+
+    async def _switch(self, connection: Connection, message: HttpResponse) -> web.StreamResponse:
+        headers = self.route.response_headers(message.headers, is_browser(self.request.headers))
+        response = StreamedResponse(status=101, reason=message.reason, headers=[*headers, *UPGRADE])
+        response.headers.setdefault("Server", "rmb-peer")
+        response.force_close()
+        self.counts.responses[101] += 1
+        try:
+            await response.prepare(self.request)
+            await response.write_eof()
+            await tunnel(self.request.protocol, connection, message.body)
+        except (Reset, ConnectionError) as error:
+            truncate(self.request)
+            route = self.route
+            event(_LOG, logging.INFO, "WebSocket reset", site=route.site, command=route.command, reason=str(error))
+        return response
+
+    async def _respond_from(self, transfer: Transfer, message: HttpResponse) -> web.StreamResponse:
+        async def read() -> bytes | None:
+            return await transfer.read() or None
+
+        types = (value.lower() for name, value in message.headers if name.lower() == "content-type")
+        if next(types, "").startswith("text/event-stream"):
+            transfer.timeout_s = None
+        return await self._respond(message, read)
+
+    async def _respond(self, message: HttpResponse, more: _Next | None) -> web.StreamResponse:
+        route = self.route
+        self.services.note(route, message.connections)
+        response, body, length = self._response_of(message, more is not None)
+        self._hold(len(body))
+        self.counts.responses[response.status] += 1
+        try:
+            await self._send(response, body, length, more)
+        except ProxyError as error:
+            truncate(self.request)
+            self.counts.errors[error.status] += 1
+            event(
+                _LOG, logging.WARNING, "response truncated", client=self.request.remote, site=route.site,
+                command=route.command, reason=error.text,
+            )  # fmt: skip
+        except ConnectionError:
+            truncate(self.request)
+        except BaseException:
+            truncate(self.request)
+            raise
+        return response
+
+    def _message(self, token: str | None) -> HttpRequest:
+        """Return the request for the service, without its body."""
+        request, route = self.request, self.route
+        offered = request.headers.get("Upgrade", "").lower()
+        if upgrade := "websocket" in offered:  # other offers may be ignored (RFC 9110, 7.8)
+            is_upgrade = offered == "websocket" and "upgrade" in request.headers.get("Connection", "").lower()
+            if not is_upgrade or request.method != "GET" or request.body_exists or request.version < (1, 1):
+                raise ProxyError(400, "Open a WebSocket with HTTP/1.1, GET, `Connection: Upgrade` and no body.")
+        headers = without_token(read_headers(request.raw_headers), token)
+        headers = self.route.request_headers(headers, is_browser(request.headers))
+        try:
+            headers = with_references(request.method, headers, self.route.target_of)
+        except BadHttpMessage as error:
+            raise ProxyError(400, f"The request is invalid: {error}.") from None
+        origin = request.headers.get("Origin")
+        message = HttpRequest(
+            request.method, route.target, headers, client=client_id(request), host=request.headers["Host"],
+            prefix=route.prefix, origin=f"http://{route.host}" if origin == "null" else origin, bare=route.bare,
+            upgrade=upgrade,
+        )  # fmt: skip
+        if len(headers) > HEADERS_MAX or len(encode_request(message)) > HEAD_BYTES_MAX - _ADDED_BYTES:
+            raise ProxyError(
+                431, f"Send at most {HEADERS_MAX} headers with {HEAD_BYTES_MAX - _ADDED_BYTES} bytes in total."
+            )
+        return message
+
+    async def _collect_body(self) -> None:
+        """Read the body until it ends, or is too large for a message."""
+        async with self._reading_body():
+            while len(self._body) <= self.limits.body_bytes and (chunk := await self.request.content.readany()):
+                self._body += chunk
+                self._check_size(len(self._body))
+                if not self.memory.add(len(chunk)):
+                    raise ProxyError(429, "Too many large bodies are in transit. Try again later.")
+
+    async def _upload(self, head: bytes) -> AsyncIterator[bytes]:
+        size = len(self._body)
+        yield head
+        while self._body:
+            chunk = bytes(self._body[:SMALL_BODY_BYTES])
+            del self._body[:SMALL_BODY_BYTES]
+            self.memory.add(-len(chunk))
+            yield chunk
+        while True:
+            async with self._reading_body():
+                chunk = await self.request.content.readany()
+            if not chunk:
+                return
+            size += len(chunk)
+            self._check_size(size)
+            yield chunk
+
+    @asynccontextmanager
+    async def _reading_body(self) -> AsyncIterator[None]:
+        request = self.request
+        try:
+            async with asyncio.timeout(self.limits.client_timeout_s):
+                if not self._is_continued:
+                    self._is_continued = True
+                    if request.version >= (1, 1) and request.headers.get("Expect", "").lower() == "100-continue":
+                        await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+                yield
+        except TimeoutError:
+            raise ProxyError(
+                408, "The body did not arrive in time. Send it faster, or raise --client-timeout."
+            ) from None
+        except (web.RequestPayloadError, HttpProcessingError, ConnectionError):
+            raise ProxyError(400, "The body is incomplete, or its chunks are malformed.") from None
+
+    def _check_size(self, size: int) -> None:
+        if size > (limit := max(self.limits.body_bytes, self.limits.upload_bytes)):
+            raise ProxyError(413, f"The body is larger than {limit} bytes (--body-max). Send less.")
+
+    def _response_of(self, message: HttpResponse, more: bool) -> tuple[web.StreamResponse, bytes, int | None]:
+        """Return the response for a first part, that part's body, and the length of the whole body if it is known."""
+        with _expecting_http():
+            headers = self.route.response_headers(message.headers, is_browser(self.request.headers))
+            length = _declared_length(headers)
+        kind = StreamedResponse if more else WholeResponse
+        response = kind(status=message.status, reason=message.reason, headers=headers)
+        response.headers.setdefault("Server", "rmb-peer")
+        if self.request.method == "HEAD" or message.status in (204, 304):
+            return response, b"", 0
+        if not more:
+            if length not in (None, len(message.body)):
+                raise ProxyError(502, _WRONG_LENGTH)
+            length = len(message.body)
+        if length is not None:
+            response.headers["Content-Length"] = str(length)
+        return response, message.body, length
+
+    async def _send(self, response: web.StreamResponse, body: bytes, length: int | None, more: _Next | None) -> None:
+        """Send the response. The next part is popped only when the client has accepted the previous one."""
+        if isinstance(response, web.Response):
+            response.body = body or None
+        await response.prepare(self.request)
+        if more is not None and length != 0:
+            sent = held = 0
+            while True:
+                sent += len(body)
+                if length is not None and sent > length:
+                    raise ProxyError(502, _WRONG_LENGTH)
+                async with while_reading(self.request, self.limits.client_timeout_s):
+                    await response.write(body)
+                if (part := await more()) is None:
+                    break
+                body = part
+                self._hold(len(body) - held)
+                held = len(body)
+            if length not in (None, sent):
+                raise ProxyError(502, _WRONG_LENGTH)
+        async with while_reading(self.request, self.limits.client_timeout_s):
+            await response.write_eof()
+
+    def _hold(self, count: int) -> None:
+        if not self.response_memory.add(count):
+            raise ProxyError(502, "The response was dropped, because too many large bodies are in transit.")
+
+
+_WRONG_LENGTH = "The service's body does not match its Content-Length. Tell the service's operator."
+
+
+async def _next_part(parts: AsyncIterator[Answer]) -> Answer | None:
+    try:
+        return await anext(parts, None)
+    except CallError as error:
+        raise failed_call(error) from None
+    except StoreUnavailable as error:
+        raise redis_failed(error) from None
+
+
+async def _next_payload(parts: AsyncIterator[Answer]) -> bytes | None:
+    return None if (part := await _next_part(parts)) is None else part.payload
+
+
+@contextmanager
+def _expecting_http() -> Iterator[None]:
+    try:
+        yield
+    except BadHttpMessage as error:
+        text = f"The response is not HTTP: {error}. Offer the service with `rmb-peer serve --http`."
+        raise ProxyError(502, text) from None
+
+
+def _declared_length(headers: list[tuple[str, str]]) -> int | None:
+    values = [value for name, value in headers if name.lower() == "content-length"]
+    if not values:
+        return None
+    if len(values) > 1 or not (values[0].isascii() and values[0].isdigit() and len(values[0]) < 20):
+        raise BadHttpMessage("its Content-Length is invalid")
+    return int(values[0])

@@ -1,0 +1,145 @@
+"""Reads a head line from a connection, and takes over a socket from aiohttp after a switch to WebSocket."""
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from aiohttp import web
+from aiohttp.client_proto import ResponseHandler
+
+from rmb_peer.connections.connection import Connection
+from rmb_peer.connections.pipes import join
+from rmb_peer.http.messages import HEAD_BYTES_MAX, BadHttpMessage
+
+
+async def read_head(read: Callable[[], Awaitable[bytes]]) -> bytes:
+    """Return the head line, and the bytes that have arrived with it.
+
+    Raises:
+        BadHttpMessage: the line is too long, or incomplete.
+    """
+    received = bytearray()
+    while len(received) <= HEAD_BYTES_MAX and (data := await read()):
+        received += data
+        if b"\n" in data:
+            return bytes(received)
+    raise BadHttpMessage(f"the first line must end within {HEAD_BYTES_MAX} bytes")
+
+
+async def tunnel(handler: web.RequestHandler | ResponseHandler, connection: Connection, early: bytes) -> None:
+    """Copy both directions between the socket of `handler` and a connection, and close both.
+
+    `early` are the bytes that have been read from the connection already.
+
+    Raises:
+        Reset: either side has failed.
+    """
+    pipe, cleanly = _UpgradedPipe(handler), False
+    try:
+        pipe.send(early)
+        await join(pipe, connection, "the WebSocket's other end")
+        cleanly = True
+    finally:
+        pipe.close(cleanly=cleanly)
+
+
+class _UpgradedPipe(asyncio.Protocol):
+    """A `Pipe` that replaces aiohttp as the protocol of a transport."""
+
+    def __init__(self, handler: web.RequestHandler | ResponseHandler) -> None:
+        self._handler = handler
+        self._unread: deque[bytes] = deque()
+        self._readable, self._writable = asyncio.Event(), asyncio.Event()
+        self._writable.set()
+        self._failure: OSError | None = None
+        parser: Any = self  # it gets the bytes that followed the head
+        if isinstance(handler, ResponseHandler):
+            handler.set_parser(parser, None)
+        else:
+            handler.set_parser(parser)
+        transport = handler.transport
+        self._transport = None if transport is None or transport.is_closing() else transport
+        self._at_end = self._is_lost = self._transport is None
+        if self._transport is not None:
+            self._transport.set_protocol(self)
+
+    def feed_data(self, data: bytes) -> tuple[bool, bytes]:
+        self._unread.append(data)
+        return False, b""
+
+    def feed_eof(self) -> None:
+        pass
+
+    def data_received(self, data: bytes) -> None:
+        if self._unread and self._transport is not None:
+            self._transport.pause_reading()
+        self._unread.append(data)
+        self._readable.set()
+
+    def eof_received(self) -> bool:
+        self._at_end = True
+        self._readable.set()
+        return self._transport is not None and self._transport.can_write_eof()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._at_end = self._is_lost = True
+        if exc is not None:
+            self._failure = ConnectionResetError("it was reset")
+        self._readable.set()
+        self._writable.set()
+
+    def pause_writing(self) -> None:
+        self._writable.clear()
+
+    def resume_writing(self) -> None:
+        self._writable.set()
+
+    async def read(self, bytes_max: int) -> bytes:
+        while not self._unread:
+            if self._failure is not None:
+                raise self._failure
+            if self._at_end:
+                return b""
+            if (transport := self._open_transport()) is not None:
+                transport.resume_reading()
+            self._readable.clear()
+            await self._readable.wait()
+        data = self._unread.popleft()
+        if len(data) > bytes_max:
+            self._unread.appendleft(data[bytes_max:])
+        return data[:bytes_max]
+
+    def send(self, data: bytes) -> bool:
+        if (transport := self._open_transport()) is not None:
+            transport.write(data)
+        return transport is not None
+
+    async def write(self, data: bytes) -> None:
+        if not self.send(data):
+            raise BrokenPipeError("it was closed")
+        await self._writable.wait()
+
+    def write_end(self) -> None:
+        if (transport := self._open_transport()) is not None:
+            if transport.can_write_eof():
+                transport.write_eof()
+            else:  # TLS
+                transport.close()
+
+    def close(self, *, cleanly: bool) -> None:
+        if self._transport is None:
+            return
+        if self._is_lost:
+            asyncio.get_running_loop().call_soon(self._handler.connection_lost, None)
+            return
+        self._transport.set_protocol(self._handler)
+        if not self._writable.is_set():
+            self._handler.pause_writing()
+        if cleanly:
+            self._transport.close()
+        else:
+            self._transport.abort()
+
+    def _open_transport(self) -> asyncio.Transport | None:
+        return None if self._transport is None or self._transport.is_closing() else self._transport

@@ -1,0 +1,200 @@
+"""The HTTP server behind `serve --http`: sends a request to it, checks its response's head, and names its failures."""
+
+import asyncio
+import logging
+import os
+import re
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+
+import aiohttp
+from aiohttp.http import HttpProcessingError
+from yarl import URL
+
+from rmb_peer.http.base_url import CALLER, BaseUrl
+from rmb_peer.http.connection_pools import ConnectionPools
+from rmb_peer.http.messages import (
+    HEAD_BYTES_MAX,
+    HEADERS_MAX,
+    BadHttpMessage,
+    Headers,
+    HttpRequest,
+    HttpResponse,
+    encode_response,
+    read_headers,
+    response_headers,
+)
+from rmb_peer.monitoring.request_counts import RequestCounts
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.relay_trust import PinMismatch
+from rmb_peer.sdk.errors import BAD_REQUEST, TOOK_TOO_LONG, ServiceError
+from rmb_peer.sdk.handling import Request
+
+BAD_GATEWAY = 502
+DROPPED = "the request has run, but its response was dropped: {}"
+
+_ADDED_BYTES = 2048
+"""Room in a response's head for the fields about connections."""
+
+_WRONG_NAME = (62, 64)  # the X.509 errors for another host name and another IP address
+
+_LOG = get_logger("serve")
+
+
+class Upstream:
+    """What all exchanges with one HTTP server share."""
+
+    def __init__(
+        self, base: BaseUrl, pools: ConnectionPools, counts: RequestCounts, timeout_s: float, load_max: int | None
+    ) -> None:
+        """`load_max` limits the requests that run at the server at the same time, apart from WebSockets."""
+        self.base, self.pools, self.counts, self.timeout_s = base, pools, counts, timeout_s
+        self.has_load_limit = load_max is not None
+        self._load = None if load_max is None else asyncio.Semaphore(load_max)
+        self._origin = URL(base.origin)
+        self._tls_name = None
+        if base.host and base.host != CALLER and self._origin.scheme == "https":
+            self._tls_name = re.sub(r":[0-9]+$", "", base.host).strip("[]")
+
+    @asynccontextmanager
+    async def load(self) -> AsyncIterator[None]:
+        """Wait until the load limit allows another request, or raise `ServiceError` after the timeout."""
+        if self._load is not None:
+            try:
+                async with asyncio.timeout(self.timeout_s):
+                    await self._load.acquire()
+            except TimeoutError:
+                raise ServiceError(429, f"all --workers of serve were busy for {self.timeout_s:g} s") from None
+        try:
+            yield
+        finally:
+            if self._load is not None:
+                self._load.release()
+
+    async def send(
+        self, session: aiohttp.ClientSession, upstream: HttpRequest, body: AsyncIterator[bytes] | None = None
+    ) -> aiohttp.ClientResponse:
+        """Send the request. If the connection breaks, aiohttp repeats an idempotent one once, unless it has `body`."""
+
+        async def send(request: HttpRequest) -> aiohttp.ClientResponse:
+            return await session.request(
+                request.method,
+                self._origin.with_path(request.target, encoded=True),  # with the query, which then is not normalised
+                headers=_one_spelling(request.headers),
+                data=body or request.body or None,
+                allow_redirects=False,
+                server_hostname=self._tls_name,
+                middlewares=() if body is None else (_never_repeat,),
+            )
+
+        response = await send(upstream)
+        if again := self.base.without_slash(upstream, response.status, response.headers.get("Location", "")):
+            response.release()
+            if body is not None:
+                raise ServiceError(
+                    BAD_GATEWAY, DROPPED.format("it redirects an upload; omit the slash at the URL's end")
+                )
+            return await send(again)
+        return response
+
+    def head_of(self, response: aiohttp.ClientResponse, upstream: HttpRequest) -> HttpResponse:
+        """Return the response for the caller, without its body."""
+        if response.status < 200 and not (upstream.upgrade and _is_websocket(response)):
+            raise ServiceError(
+                BAD_GATEWAY, "the HTTP service switched protocols, which is supported only for WebSocket"
+            )
+        codings = ",".join(response.headers.getall("Transfer-Encoding", ())).lower().replace(",", " ").split()
+        if set(codings) - {"chunked", "identity"}:
+            raise ServiceError(BAD_GATEWAY, DROPPED.format("it has a Transfer-Encoding other than chunked"))
+        received = response_headers(read_headers(response.raw_headers))
+        headers = self.base.with_relative_locations(received, upstream=upstream)
+        if len(headers) < len(received):
+            removed = {name.lower() for name, _ in received} - {name.lower() for name, _ in headers}
+            if "location" in removed and 300 <= response.status < 400:
+                cause = "it redirects to a path outside the base URL; offer a base URL that contains that path"
+                raise ServiceError(BAD_GATEWAY, DROPPED.format(cause))
+            event(_LOG, logging.INFO, "removed response headers that point outside the base URL", url=str(self.base))
+        reason = response.reason if response.reason and response.reason.isascii() else None
+        head = HttpResponse(response.status, headers, reason=reason)
+        if len(headers) > HEADERS_MAX or len(encode_response(head)) > HEAD_BYTES_MAX - _ADDED_BYTES:
+            cause = (
+                f"it has more than {HEADERS_MAX} headers, or more than {HEAD_BYTES_MAX - _ADDED_BYTES} bytes of them"
+            )
+            raise ServiceError(BAD_GATEWAY, DROPPED.format(cause))
+        self.counts.responses[head.status] += 1
+        return head
+
+    @contextmanager
+    def errors(self, request: Request) -> Iterator[None]:
+        """Log a failure and turn it into the caller's error. Errors are not encrypted, so they never name a URL."""
+        try:
+            try:
+                yield
+            except BadHttpMessage as error:
+                raise ServiceError(BAD_REQUEST, f"invalid HTTP request: {error}") from None
+            except (aiohttp.ClientError, HttpProcessingError, ConnectionError) as error:
+                raise ServiceError(BAD_GATEWAY, _describe(error)) from None
+            except TimeoutError:
+                text = f"the HTTP service did not respond within {self.timeout_s:g} s (--timeout of serve)"
+                raise ServiceError(TOOK_TOO_LONG, f"{text}; the request may have run") from None
+        except ServiceError as error:
+            self.counts.errors[error.code] += 1
+            event(
+                _LOG, logging.WARNING, "HTTP request failed", url=str(self.base), uid=request.uid,
+                source=request.source, code=error.code, reason=error.text,
+            )  # fmt: skip
+            raise
+
+
+async def _never_repeat(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
+    """Some versions of aiohttp would send the rest of a body as a new request after these errors."""
+    try:
+        return await send(request)
+    except aiohttp.ClientConnectorError:
+        raise
+    except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError):
+        raise aiohttp.ClientConnectionError from None
+
+
+def _is_websocket(response: aiohttp.ClientResponse) -> bool:
+    protocol = None if response.connection is None else response.connection.protocol
+    is_named = response.headers.get("Upgrade", "").lower() == "websocket"
+    return response.status == 101 and is_named and protocol is not None and protocol.upgraded
+
+
+def _one_spelling(headers: Headers) -> list[tuple[str, str]]:
+    """Spell a repeated name the same way each time; otherwise aiohttp keeps only the last value."""
+    spellings: dict[str, str] = {}
+    return [(spellings.setdefault(name.lower(), name), value) for name, value in headers]
+
+
+def _describe(error: Exception) -> str:
+    match error:
+        case aiohttp.ClientConnectorCertificateError(certificate_error=PinMismatch(found=found)):
+            return f"the TLS key of the HTTP service is not the one in --pin (it has {found}); the request was not sent"
+        case aiohttp.ClientConnectorCertificateError():
+            reason = getattr(error.certificate_error, "verify_code", None)
+            if reason in _WRONG_NAME:
+                return "the certificate of the HTTP service is for another name; give that name in --host, or use --pin"
+            return (
+                f"the certificate of the HTTP service is not trusted (X.509 error {reason}); "
+                "set SSL_CERT_FILE to its CA, or use --pin"
+            )
+        case aiohttp.ClientSSLError():
+            return "the TLS handshake with the HTTP service failed; check the scheme and port of --http"
+        case aiohttp.ClientConnectorDNSError():
+            return "the host name of the HTTP service cannot be resolved; the request was not sent"
+        case aiohttp.ClientConnectorError():
+            cause = os.strerror(error.errno) if error.errno else "no connection"
+            return f"the HTTP service is not reachable ({cause}); check that it is running"
+        case aiohttp.ClientPayloadError():
+            return "the response of the HTTP service is incomplete: its connection ended before the body did"
+        case aiohttp.ClientResponseError() | HttpProcessingError():
+            return (
+                "the HTTP service sent an invalid response: a malformed or oversized head, bytes beyond its "
+                "Content-Length, or a body where none is allowed (HEAD, 204, 304)"
+            )
+        case _:
+            return (
+                "the HTTP service closed the connection before its response was complete; it may have run the request"
+            )

@@ -1,0 +1,281 @@
+"""Uploads, WebSockets and large responses on connections, between the proxy and `serve --http`."""
+
+import asyncio
+import math
+import random
+from contextlib import suppress
+from io import BytesIO
+
+import aiohttp
+import pytest
+from websockets.asyncio.client import connect
+from websockets.asyncio.server import serve
+from websockets.exceptions import ConnectionClosedError, InvalidStatus
+
+from rmb_peer.connections.connection import Reset
+from rmb_peer.connections.connections import Connections
+from rmb_peer.http.base_url import BaseUrl
+from rmb_peer.http.messages import HEAD_BYTES_MAX, SCHEMA, HttpResponse, encode_response
+from rmb_peer.http.service import HttpService
+from rmb_peer.sdk import Client, RemoteError
+from rmb_peer.sdk.errors import ServiceError
+from rmb_peer.sdk.payloads import Payload
+from tests.http.proxy.test_server import Events, background, response
+from tests.http.proxy.test_server import setup as setup
+from tests.support.browser import browser, needs_chromium
+from tests.support.scripted_http import OK, rejecting_server, sends
+from tests.support.shared_network import shared_network
+from tests.support.waiting import NEVER_S, PATIENCE_S, until
+
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
+
+shared = shared_network((), ())
+
+DATA = random.Random(1).randbytes(3_000_000)
+UPGRADE = "Connection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
+SWITCH = b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
+
+
+async def start(setup, url=None, *, proxy=None, **options):
+    """Offer a server as `app` with one worker, and start the proxy."""
+    options = {"timeout_s": NEVER_S, "workers_limit_load": False} | options
+    setup.service = service = HttpService(
+        setup.network.sites[1].store.url, "app", BaseUrl.parse(url or setup.server.url), workers=1,
+        whole_bytes_max=1000, lease_s=30, retries=0, **options,
+    )  # fmt: skip
+    await setup.stack.enter_async_context(background(service.serve(), service.stop))
+    await setup.start(**{"upload_bytes": math.inf} | (proxy or {}))
+    setup.url = f"{setup.root}/{setup.twin}/app/x"
+    await until(lambda: service._connections.is_linked and setup.proxy._services.connections.is_linked)
+
+
+async def raw(setup, method, rest):
+    reader, writer = await setup.connect()
+    writer.write(f"{method} /{setup.twin}/app/x HTTP/1.1\r\nHost: localhost\r\n{rest}".encode())
+    return reader, writer
+
+
+def carried(setup, way):
+    return setup.service._connections.counts[f"{way} bytes"]
+
+
+async def echo_server(setup):
+    async def echo(websocket):
+        setup.handshake = websocket.request
+        with suppress(ConnectionClosedError):
+            async for message in websocket:
+                await websocket.send(message)
+
+    def page(connection, request):
+        return None if "Upgrade" in request.headers else connection.respond(200, "page")
+
+    server = serve(echo, "127.0.0.1", 0, max_size=None, subprotocols=["chat"], process_request=page)
+    return f"http://127.0.0.1:{(await setup.stack.enter_async_context(server)).sockets[0].getsockname()[1]}"
+
+
+def websocket(setup, **options):
+    return connect("ws" + setup.url[4:], max_size=None, subprotocols=["chat"], proxy=None, **options)
+
+
+async def test_large_bodies_use_connections_that_end_cleanly(setup):
+    await start(setup)
+    setup.server.scripts = [response(DATA), response(DATA)]
+    assert (await setup.fetch())[2] == DATA and carried(setup, "sent") > len(DATA) / 2
+    status, _, body = await setup.fetch("PUT", data=BytesIO(DATA), expect100=True, headers={"X-Rmb-Source": "99"})
+    assert (status, body) == (200, DATA)
+    head, _, received = setup.server.requests[1].partition(b"\r\n\r\n")
+    assert received == DATA and b"X-Rmb-Source: 99" not in head and b"X-Rmb-Source: " in head
+    for counts in (setup.service._connections.counts, setup.proxy._services.connections.counts):
+        await until(lambda counts=counts: counts["completed"] + counts["reset"] == 2)
+        assert counts["reset"] == 0
+
+
+async def test_a_medium_body_uses_a_connection_once_the_service_has_announced_them(setup):
+    await start(setup)
+    for expected in (False, True):
+        assert (await setup.fetch("POST", data=DATA[:300_000]))[0] == 200
+        assert bool(carried(setup, "received")) is expected
+
+
+@pytest.mark.parametrize("ending", ["complete", "disconnect", "limit"])
+async def test_only_a_complete_chunked_upload_gets_its_last_chunk(setup, ending):
+    await start(setup, proxy={"body_bytes": 10, "upload_bytes": 100})
+    started, rest = asyncio.Event(), asyncio.Queue()
+
+    async def receive(reader, writer):
+        await reader.readuntil(b"a" * 20 + b"\r\n")
+        started.set()
+        try:
+            rest.put_nowait(await reader.readuntil(b"0\r\n\r\n"))
+            writer.write(OK)
+        except asyncio.IncompleteReadError as error:
+            rest.put_nowait(error.partial)
+
+    setup.server.scripts = [receive]
+    reader, writer = await raw(setup, "PUT", f"Transfer-Encoding: chunked\r\n\r\n14\r\n{'a' * 20}\r\n")
+    await asyncio.wait_for(started.wait(), PATIENCE_S)
+    if ending == "disconnect":
+        writer.close()
+    else:
+        writer.write((b"64\r\n" + bytes(100) + b"\r\n" if ending == "limit" else b"") + b"0\r\n\r\n")
+        assert (await reader.readline()).split()[1] == (b"413" if ending == "limit" else b"200")
+    assert await asyncio.wait_for(rest.get(), PATIENCE_S) == (b"0\r\n\r\n" if ending == "complete" else b"")
+    assert len(setup.server.requests) == 1
+
+
+async def test_an_early_response_arrives_although_the_service_closes_at_once(setup):
+    await start(setup, setup.stack.enter_context(rejecting_server(10)))
+    for _ in range(10):
+        reader, writer = await raw(setup, "PUT", "Content-Length: 1000000000\r\n\r\n")
+        writer.write(DATA)
+        assert (await reader.readline()).startswith(b"HTTP/1.1 401")
+        await reader.readuntil(b"\r\n\r\nno")
+        writer.transport.abort()
+
+
+@pytest.mark.parametrize("body", [None, DATA], ids=["download", "upload"])
+async def test_a_response_that_fails_looks_truncated(setup, body):
+    await start(setup)
+    setup.server.scripts = [events := Events()]
+    async with setup.http.post(setup.url, data=body and BytesIO(body)) as got:
+        await got.content.readuntil(b"\n\n")
+        events.writer.close()
+        with pytest.raises(aiohttp.ClientPayloadError):
+            await got.read()
+
+
+async def test_streams_free_their_worker_and_slot_and_count_as_connections(setup):
+    await start(setup, connections_max=3, proxy={"requests": 1})
+    setup.server.scripts = list(streams := [Events() for _ in range(3)])
+    clients = []
+    for _ in streams:
+        clients.append(await raw(setup, "GET", "\r\n"))
+        await clients[-1][0].readuntil(b"data: 1\n\n")
+    assert (await setup.fetch())[0] == 200
+    status, _, body = await setup.fetch("PUT", data=BytesIO(DATA))
+    assert status == 429 and b"--connections-max of serve" in body and len(setup.server.requests) == 4
+    for (_, writer), stream in zip(clients, streams, strict=True):
+        writer.close()
+        await asyncio.wait_for(stream.closed.wait(), PATIENCE_S)
+    assert (await setup.fetch("PUT", data=BytesIO(DATA)))[0] == 200
+
+
+async def test_the_proxy_limits_its_connections(setup):
+    await start(setup, await echo_server(setup), proxy={"connections": 1})
+    async with websocket(setup):
+        with pytest.raises(InvalidStatus, match="429"):
+            await websocket(setup)
+
+
+async def test_explicit_workers_limit_uploads_too(setup):
+    await start(setup, workers_limit_load=True, timeout_s=1)
+    setup.server.scripts = [Events()]
+    async with setup.http.put(setup.url, data=BytesIO(DATA)):
+        status, _, body = await setup.fetch()
+    assert status == 429 and b"--workers" in body and len(setup.server.requests) == 1
+
+
+async def test_a_websocket_echoes_and_needs_no_worker(setup):
+    await start(setup, await echo_server(setup), workers_limit_load=True)
+    async with websocket(setup, compression=None) as one, websocket(setup, origin=setup.root) as other:
+        for client, message in ((one, "text"), (other, "more"), (one, DATA)):
+            await client.send(message)
+            assert await client.recv() == message
+        assert (await setup.fetch())[2] == b"page"
+    assert (one.subprotocol, one.close_code, other.close_code) == ("chat", 1000, 1000)
+    assert setup.handshake.headers["X-Rmb-Source"] == str(setup.network.sites[0].twin)
+    with pytest.raises(InvalidStatus, match="403"):
+        await websocket(setup, origin="http://other.test")
+    await until(lambda: not setup.connections.connections[1:] and not setup.service._connected.tasks)
+
+
+async def test_stopping_the_service_ends_a_websocket(setup):
+    await start(setup, await echo_server(setup))
+    async with websocket(setup) as client:
+        setup.service.stop()
+        with pytest.raises(ConnectionClosedError):
+            await asyncio.wait_for(client.recv(), PATIENCE_S)
+
+
+async def test_bytes_next_to_the_handshake_and_to_the_end_arrive(setup):
+    await start(setup)
+
+    async def switch(reader, writer):
+        writer.write(SWITCH + b"first ")
+        writer.write(await reader.read())
+        writer.close()
+
+    setup.server.scripts = [switch, sends(SWITCH + b"bye", close=True)]
+    reader, writer = await raw(setup, "GET", UPGRADE + "early ")
+    await reader.readuntil(b"\r\n\r\nfirst ")
+    writer.write(b"last")
+    writer.write_eof()
+    assert await reader.read() == b"early last"
+    reader, _ = await raw(setup, "GET", UPGRADE)
+    assert (await reader.read()).endswith(b"\r\n\r\nbye")
+
+
+async def test_nothing_is_tunnelled_unless_the_service_switches_to_websocket(setup):
+    await start(setup)
+    setup.server.scripts = [sends(OK), sends(SWITCH.replace(b"websocket", b"h2c")), sends(SWITCH)]
+    for status in (b"200", b"502"):
+        reader, writer = await raw(setup, "GET", UPGRADE + "GET /hidden HTTP/1.1\r\nHost: other.test\r\n\r\n")
+        assert (await reader.readline()).split()[1] == status
+        writer.close()
+    assert (await setup.fetch("PUT", data=BytesIO(DATA)))[0] == 502
+    assert [request.split()[1] for request in setup.server.requests] == [b"/x"] * 3
+
+
+async def test_a_service_without_connections_gets_messages_or_the_client_a_clear_error(setup):
+    await setup.start(upload_bytes=math.inf)
+    schemas = []
+
+    async def earlier(request):
+        schemas.append(request.schema)
+        if request.schema != SCHEMA:
+            raise ServiceError(400, "invalid HTTP request")
+        return Payload(encode_response(HttpResponse(200, connections=len(schemas) == 2)), SCHEMA)
+
+    url = await setup.offer_raw(earlier) + "/x"
+    assert [(await setup.fetch("PUT", url, data=DATA[:300_000]))[0] for _ in range(4)] == [200] * 4
+    assert [schema == SCHEMA for schema in schemas] == [True, True, False, True, True]
+    status, _, body = await setup.fetch("PUT", url, data=BytesIO(DATA))
+    assert status == 413 and b"upgrade `rmb-peer serve" in body
+    assert (await setup.fetch(url=url, headers={"Connection": "Upgrade", "Upgrade": "websocket"}))[0] == 501
+
+
+async def test_a_caller_that_breaks_the_format_is_reset(setup):
+    await start(setup, timeout_s=1)
+    url = setup.network.sites[0].store.url
+    async with Client(url) as client, Connections(url) as connections:
+        with pytest.raises(RemoteError, match="use `rmb-peer proxy`"):
+            await connections.open(client, setup.twin, "app", "tcp", PATIENCE_S)
+        for sent, words in [
+            (b"{", "did not arrive"),
+            (b" " * (HEAD_BYTES_MAX + 1), "must end within"),
+            (b'{"method": "GET", "target": "/../x", "upgrade": "websocket"}\n', "the path must not"),
+            (b'{"method": "PUT", "target": "/", "length": 1}\nab', "differs from `length`"),
+        ]:
+            connection = await connections.open(client, setup.twin, "app", "http", PATIENCE_S)
+            await connection.write(sent)
+            with pytest.raises(Reset, match=words):
+                await connection.read()
+            connection.close()
+    assert setup.server.requests == []
+
+
+@needs_chromium
+async def test_a_page_opens_a_websocket_to_its_own_service_only(setup, tmp_path):
+    await start(setup, await echo_server(setup))
+    host = f"app.{setup.twin}.localhost:{setup.port}"
+    script = f"""new Promise(done => {{
+        const socket = new WebSocket('ws://{host}/live', 'chat');
+        socket.onopen = () => socket.send('hello');
+        socket.onmessage = event => done(event.data);
+        socket.onerror = () => done('rejected');
+    }})"""
+    setup.server.scripts = [response(b"other", headers="Content-Type: text/html\r\n")]
+    async with browser(tmp_path) as tab:
+        for page, result in ((host, "hello"), (host.replace("app", "web"), "rejected")):
+            await tab.open(f"http://{page}/")
+            assert await tab.run(script) == result
