@@ -4,6 +4,7 @@ Both may drop messages, because the ends of a connection retransmit.
 """
 
 import asyncio
+import hmac
 import struct
 from collections import Counter
 from collections.abc import Callable
@@ -37,6 +38,9 @@ _LENGTH = struct.Struct("!I")
 _MESSAGE_BYTES_MAX = FRAME_BYTES_MAX + 4096
 _KEY_BYTES, _BLOCK_S, _BOXES_MAX = 32, 5, 1024
 
+Receiver = Callable[[memoryview], None]
+"""Gets a message, which is valid only during the call. It raises `ValueError` if that is malformed."""
+
 
 class Advert(NamedTuple):
     """How programs reach the running gateway. It is stored in Redis, so those who may use Redis may connect.
@@ -66,7 +70,7 @@ class Advert(NamedTuple):
         return None
 
 
-def _split(data: memoryview, on_message: Callable[[memoryview], None]) -> int:
+def _split(data: memoryview, on_message: Receiver) -> int:
     """Pass on each complete message, and return the bytes used. Raise `ValueError` for one that is too long."""
     used = 0
     while len(data) - used >= _LENGTH.size:
@@ -84,16 +88,20 @@ class SocketChannel(asyncio.BufferedProtocol):
     """Messages on a Unix socket, each preceded by its length.
 
     Attributes:
-        on_message: gets each message, which is valid only during the call. A `ValueError` closes the socket.
+        was_admitted: whether the other end has sent the token.
         closed: set when the socket has closed.
     """
 
-    def __init__(self, on_message: Callable[[memoryview], None], counts: Counter[str]) -> None:
-        self.on_message = on_message
+    def __init__(self, token: bytes, on_token: Callable[[], Receiver], counts: Counter[str]) -> None:
+        """The first message must be `token`. `on_token` then returns what gets all later ones."""
+        self.was_admitted = False
+        self._token = token
+        self._on_token: Callable[[], Receiver] | None = on_token
+        self._on_message: Receiver | None = None
         self.closed = asyncio.Event()
         self._counts = counts
         self._transport: asyncio.Transport | None = None
-        self._buffer = memoryview(bytearray(2 * _MESSAGE_BYTES_MAX))
+        self._buffer = memoryview(bytearray(_LENGTH.size + TOKEN_BYTES))
         self._start = self._end = 0
 
     def send(self, head: bytes, frame: bytes | memoryview) -> None:
@@ -106,17 +114,23 @@ class SocketChannel(asyncio.BufferedProtocol):
 
     def close(self) -> None:
         """Close the socket at once."""
+        self._on_token = self._on_message = None
         if self._transport is not None:
             self._transport.abort()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
+        if self._on_token is None:
+            self.close()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        self._on_token = self._on_message = self._transport = None
         self.closed.set()
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        if self._start == self._end or len(self._buffer) - self._start < _MESSAGE_BYTES_MAX + _LENGTH.size:
+        if self._start and (
+            self._start == self._end or len(self._buffer) - self._start < _MESSAGE_BYTES_MAX + _LENGTH.size
+        ):
             held = self._end - self._start
             self._buffer[:held] = self._buffer[self._start : self._end]
             self._start, self._end = 0, held
@@ -125,7 +139,13 @@ class SocketChannel(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         self._end += nbytes
         try:
-            self._start += _split(self._buffer[self._start : self._end], lambda message: self.on_message(message))
+            if self._on_message is not None:
+                self._start += _split(self._buffer[self._start : self._end], self._on_message)
+            elif self._on_token is not None and self._end == len(self._buffer):
+                if not hmac.compare_digest(bytes(self._buffer), _framed(self._token)):
+                    raise ValueError("wrong token")
+                self._buffer, self._end = memoryview(bytearray(2 * _MESSAGE_BYTES_MAX)), 0
+                self.was_admitted, self._on_message = True, self._on_token()
         except ValueError:
             self._counts["local message unusable"] += 1
             self.close()

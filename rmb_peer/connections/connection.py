@@ -42,13 +42,18 @@ class Peer:
         self.budget = budget
         self.connections = 0
         self.waiting: dict[Connection, None] = {}
+        self._is_granting = False
 
     def let_write(self) -> None:
         """Give the room on the path to the connections that have waited longest."""
+        if self._is_granting:  # a connection has ended in its turn
+            return
+        self._is_granting = True
         while self.waiting and self.budget.may_send:
             connection = next(iter(self.waiting))
             del self.waiting[connection]
             connection.take_turn()
+        self._is_granting = False
 
 
 class Connection:
@@ -177,14 +182,17 @@ class Connection:
         """Send the bytes that wait, if there is room. If only the path lacks it, queue for it."""
         if not self._unwritten or self._ended.is_set():
             return
-        if self._core.may_write(len(self._unwritten)):
+        now_s = time.monotonic()
+        if not (size_bytes := min(len(self._unwritten), self._core.room_bytes(now_s))):
+            return
+        if self._core.path_takes(size_bytes):
             self._peer.waiting.pop(self, None)
-            self._counts["sent bytes"] += len(self._unwritten)
-            self._core.write(self._unwritten, time.monotonic())
-            self._unwritten = b""
+            self._counts["sent bytes"] += size_bytes
+            self._core.write(self._unwritten[:size_bytes], now_s)
+            self._unwritten = self._unwritten[size_bytes:]
             self._writable.set()
             self._flush()
-        elif self._core.has_credit:
+        else:
             self._peer.waiting[self] = None
 
     # ------------------------------------------------------------------------------------------------------------------
@@ -215,7 +223,6 @@ class Connection:
         self._send(message_head(Kind.FORGET, self.end), b"")
         self._counts["completed" if error is None else "reset"] += 1
         self._counts["part resent"] += self._core.retransmitted
-        self._counts["frame dropped"] += self._core.dropped
         if self._timer is not None:
             self._timer.cancel()
         for flag in (self._ended, self._readable, self._writable):

@@ -1,7 +1,6 @@
 """A program's link to its gateway: the local socket if it can be reached, and otherwise Redis lists."""
 
 import asyncio
-import hmac
 import logging
 import socket
 from collections import Counter
@@ -9,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from rmb_peer.connections.channels import DROPPED, REDIS_S_MAX, RETRY_S, Advert, ListChannel, SocketChannel
+from rmb_peer.connections.channels import DROPPED, REDIS_S_MAX, RETRY_S, Advert, ListChannel, Receiver, SocketChannel
 from rmb_peer.connections.connection import Send
 from rmb_peer.queues.keys import CONNECTION_ADVERT
 from rmb_peer.runtime.logs import event, get_logger
@@ -29,7 +28,7 @@ class GatewayLink:
     def __init__(
         self,
         redis_url: str,
-        on_message: Callable[[memoryview], None],
+        on_message: Receiver,
         on_link: Callable[[], None],
         counts: Counter[str],
     ) -> None:
@@ -92,16 +91,14 @@ class GatewayLink:
     async def _use_socket(self, advert: Advert) -> bool:
         """Use the socket until it closes. Return false if it cannot be reached."""
 
-        def authenticate(message: memoryview) -> None:
-            if not hmac.compare_digest(bytes(message), advert.gateway_token):
-                raise ValueError("wrong token")
-            channel.on_message = self._on_message
+        def admit() -> Receiver:
             timer.cancel()
             self._advert = advert
             event(_LOG, logging.DEBUG, "connections use the gateway's local socket")
             self._use(channel.send)
+            return self._on_message
 
-        loop, channel = asyncio.get_running_loop(), SocketChannel(authenticate, self._counts)
+        loop, channel = asyncio.get_running_loop(), SocketChannel(advert.gateway_token, admit, self._counts)
         connected = socket.socket(socket.AF_UNIX)
         connected.setblocking(False)
         try:
@@ -118,9 +115,8 @@ class GatewayLink:
             timer.cancel()
             channel.close()
             self._send = None
-        if self._advert == advert:
-            await asyncio.sleep(RETRY_S / 10)
-        return self._advert == advert
+        await asyncio.sleep(RETRY_S / 10)
+        return channel.was_admitted
 
     async def _use_lists(self, advert: Advert) -> None:
         """Use the lists until another gateway, or none, is active."""

@@ -1,7 +1,6 @@
 """Lets local programs reach the gateway's switch, and tells them how through Redis."""
 
 import asyncio
-import hmac
 import logging
 import os
 import sys
@@ -12,7 +11,7 @@ from functools import partial
 
 from redis.asyncio import Redis
 
-from rmb_peer.connections.channels import REDIS_S_MAX, TOKEN_BYTES, Advert, ListChannel, SocketChannel
+from rmb_peer.connections.channels import REDIS_S_MAX, TOKEN_BYTES, Advert, ListChannel, Receiver, SocketChannel
 from rmb_peer.connections.switch import Switch
 from rmb_peer.queues.keys import CONNECTION_ADVERT
 from rmb_peer.runtime.logs import event, get_logger
@@ -77,18 +76,16 @@ class Listener:
         self._switch.from_program(sender, partial(self._lists.send, sender), message)
 
     def _accept(self, tasks: asyncio.TaskGroup) -> SocketChannel:
-        def authenticate(message: memoryview) -> None:
-            if not hmac.compare_digest(bytes(message), self._tokens[0]):
-                raise ValueError("wrong token")
+        def admit() -> Receiver:
             self._strangers.pop(channel, None)
-            channel.on_message = partial(self._switch.from_program, channel, channel.send)
             channel.send(self._tokens[1], b"")
+            return partial(self._switch.from_program, channel, channel.send)
 
         if len(self._strangers) >= STRANGERS_MAX:
             oldest = next(iter(self._strangers))
             del self._strangers[oldest]
             oldest.close()
-        channel = SocketChannel(authenticate, self._switch.counts)
+        channel = SocketChannel(self._tokens[0], admit, self._switch.counts)
         self._strangers[channel] = None
         tasks.create_task(self._watch(channel))
         return channel
@@ -97,7 +94,8 @@ class Listener:
         try:
             if not await is_set_within(channel.closed, TOKEN_S_MAX) and channel not in self._strangers:
                 await channel.closed.wait()
-            self._switch.program_ended(channel)
+            if channel.was_admitted:
+                self._switch.program_ended(channel)
         finally:
             self._strangers.pop(channel, None)
             channel.close()

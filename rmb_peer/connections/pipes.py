@@ -51,27 +51,21 @@ class TcpPipe:
             self._reset_on_close(True)
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        self._failure: OSError | None = None
+        self._wrote_end = False
 
     async def read(self, bytes_max: int) -> bytes:
         data = await self._loop.sock_recv(self._socket, bytes_max)
-        if not data and self._failure is not None:  # the kernel reports a reset once, and then the end of the stream
-            raise self._failure
+        if not data and not self._wrote_end:
+            # The kernel reports a reset once, perhaps to a write, and then the end of the stream.
+            self._socket.getpeername()
         return data
 
     async def write(self, data: bytes) -> None:
-        try:
-            await self._loop.sock_sendall(self._socket, data)
-        except OSError as error:
-            self._failure = error
-            raise
+        await self._loop.sock_sendall(self._socket, data)
 
     def write_end(self) -> None:
-        try:
-            self._socket.shutdown(socket.SHUT_WR)
-        except OSError as error:
-            self._failure = error
-            raise
+        self._socket.shutdown(socket.SHUT_WR)
+        self._wrote_end = True
 
     def close(self, *, cleanly: bool) -> None:
         """Close the socket. If `cleanly`, the kernel still delivers what was written."""

@@ -8,7 +8,7 @@ import pytest
 
 from rmb_peer.connections.core import limits
 from rmb_peer.connections.core.budget import PeerBudget, Usage
-from rmb_peer.connections.core.duplex import BROKEN, SILENT, Duplex
+from rmb_peer.connections.core.duplex import BROKEN, OVERRUN, SILENT, Duplex
 from rmb_peer.connections.core.frames import End, Kind, Side, message_head, parse_frame, parse_message, reset_frame
 from rmb_peer.protocol.pb.stream_pb2 import ConnectionFrame
 from tests.support.seeds import mostly_slow
@@ -27,8 +27,8 @@ class Program:
     def step(self, now_s):
         end, chance = self.end, self._chance
         while end.error is None and self._written < len(self.data):
-            piece = self.data[self._written : self._written + chance.choice((1, 900, 20_000))]
-            if not end.may_write(len(piece)):
+            piece = self.data[self._written :][: min(chance.choice((1, 900, 20_000)), end.room_bytes(now_s))]
+            if not (piece and end.path_takes(len(piece))):
                 break
             end.write(piece, now_s)
             self._written += len(piece)
@@ -65,7 +65,6 @@ def simulate(seed, *, loss, jitter_s, outage=(0, 0)):
 @pytest.mark.parametrize("seed", mostly_slow(range(20)))
 def test_all_bytes_arrive_once_and_in_order(seed, monkeypatch):
     if seed % 2:
-        monkeypatch.setattr(limits, "PEER_BYTES", 8 * 2**20)
         monkeypatch.setattr(limits, "TOTAL_BYTES", 1)
     assert [end.error for end in simulate(seed, loss=0.1, jitter_s=3, outage=(1, 40))] == [None, None]
 
@@ -82,10 +81,47 @@ def test_a_long_outage_resets_both_ends():
 def test_a_small_write_does_not_wait_for_a_download():
     budget = PeerBudget(Usage())
     download, session = Duplex(budget, 1, 0), Duplex(budget, 1, 0)
-    while download.may_write(limits.PART_BYTES_MIN):
+    download.on_frame(ConnectionFrame(window_number=1, window_end=2**30), 1, 0)
+    while download.path_takes(limits.PART_BYTES_MIN):
         download.write(bytes(limits.PART_BYTES_MIN), 0)
-    assert download.has_credit
-    assert (session.may_write(limits.SMALL_BYTES), session.may_write(limits.SMALL_BYTES + 1)) == (True, False)
+    assert download.room_bytes(0)
+    assert (session.path_takes(limits.SMALL_BYTES), session.path_takes(limits.SMALL_BYTES + 1)) == (True, False)
+
+
+def test_paused_readers_hold_little_and_stall_no_other_connection(monkeypatch):
+    monkeypatch.setattr(limits, "PEER_BYTES", 2**20)
+    unread = Usage()
+    writing, reading = PeerBudget(Usage()), PeerBudget(unread)
+    pairs, received = [(Duplex(writing, 1, 0), Duplex(reading, 1, 0)) for _ in range(20)], 0
+    for step in range(300):
+        now_s = step / 20
+        for writer, reader in pairs[step % 20 :] + pairs[: step % 20]:
+            if step > 100 and (size := min(20_000, writer.room_bytes(now_s))) and writer.path_takes(size):
+                writer.write(bytes(size), now_s)
+            for one, other in ((writer, reader), (reader, writer)):
+                for frame in one.frames(now_s):
+                    other.on_frame(frame, 0, now_s)
+        received = (received if step > 250 else 0) + len(pairs[0][1].read(now_s))
+    assert unread.unread < 2 * limits.PEER_BYTES and received > 100_000
+    assert not any(end.error for pair in pairs for end in pair)
+
+
+def test_a_sender_that_ignores_the_window_is_reset(monkeypatch):
+    """Empty parts count too, because parsing them takes memory."""
+    monkeypatch.setattr(limits, "PEER_BYTES", 2**20)
+    end = Duplex(PeerBudget(Usage()), 1, 0)
+    for first in range(1, 20):
+        end.on_frame(ConnectionFrame(parts={"first": first, "parts": [{}] * 1000}), 2000, 0)
+    assert end.error == OVERRUN
+
+
+def test_reports_of_gaps_cause_one_retransmission_at_a_time():
+    end = Duplex(PeerBudget(Usage()), 1, 0)
+    end.write(b"x", 0)
+    for number in range(1, 9):
+        end.frames(0)
+        end.on_frame(ConnectionFrame(ack={"gap_round": number, "timeout_s": 120}), 1, 0)
+    assert end.retransmitted == 1
 
 
 @pytest.mark.parametrize(
@@ -115,7 +151,7 @@ def test_the_formats_byte_for_byte():
     (frame,) = end.frames(0)
     assert (
         frame.SerializeToString().hex(" ")
-        == "0a 0c 10 07 1a 06 0a 02 68 69 20 01 1a 00 12 0a 10 80 08 18 80 80 80 04 20 78"
+        == "0a 0c 10 07 1a 06 0a 02 68 69 20 01 1a 00 12 0a 10 80 08 18 80 80 80 04 20 78 20 80 80 80 04 28 01"
     )
     assert reset_frame(499, "x").hex(" ") == "1a 06 08 f3 03 12 01 78"
     local = End(Side.SERVICE, bytes(range(16)), 258, "u", "pg")

@@ -2,7 +2,6 @@
 
 from rmb_peer.connections.core import limits
 from rmb_peer.protocol.path_estimate import PathEstimate
-from rmb_peer.streaming.core.limits import WINDOW_BYTES, window_bytes
 
 _SLACK_S = 4 * limits.ACK_DELAY_S
 """Added to the window's duration, because on a short path the delays in the programs exceed the round trip."""
@@ -44,26 +43,22 @@ class PeerBudget:
     @property
     def part_bytes(self) -> int:
         """The size of the next part: small enough that a slow path acknowledges several in each round trip."""
-        return max(limits.PART_BYTES_MIN, min(limits.PART_BYTES_MAX, self.path_bytes // 8))
+        return max(limits.PART_BYTES_MIN, min(limits.PART_BYTES_MAX, self.path_bytes // 4))
 
     @property
     def may_send(self) -> bool:
         """Whether the path and the memory have room for another part."""
-        return self.path.in_flight_bytes < self.path_bytes and _fits(
-            self._own.unacknowledged, self._total.unacknowledged
-        )
+        is_crowded = self._total.unacknowledged >= limits.TOTAL_BYTES
+        has_memory = self._own.unacknowledged < (limits.PATH_BYTES_MIN if is_crowded else limits.PEER_BYTES)
+        return has_memory and self.path.in_flight_bytes < self.path_bytes
 
     @property
-    def may_receive(self) -> bool:
-        """Whether the memory has room for another part."""
-        return _fits(self._own.unread, self._total.unread)
+    def is_overrun(self) -> bool:
+        """Whether far more is unread than the windows allow."""
+        own, total = self._own.unread // limits.OVERRUN, self._total.unread // limits.OVERRUN
+        return own > limits.PEER_BYTES or (total > limits.TOTAL_BYTES and own > limits.PATH_BYTES_MIN)
 
-    @property
-    def credit_bytes(self) -> int:
-        """The credit to grant one connection. It shrinks while readers fall behind."""
+    def window_bytes(self, unread_bytes: int) -> int:
+        """Return how much a connection may have unread: half of what the others leave. It has `unread_bytes` now."""
         free_bytes = min(limits.PEER_BYTES - self._own.unread, limits.TOTAL_BYTES - self._total.unread)
-        return window_bytes(free_bytes, limits.PEER_BYTES // WINDOW_BYTES)
-
-
-def _fits(own_bytes: int, total_bytes: int) -> bool:
-    return own_bytes < (limits.PEER_BYTES if total_bytes < limits.TOTAL_BYTES else limits.PATH_BYTES_MIN)
+        return max(limits.WINDOW_BYTES_MIN, (free_bytes + unread_bytes) // 2)

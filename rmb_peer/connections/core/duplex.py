@@ -12,7 +12,11 @@ from rmb_peer.streaming.core.receiving import Receiving
 from rmb_peer.streaming.core.sending import Saved, Sending
 
 SILENT = 504, f"nothing has arrived from the other site for {limits.SILENCE_S} s"
+OVERRUN = 429, "the receiving program has too many unread bytes"
 BROKEN = 502, "the other end has violated the protocol of connections"
+
+_PART_BYTES = 256
+"""The memory of a parsed part, besides its payload."""
 
 
 class Duplex:
@@ -20,13 +24,11 @@ class Duplex:
 
     Attributes:
         error: the code and text with which the connection has failed. Bytes that arrived before can still be read.
-        dropped: the number of frames that were dropped for lack of memory, and are sent again.
     """
 
     def __init__(self, budget: PeerBudget, first_round: int, now_s: float) -> None:
         """`first_round` is positive."""
         self.error: tuple[int, str] | None = None
-        self.dropped = 0
         self._budget = budget
         self._sending = Sending(Saved(timeout_s=limits.SILENCE_S), first_round, now_s)
         self._receiving = Receiving(0, 0, now_s)
@@ -38,7 +40,10 @@ class Duplex:
         self._early: dict[int, tuple[StreamParts, int]] = {}
         self._gap_s = math.inf
         self._heard_s = self._ack_at_s = now_s
-        self._bytes_since_ack = 0
+        self._bytes_since_ack = self._unread_bytes = self._read_bytes = 0
+        self._own_window = self._other_window = 0, limits.WINDOW_BYTES_FIRST
+        """The latest windows of this end's reader and of the other's: their numbers, and their ends."""
+        self._busy_s, self._resent_s = now_s, -math.inf
 
     @property
     def retransmitted(self) -> int:
@@ -61,11 +66,6 @@ class Duplex:
         return self._has_end and not self._unread
 
     @property
-    def has_credit(self) -> bool:
-        """Whether the other end accepts another part."""
-        return self._sending.credit.allows(self._written_parts, self._written_bytes)
-
-    @property
     def wake_at_s(self) -> float:
         """The time at which `frames` must be called even if nothing happens."""
         times = [self._ack_at_s, self._heard_s + limits.SILENCE_S]
@@ -73,13 +73,22 @@ class Duplex:
             times.append(self._transfers[0][1])
         return min(times) if self._sending.ended else min(*times, self._sending.wake_at_s)
 
-    def may_write(self, size_bytes: int) -> bool:
-        """Return whether `write` may be called with so many bytes."""
-        is_small = self.unacknowledged_bytes + size_bytes <= limits.SMALL_BYTES
-        return self.has_credit and (is_small or self._budget.may_send)
+    def room_bytes(self, now_s: float) -> int:
+        """Return the size of the largest part that the other end accepts now."""
+        if not self._sending.credit.allows(self._written_parts, self._written_bytes):
+            return 0
+        number, end = self._other_window
+        if not self.unacknowledged_bytes and now_s - self._busy_s > limits.IDLE_S:  # others may have taken the memory
+            end = min(end, self._written_bytes + limits.WINDOW_BYTES_FIRST)
+            self._other_window = number, end
+        return max(0, min(end - self._written_bytes, limits.PART_BYTES_MAX))
+
+    def path_takes(self, size_bytes: int) -> bool:
+        """Return whether the path has room for a part."""
+        return self.unacknowledged_bytes + size_bytes <= limits.SMALL_BYTES or self._budget.may_send
 
     def write(self, data: bytes, now_s: float) -> None:
-        """Add at most `PART_BYTES_MAX` bytes."""
+        """Add at most `room_bytes`."""
         self._add(StreamPart(payload=data, more=True))
         self._written_bytes += len(data)
         path = self._budget.path
@@ -102,7 +111,8 @@ class Duplex:
         if not self._unread:
             return b""
         data = self._unread.popleft()
-        self._budget.add(unread=-len(data))
+        self._hold(-len(data))
+        self._read_bytes += len(data)
         self._receiving.on_stored(self._receiving.take(), len(self._unread), now_s)
         self._owe_ack(now_s, len(data))
         return data
@@ -115,6 +125,8 @@ class Duplex:
         if frame.HasField("reset"):
             self.fail(frame.reset.code, frame.reset.text)
             return
+        if frame.window_number > self._other_window[0]:
+            self._other_window = frame.window_number, frame.window_end
         if frame.HasField("parts"):
             self._on_parts(frame.parts, size_bytes, now_s)
         if frame.HasField("ack") and self.error is None:
@@ -126,7 +138,11 @@ class Duplex:
             self.fail(*BROKEN)
             return
         before_bytes, retransmitted = sending.acknowledged.bytes, sending.retransmitted
+        if now_s - self._resent_s < limits.REORDER_S / 2:  # each report costs a window, and a true one comes again
+            ack.ClearField("gap_round")
         sending.on_ack(ack, now_s)
+        if sending.acknowledged.bytes > before_bytes:
+            self._busy_s = now_s
         sending.take_finished_entries()
         sending.grant(WINDOW_BYTES)
         self._budget.add(unacknowledged=before_bytes - sending.acknowledged.bytes)
@@ -135,18 +151,19 @@ class Duplex:
         if sending.credit.error is not None:
             self.fail(*BROKEN)
         elif sending.retransmitted > retransmitted:
+            self._resent_s = now_s
             self._abandon_transfers()
 
     def _on_parts(self, parts: StreamParts, size_bytes: int, now_s: float) -> None:
-        is_early = parts.first > self._receiving.stored
-        if not self._budget.may_receive and (self._unread or (is_early and parts.parts)):
-            self.dropped += bool(parts.parts)  # probes too, so that nothing is resent until the reader continues
-            return
-        if not is_early:
+        if len(parts.parts) > WINDOW_PARTS + 1:
+            self.fail(*BROKEN)
+        elif self._unread_bytes + size_bytes > 2 * limits.WINDOW_BYTES_FIRST and self._budget.is_overrun:
+            self.fail(*OVERRUN)
+        elif parts.first <= self._receiving.stored:
             self._accept(parts, now_s)
             while self._early and self.error is None and (first := min(self._early)) <= self._receiving.stored:
                 early, early_bytes = self._early.pop(first)
-                self._budget.add(unread=-early_bytes)
+                self._hold(-early_bytes)
                 self._accept(early, now_s)
         elif now_s - self._gap_s >= limits.REORDER_S:
             self._gap_s = math.inf
@@ -155,8 +172,13 @@ class Duplex:
         else:
             self._gap_s = min(self._gap_s, now_s)
             if parts.parts and parts.first not in self._early and len(self._early) < WINDOW_PARTS:
+                size_bytes += _PART_BYTES * len(parts.parts)
                 self._early[parts.first] = parts, size_bytes
-                self._budget.add(unread=size_bytes)
+                self._hold(size_bytes)
+
+    def _hold(self, size_bytes: int) -> None:
+        self._unread_bytes += size_bytes
+        self._budget.add(unread=size_bytes)
 
     def _accept(self, parts: StreamParts, now_s: float) -> None:
         self._receiving.on_parts(parts)
@@ -168,7 +190,7 @@ class Duplex:
                 return
             if payload:
                 self._unread.append(payload)
-                self._budget.add(unread=len(payload))
+                self._hold(len(payload))
                 size_bytes += len(payload)
         if batch.parts:
             self._gap_s, self._has_end = math.inf, batch.is_last
@@ -191,13 +213,21 @@ class Duplex:
         frames = [ConnectionFrame(parts=frame.parts) for frame in self._sending.frames(now_s, 2 * WINDOW_BYTES)]
         has_small_frame = bool(frames) and self.unacknowledged_bytes <= limits.SMALL_BYTES
         if now_s >= self._ack_at_s or has_small_frame or self.is_complete:
-            due = self._receiving.ack(now_s, limits.SILENCE_S, self._budget.credit_bytes)
-            self._ack_at_s, self._bytes_since_ack = now_s + limits.KEEPALIVE_S, 0
-            if due is not None and has_small_frame:
-                frames[0].ack.CopyFrom(due.ack)
-            elif due is not None:
-                frames.insert(0, ConnectionFrame(ack=due.ack))
+            if (report := self._report(now_s)) is not None and has_small_frame:
+                frames[0].MergeFrom(report)
+            elif report is not None:
+                frames.insert(0, report)
         return frames
+
+    def _report(self, now_s: float) -> ConnectionFrame | None:
+        """Return the acknowledgement and the window, unless neither is worth a frame."""
+        self._ack_at_s, self._bytes_since_ack = now_s + limits.KEEPALIVE_S, 0
+        due = self._receiving.ack(now_s, limits.SILENCE_S, WINDOW_BYTES)
+        window_bytes, (number, old_end) = self._budget.window_bytes(self._unread_bytes), self._own_window
+        if due is None and self._read_bytes + window_bytes - old_end < window_bytes // 4:
+            return None
+        self._own_window = number, end = number + 1, self._read_bytes + window_bytes
+        return ConnectionFrame(ack=due and due.ack, window_end=end, window_number=number)
 
     def fail(self, code: int, text: str) -> None:
         """End both directions, unless they have ended."""
@@ -205,15 +235,14 @@ class Duplex:
             return
         self.error = code, text[:TEXT_CHARS_MAX]
         self._abandon_transfers()
-        early_bytes = sum(size_bytes for _, size_bytes in self._early.values())
-        self._budget.add(unacknowledged=-self.unacknowledged_bytes, unread=-early_bytes)
+        self._hold(-sum(size_bytes for _, size_bytes in self._early.values()))
+        self._budget.add(unacknowledged=-self.unacknowledged_bytes)
         self._sending.close(code, text)
         self._early.clear()
 
     def discard(self) -> None:
         """Release the unread bytes of a connection that has ended. A reader then gets no clean end."""
-        early_bytes = sum(size_bytes for _, size_bytes in self._early.values())
-        self._budget.add(unread=-sum(map(len, self._unread)) - early_bytes)
+        self._hold(-self._unread_bytes)
         self._has_end = self._has_end and not self._unread
         self._unread.clear()
         self._early.clear()

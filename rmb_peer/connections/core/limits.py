@@ -12,6 +12,12 @@ PATH_BYTES_MIN, PATH_BYTES_MAX = 128 * 1024, 12 * 2**20
 PEER_BYTES, TOTAL_BYTES = 16 * 2**20, 32 * 2**20
 """Limits on a program's unacknowledged bytes, and likewise on its unread ones: for one peer, and for all."""
 
+OVERRUN = 3
+"""Multiple of those limits at which a connection with more than its first window unread is reset."""
+
+WINDOW_BYTES_MIN, WINDOW_BYTES_FIRST, IDLE_S = 16 * 1024, 64 * 1024, 2.0
+"""A reader's least window, and the one that a writer assumes at the start and after a pause of `IDLE_S`."""
+
 ACK_DELAY_S, ACK_BYTES = 0.01, 2**20
 """An acknowledgement waits so long for data that it can accompany, unless it covers so many bytes."""
 

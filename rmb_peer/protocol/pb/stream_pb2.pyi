@@ -67,11 +67,15 @@ class StreamAck(_message.Message):
     def __init__(self, stored: _Optional[int] = ..., parts_limit: _Optional[int] = ..., bytes_limit: _Optional[int] = ..., timeout_s: _Optional[int] = ..., gap_round: _Optional[int] = ..., gap_at: _Optional[int] = ..., closed: _Optional[bool] = ...) -> None: ...
 
 class ConnectionFrame(_message.Message):
-    __slots__ = ("parts", "ack", "reset")
+    __slots__ = ("parts", "ack", "reset", "window_end", "window_number")
     PARTS_FIELD_NUMBER: _ClassVar[int]
     ACK_FIELD_NUMBER: _ClassVar[int]
     RESET_FIELD_NUMBER: _ClassVar[int]
+    WINDOW_END_FIELD_NUMBER: _ClassVar[int]
+    WINDOW_NUMBER_FIELD_NUMBER: _ClassVar[int]
     parts: StreamParts
     ack: StreamAck
     reset: StreamError
-    def __init__(self, parts: _Optional[_Union[StreamParts, _Mapping]] = ..., ack: _Optional[_Union[StreamAck, _Mapping]] = ..., reset: _Optional[_Union[StreamError, _Mapping]] = ...) -> None: ...
+    window_end: int
+    window_number: int
+    def __init__(self, parts: _Optional[_Union[StreamParts, _Mapping]] = ..., ack: _Optional[_Union[StreamAck, _Mapping]] = ..., reset: _Optional[_Union[StreamError, _Mapping]] = ..., window_end: _Optional[int] = ..., window_number: _Optional[int] = ...) -> None: ...
