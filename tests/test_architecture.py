@@ -108,6 +108,7 @@ CORE_MUST_NOT_USE = {
     "threads": "concurrent queue threading",
     "a log": "logging syslog warnings",
 }
+CORE_BUILDS_ON = {"rmb_peer.connections.core": ("rmb_peer.streaming.core",)}  # which does no I/O either
 CORE_MUST_NOT_CALL = ("open", "print", "input", "breakpoint", "exec", "eval")
 
 # Modules that import by a computed name, and what that name begins with.
@@ -206,7 +207,7 @@ def _wrong(module: str, target: str) -> Iterator[str]:
         yield f"imports by a computed name ({target}): nobody can see which way it points"
         return
     core = core_of(module)
-    if core and not below(target, core):
+    if core and not below(target, core, *CORE_BUILDS_ON.get(core, ())):
         yield from _wrong_in_core(target)
     elif below(module, *SHARED) and below(target, "rmb_peer") and not below(target, *RELAY_MAY_USE):
         yield f"imports {target}: what both programs share imports of this package only the core and each other"

@@ -227,7 +227,7 @@ class Duplex:
         if due is None and self._read_bytes + window_bytes - old_end < window_bytes // 4:
             return None
         self._own_window = number, end = number + 1, self._read_bytes + window_bytes
-        return ConnectionFrame(ack=due and due.ack, window_end=end, window_number=number)
+        return ConnectionFrame(ack=None if due is None else due.ack, window_end=end, window_number=number)
 
     def fail(self, code: int, text: str) -> None:
         """End both directions, unless they have ended."""
