@@ -74,7 +74,7 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--listen",
         metavar="[HOST:]PORT",
-        type=listen_address,
+        type=_listen,
         default=str(PORT_DEFAULT),
         help=f"address to listen on; a port alone means 127.0.0.1 and ::1 (default {PORT_DEFAULT})",
     )
@@ -123,8 +123,7 @@ def build_parser() -> argparse.ArgumentParser:
 def main(argv: list[str]) -> int:
     """Run `rmb-peer proxy` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
-    given_host, port = arguments.listen
-    host = given_host or "127.0.0.1"
+    host, port = arguments.listen
     address = address_text(host, port)
     try:
         token = read_token(arguments.token_file)
@@ -165,7 +164,7 @@ def main(argv: list[str]) -> int:
     def make() -> Proxy:
         return MeasuredProxy(
             arguments.redis, host, port, token, limits, token_file=arguments.token_file, to=arguments.to,
-            also_ipv6=not given_host,
+            also_ipv6=isinstance(arguments.listen, _PortOnly),
         )  # fmt: skip
 
     try:
@@ -177,6 +176,15 @@ def main(argv: list[str]) -> int:
         complain(PROG, f"cannot listen on {address}: {error.strerror}. Choose another address with --listen")
         return EXIT_FAILED
     return EXIT_OK
+
+
+class _PortOnly(tuple[str, int]):
+    """The loopback address for a port that was given without a host."""
+
+
+def _listen(text: str) -> tuple[str, int]:
+    host, port = listen_address(text)
+    return (host, port) if host else _PortOnly(("127.0.0.1", port))
 
 
 def _service(text: str) -> tuple[int | str, str]:
