@@ -32,7 +32,7 @@ from tests.faults.route import Route, add_link_flag, route_over
 
 EXAMPLES = """examples:
   python -m tests.faults
-      1,000 requests, and durable messages, streams and cancellations; 60 faults: about a minute
+      1,000 requests, and durable messages, streams, cancellations and connections; 60 faults: about a minute
   python -m tests.faults --requests 20000 --faults 600
       several hundred kills: about ten minutes
   python -m tests.faults --seed 7 --json
@@ -78,7 +78,7 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m tests.faults",
         description="Kills, pauses and cuts off gateways, relays, Valkeys and services while requests, durable "
-        "messages,\nstreams and cancellations cross.\n"
+        "messages,\nstreams, cancellations and TCP connections cross.\n"
         "With --duration it carries plain and durable requests, a topic and an ordered list,\n"
         "moves clocks and rolls stores back.",
         epilog=f"{EXAMPLES}\n\n{_listed('kinds of faults', NAMES)}\n\n{_listed('actions', ACTIONS)}",
@@ -100,7 +100,7 @@ def _parser() -> argparse.ArgumentParser:
         help="processes for signatures that each gateway has; then they speak format 1 (default: %(default)s)",
     )
     add("--programs", type=_programs, default=PROGRAMS, metavar="DIRECTORY", help="with rmb-peer, rmb-relay and px")
-    add("--plain", action="store_true", help="no durable messages, streams or cancellations: for an earlier release")
+    add("--plain", action="store_true", help="none of the traffic that an earlier release lacks")
     add_link_flag(parser)
     add("--data", type=Path, metavar="DIRECTORY", help="keep what the parts wrote here")
     add("--json", action="store_true", help="the figures as JSON")

@@ -3,8 +3,8 @@
     programs -- Valkey A -- gateway A --lines-- relay 1 -- Valkey 1     (and the same to relay 2)
     programs -- Valkey B -- gateway B --lines-- relay 1, relay 2
 
-Requests, durable messages, streams and cancellations go both ways. The driver chooses part, fault and instant from a
-seed; the machine's own timing is its own.
+Requests, durable messages, streams, cancellations and TCP connections go both ways. The driver chooses part, fault and
+instant from a seed; the machine's own timing is its own.
 """
 
 import asyncio
@@ -17,7 +17,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
-from tests.faults.extension_checker import Findings, History, check
+from rmb_peer.connections.core.limits import SILENCE_S
+from tests.faults.connection_traffic import ConnectionSite
+from tests.faults.extension_checker import CONNECTION, UNFINISHED, Findings, History, check
 from tests.faults.extension_traffic import ExtensionSite
 from tests.faults.network import SITES, Layout, Network, Tasks, open_lines
 from tests.faults.parts import PROGRAMS, Line, Part
@@ -50,7 +52,8 @@ class Plan:
         workers: processes for signatures that each gateway has.
         programs: the directory with the product's programs.
         route: from the gateways to the relays.
-        extensions: whether to add durable messages, streams and cancellations while the faults last.
+        extensions: whether to add durable messages, streams and cancellations while the faults last; also connections,
+            unless `programs` are those of another release.
     """
 
     requests: int
@@ -72,7 +75,7 @@ class Report:
         faults: how often each fault struck, by "kind part".
         left_over: what was still in a list or outbox at the end, by site and key.
         last_lines: what the parts logged last, by name; for a campaign that failed.
-        extensions: what happened to durable messages, streams and cancellations.
+        extensions: what happened to durable messages, streams, cancellations and connections.
         events: the failovers and takeovers that the faults caused, and other observations.
         problems: failures that no single message shows.
     """
@@ -115,6 +118,7 @@ class Campaign:
         self._lines: list[Line] = []
         self._histories = (History(), History())
         self._extension_sites: list[ExtensionSite] = []
+        self._connection_sites: list[ConnectionSite] = []
 
     @property
     def ended(self) -> int:
@@ -128,6 +132,10 @@ class Campaign:
             tasks = await stack.enter_async_context(Tasks())
             self._parts = list(network.parts.values())
             self.sides = [self._side_class(name, network.client(name), self.plan.seed) for name in SITES]
+            for name, twin in SITES.items() if self.plan.extensions and self.plan.programs == PROGRAMS else ():
+                own, other = self._histories[twin - 1], self._histories[2 - twin]
+                self._connection_sites.append(ConnectionSite(name, 3 - twin, self.plan.seed, own, other))
+                network.parts[f"service {name}"].environment |= self._connection_sites[-1].environment
             for part in self._parts:
                 part.on_log = partial(self._log, part.name)
                 tasks.start(part.supervise())
@@ -141,10 +149,12 @@ class Campaign:
                 stack.push_async_callback(site.close)
                 self._extension_sites.append(site)
                 programs.append(tasks.start(site.run()))
+            programs += [tasks.start(site.run()) for site in self._connection_sites]
             striking = tasks.start(self._strike_all())
             await asyncio.gather(*(self._push_all(index) for index in range(2)), striking)
             for site in self._extension_sites:
                 site.sending = False
+            await asyncio.gather(*(site.finish(STALLED_S) for site in self._connection_sites))
             await self._until_ended(programs)
             return await self._report()
 
@@ -171,6 +181,10 @@ class Campaign:
             async with asyncio.timeout(STALLED_S):
                 while self.plan.extensions and not all(history.delivered for history in self._histories):
                     await asyncio.sleep(0.1)  # a fault before the first connection would hit no stream
+                while self._connection_sites and not all(
+                    any(one.accepted for one in history.connections.values()) for history in self._histories
+                ):
+                    await asyncio.sleep(0.1)
         for _ in range(self.plan.faults):
             await asyncio.sleep(self._random.expovariate(1 / self.plan.fault_gap_s))  # the gap between two faults
             self._strike()
@@ -203,7 +217,7 @@ class Campaign:
         while outstanding := self._outstanding():
             if outstanding != earlier:
                 earlier, since_s = outstanding, loop.time()
-            elif loop.time() - since_s > STALLED_S:
+            elif loop.time() - since_s > STALLED_S + SILENCE_S * self._has_open_connection():
                 break
             await asyncio.sleep(0.2)  # polls what real processes do
         await self._until_quiet(loop.time() + STALLED_S)
@@ -213,6 +227,10 @@ class Campaign:
             if task.done():
                 task.result()
             task.cancel()
+
+    def _has_open_connection(self) -> bool:
+        """One whose other end has died may be reset only after `SILENCE_S`."""
+        return f"{CONNECTION}: {UNFINISHED}" in check(self._histories).violations
 
     def _outstanding(self) -> int:
         return max(0, sum(side.pushed for side in self.sides) - self.ended) + check(self._histories).outstanding

@@ -1,4 +1,4 @@
-"""Judges what happened to durable messages, streams and cancelled requests. Pure, and imports nothing from the product.
+"""Judges durable messages, streams, cancelled requests and connections. Pure, and imports nothing from the product.
 
 No fault of this campaign loses stored data or lasts as long as a durable message lives, so nothing is excused.
 """
@@ -7,7 +7,8 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
-DURABLE, STREAM, CANCELLED = "durable", "stream", "cancelled"
+DURABLE, STREAM, CANCELLED, CONNECTION = "durable", "stream", "cancelled", "connection"
+CLEAN, RESET = "clean", "reset"
 RESPONSE, PART, ERROR = "response", "part", "error"
 """The kinds of entries besides receipts, whose kind is their stage. A `PART` has `more`; a `RESPONSE` does not."""
 
@@ -57,12 +58,51 @@ class Sent:
 
 
 @dataclass(slots=True)
+class Transfer:
+    """One direction of a connection, whose sender writes `size` bytes and then half-closes.
+
+    Attributes:
+        is_prefix: whether the bytes received are the first ones of those sent.
+        ending: what the receiver saw after them: `CLEAN`, `RESET`, or nothing yet.
+    """
+
+    size: int
+    received: int = 0
+    is_prefix: bool = True
+    ending: str = ""
+
+
+@dataclass(slots=True)
+class Connection:
+    """A client's attempt to connect.
+
+    Attributes:
+        accepted: how often the server got its first bytes.
+        is_late: whether it began after the last fault.
+    """
+
+    upload: Transfer
+    download: Transfer
+    accepted: int = 0
+    is_late: bool = False
+
+    @property
+    def is_complete(self) -> bool:
+        return self.upload.ending == self.download.ending == CLEAN
+
+
+@dataclass(slots=True)
 class History:
     """One direction: a site's requests by `ref` in the order of the pushes, and the durable ones as they arrived."""
 
     sent: dict[str, Sent] = field(default_factory=dict)
     delivered: list[str] = field(default_factory=list)
     unknown: list[str] = field(default_factory=list)
+    connections: dict[str, Connection] = field(default_factory=dict)
+
+    @property
+    def has_recovered(self) -> bool:
+        return any(one.is_late and one.is_complete for one in self.connections.values())
 
 
 @dataclass(slots=True)
@@ -91,6 +131,10 @@ def check(histories: Sequence[History]) -> Findings:
                 counts[f"{sent.flow}: complete"] += 1
             if parts := sum(entry.kind == PART for entry in sent.entries):
                 counts[f"{sent.flow}: parts"] += parts
+        for one in history.connections.values():
+            outcome = "complete" if one.is_complete else "interrupted" if one.accepted else "not opened"
+            counts[f"{CONNECTION}: {outcome}"] += 1
+            counts[f"{CONNECTION}: bytes"] += one.upload.received + one.download.received
     return Findings(violations, dict(sorted(counts.items())))
 
 
@@ -105,6 +149,23 @@ def _violations(history: History) -> Iterator[tuple[str, str]]:
         if sent.flow == DURABLE:
             keys.setdefault(sent.key, len(keys))
     yield from ((f"{DURABLE}: {rule}", key) for rule, key in _deliveries(keys, history.delivered))
+    for key, connection in history.connections.items():
+        yield from ((f"{CONNECTION}: {rule}", key) for rule in _transfers(connection))
+    if history.connections and not history.has_recovered:
+        yield f"{CONNECTION}: none completed after the faults", next(reversed(history.connections))
+
+
+def _transfers(connection: Connection) -> Iterator[str]:
+    """A prefix of the bytes in each direction, and then a reset, or a clean end after all of them."""
+    if connection.accepted > 1:
+        yield "opened twice"
+    for transfer in (connection.download, connection.upload) if connection.accepted else (connection.download,):
+        if not transfer.is_prefix:
+            yield "bytes that were not sent"
+        elif not transfer.ending:
+            yield UNFINISHED
+        elif transfer.ending == CLEAN and (transfer.received < transfer.size or not connection.accepted):
+            yield "truncated without a reset"
 
 
 def _deliveries(positions: dict[str, int], delivered: Sequence[str]) -> Iterator[tuple[str, str]]:

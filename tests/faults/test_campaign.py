@@ -22,7 +22,8 @@ async def test_a_short_campaign(tmp_path: Path) -> None:
 async def test_durable_messages_streams_and_cancellation(tmp_path: Path) -> None:
     report = await run(Plan(requests=200, faults=30, fault_gap_s=2, seed=34, extensions=True), tmp_path)
     assert report.good, report
-    assert {"durable: repeated key", "stream: complete", "cancelled: error 499"} <= set(report.extensions.counts)
+    exercised = {"durable: repeated key", "stream: complete", "cancelled: error 499", "connection: complete"}
+    assert exercised <= set(report.extensions.counts)
 
 
 @pytest.mark.long_simulation

@@ -1,19 +1,25 @@
-"""The checker for durable messages, streams and cancellation finds each fault, and only that one."""
+"""The checker for durable messages, streams, cancellation and connections finds each fault, and only that one."""
 
+import asyncio
 import base64
 
 import pytest
 
+from tests.faults.connection_traffic import receive
 from tests.faults.extension_checker import (
     CANCELLED,
+    CLEAN,
     DURABLE,
     ERROR,
     PART,
+    RESET,
     RESPONSE,
     STREAM,
+    Connection,
     Entry,
     History,
     Sent,
+    Transfer,
     check,
 )
 from tests.faults.extension_traffic import part_of, read_entry
@@ -103,3 +109,43 @@ def test_the_payload_of_another_part_is_noticed() -> None:
     assert read_entry("A:1", fields | {"part": 3}) == Entry(PART, 3, run="run")
     assert not read_entry("A:1", fields | {"part": 4}).intact
     assert not read_entry("A:1", fields | {"more": False}).intact
+
+
+WHOLE, CUT, UNSEEN = Transfer(9, 9, ending=CLEAN), Transfer(9, 4, ending=RESET), Transfer(9)
+RECOVERED = Connection(WHOLE, WHOLE, accepted=1, is_late=True)
+
+
+@pytest.mark.parametrize(
+    ("connection", "rule"),
+    [
+        (Connection(WHOLE, WHOLE, 1), None),
+        (Connection(WHOLE, CUT, 1), None),
+        (Connection(UNSEEN, Transfer(9, ending=RESET)), None),
+        (Connection(WHOLE, WHOLE, 2), "opened twice"),
+        (Connection(Transfer(9, 9, False, CLEAN), WHOLE, 1), "bytes that were not sent"),
+        (Connection(CUT, Transfer(9, 4, False, RESET), 1), "bytes that were not sent"),
+        (Connection(Transfer(9, 8, ending=CLEAN), CUT, 1), "truncated without a reset"),
+        (Connection(WHOLE, Transfer(9, 8, ending=CLEAN), 1), "truncated without a reset"),
+        (Connection(UNSEEN, Transfer(0, ending=CLEAN)), "truncated without a reset"),
+        (Connection(UNSEEN, CUT, 1), "no outcome"),
+        (Connection(UNSEEN, UNSEEN), "no outcome"),
+    ],
+)
+def test_connections_are_judged(connection: Connection, rule: str | None) -> None:
+    findings = check([History(connections={"a": connection, "last": RECOVERED})])
+    assert findings.violations == ({f"connection: {rule}": ["a"]} if rule else {})
+    assert findings.outstanding == (rule == "no outcome")
+
+
+def test_a_connection_must_complete_after_the_faults() -> None:
+    history = History(connections={"a": Connection(WHOLE, WHOLE, 1), "b": Connection(WHOLE, CUT, 1, is_late=True)})
+    assert check([history]).violations == {"connection: none completed after the faults": ["b"]}
+
+
+@pytest.mark.parametrize(("data", "is_prefix"), [(b"ab", True), (b"abc", True), (b"ac", False), (b"abcc", False)])
+async def test_other_bytes_than_those_sent_are_noticed(data: bytes, is_prefix: bool) -> None:
+    reader, transfer = asyncio.StreamReader(), Transfer(3)
+    reader.feed_data(data)
+    reader.feed_eof()
+    await receive(reader, b"abc", transfer)
+    assert transfer == Transfer(3, len(data), is_prefix, CLEAN)
