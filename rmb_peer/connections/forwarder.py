@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from rmb_peer.connections.connection import Reset
 from rmb_peer.connections.connections import Connections
-from rmb_peer.connections.pipes import LOCAL_RESET, Pipe, StandardPipe, TcpPipe, join
+from rmb_peer.connections.pipes import LOCAL_RESET, Pipe, StandardPipe, TcpPipe, join, reset_on_close
 from rmb_peer.connections.tcp_service import PROTOCOL
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.error_text import without_wire_prefix
@@ -91,7 +91,7 @@ class Forwarder:
                 await end_tasks(self._joined)
 
     async def _accept(self, listener: socket.socket) -> None:
-        listener.setblocking(False)
+        reset_on_close(listener).setblocking(False)
         while True:
             try:
                 accepted, address = await asyncio.get_running_loop().sock_accept(listener)

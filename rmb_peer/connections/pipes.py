@@ -40,6 +40,12 @@ class Pipe(Protocol):
         ...
 
 
+def reset_on_close(tcp: socket.socket, *, is_on: bool = True) -> socket.socket:
+    """Make a socket, and those that it accepts, send a reset when they are closed. Return the socket."""
+    tcp.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", is_on, 0))
+    return tcp
+
+
 class TcpPipe:
     """A TCP socket that its peer sees reset unless it is closed cleanly, also if this process is killed."""
 
@@ -48,7 +54,7 @@ class TcpPipe:
         self._loop = asyncio.get_running_loop()
         connected.setblocking(False)
         with suppress(OSError):  # some systems reject this once the peer has reset, which `read` then reports
-            self._reset_on_close(True)
+            reset_on_close(connected)
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         self._wrote_end = False
@@ -70,11 +76,8 @@ class TcpPipe:
     def close(self, *, cleanly: bool) -> None:
         """Close the socket. If `cleanly`, the kernel still delivers what was written."""
         with suppress(OSError):
-            self._reset_on_close(not cleanly)
+            reset_on_close(self._socket, is_on=not cleanly)
         self._socket.close()
-
-    def _reset_on_close(self, is_on: bool) -> None:
-        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", is_on, 0))
 
 
 class StandardPipe:

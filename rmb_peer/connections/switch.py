@@ -64,6 +64,7 @@ class Switch:
     def __init__(self, endpoint: Endpoint) -> None:
         self._wire = Wire(endpoint)
         self.counts = self._wire.counts
+        self._own_twin = endpoint.who.twin_id
         self._outsiders = endpoint.gate.outsiders
         self._permits: Callable[[int, str], bool] = lambda _twin, _command: True
         self._entries: dict[Key, _Entry] = {}
@@ -88,8 +89,8 @@ class Switch:
                 self._admits(entry, entry.end.twin)
 
     def _review_twin(self, twin: int) -> None:
-        for entry in [entry for entry in self._entries.values() if entry.end.twin == twin]:
-            self._admits(entry, twin)
+        for entry in [entry for entry in self._entries.values() if twin in (entry.end.twin, self._own_twin)]:
+            self._admits(entry, entry.end.twin)
 
     def stop(self) -> None:
         """Forget all ends without resetting them."""
@@ -145,7 +146,7 @@ class Switch:
 
     def _admits(self, entry: _Entry, twin: int) -> bool:
         """Return whether a connection may continue, and reset it if not."""
-        error = self._wire.exclusion(twin) if twin else None
+        error = self._wire.exclusion(twin) or self._wire.exclusion(self._own_twin) if twin else None
         if error is None and entry.end.side is Side.SERVICE and not self._permits(twin, entry.end.command):
             error = _DENIED
         if error is not None:

@@ -11,7 +11,7 @@ from aiohappyeyeballs import start_connection
 from rmb_peer.connections.admission import Admission
 from rmb_peer.connections.connection import Connection, Reset
 from rmb_peer.connections.connections import Connections
-from rmb_peer.connections.pipes import LOCAL_RESET, TcpPipe, join
+from rmb_peer.connections.pipes import LOCAL_RESET, TcpPipe, join, reset_on_close
 from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.server import collect_seldom, event_loop_factory
@@ -102,7 +102,11 @@ class TcpService(Service):
         try:
             async with asyncio.timeout(CONNECT_S_MAX):
                 found = await asyncio.get_running_loop().getaddrinfo(*self._address, type=socket.SOCK_STREAM)
-                return await start_connection(found, happy_eyeballs_delay=0.25)
+                return await start_connection(
+                    found,
+                    happy_eyeballs_delay=0.25,
+                    socket_factory=lambda info: reset_on_close(socket.socket(*info[:3])),
+                )
         except TimeoutError:
             raise ServiceError(504, f"the TCP service did not accept within {CONNECT_S_MAX:g} s") from None
         except (socket.gaierror, UnicodeError):

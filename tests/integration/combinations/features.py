@@ -129,7 +129,7 @@ async def tcp_connection(net, shop):
         tunnels = [await Tunnel(stack, *way).open() for way in both_ways(net, shop)]
         yield
         for tunnel in tunnels:
-            await tunnel.is_cut(HOPELESS_S, removed=shop)
+            await tunnel.is_cut(HOPELESS_S)
 
 
 @asynccontextmanager

@@ -31,15 +31,11 @@ class Tunnel:
             assert await asyncio.wait_for(reader.readexactly(5), PATIENCE_S) == b"hello"
         return self
 
-    async def is_cut(self, timeout_s, removed=None):
-        """Both ends of the open connection are reset, and so is a new client, which does not reach the server.
-
-        The end at a `removed` site is left out: it is reset only after two minutes of silence.
-        """
-        ends = [end for end, site in zip(self._ends, (self._caller, self._callee), strict=True) if site is not removed]
+    async def is_cut(self, timeout_s):
+        """Both ends of the open connection are reset, and so is a new client, which does not reach the server."""
         for _, writer in self._ends:
             writer.write(b"late")
-        for reader, _ in (*ends, await self._connect(timeout_s)):
+        for reader, _ in (*self._ends, await self._connect(timeout_s)):
             with pytest.raises((ConnectionResetError, BrokenPipeError)):
                 pytest.fail(f"got {await asyncio.wait_for(reader.read(1), PATIENCE_S)} instead of a reset")
         assert self._accepted.empty()
