@@ -127,6 +127,9 @@ IN_A_NAMED_NETWORK = {
     *("rmb-relay partner share what", "rmb-relay partner unshare what"),
 }
 
+OF_SERVERS = {"rmb-peer forward site", "rmb-peer proxy to"}
+"""Arguments whose names tests/connections/test_tcp.py and tests/http/test_real_programs.py cover."""
+
 SETTINGS_BY_NAME = {
     # a setting of run, doctor and check-config: its flags, and a pattern in the output of check-config
     "allow": ("--allow porto:a", "porto:a"),
@@ -184,7 +187,7 @@ def test_the_tables_have_every_command_and_every_twin_argument():
                     settings.add(action.dest)
                 else:
                     arguments.add(f"{program} {parser.prog.partition(' ')[2]} {action.dest}")
-    assert arguments == BY_NAME.keys() | IN_A_NAMED_NETWORK
+    assert arguments == BY_NAME.keys() | IN_A_NAMED_NETWORK | OF_SERVERS
     assert settings == {*SETTINGS_BY_NAME, *ONLY_IDS}
 
 

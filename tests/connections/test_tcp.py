@@ -33,7 +33,9 @@ async def shared(tmp_path_factory):
     """The caller's rules let the serving site call nothing."""
     config = tmp_path_factory.mktemp("tcp") / "gateway.toml"
     config.touch()
-    async with network(config.parent, ("--name", "porto", "--allow", "99:nothing"), ("--config", str(config))) as net:
+    async with network(
+        config.parent, ("--name", "porto", "--allow", "99:nothing"), ("--name", "lisbon", "--config", str(config))
+    ) as net:
         yield net, config
 
 
@@ -269,7 +271,7 @@ async def test_the_socket_needs_the_token(setup):
 @pytest.mark.parametrize("ends_cleanly", [True, False])
 async def test_standard_streams_carry_one_connection(setup, ends_cleanly):
     await setup.serve()
-    words = ("-m", "rmb_peer", "forward", "--stdio", str(setup.far.twin), "db", "-r", setup.near.store.url)
+    words = ("-m", "rmb_peer", "forward", "--stdio", "lisbon", "db", "-r", setup.near.store.url)
     process = await asyncio.create_subprocess_exec(sys.executable, *words, stdin=-1, stdout=-1, stderr=-1)
     output = asyncio.ensure_future(process.communicate(DATA))
     reader, writer = await asyncio.wait_for(setup.accepted.get(), PATIENCE_S)

@@ -26,7 +26,7 @@ from tests.support.shared_network import shared_network
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
-shared = shared_network((), ())
+shared = shared_network((), ("--name", "lisbon"))
 
 
 @asynccontextmanager
@@ -34,7 +34,7 @@ async def tunnel(network, *serve_words):
     """Yield the proxy's port, and both programs."""
     here, there = network.sites
     serve = Program("rmb_peer", "serve", "app", "-r", there.store.url, "--metrics", "0", *serve_words)
-    flags = ("--listen", "0", "--to", f"{there.twin}/app", "--metrics", "0")
+    flags = ("--listen", "0", "--to", "lisbon/app", "--metrics", "0")
     proxy = Program("rmb_peer", "proxy", "-r", here.store.url, *flags)
     async with running(serve), running(proxy):
         yield int((await proxy.event("listening"))["address"].rpartition(":")[2]), serve, proxy
