@@ -5,7 +5,7 @@ import math
 import secrets
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 
 from google.protobuf.message import DecodeError
@@ -81,6 +81,14 @@ class Connection:
         """How many bytes to pass to `write` at a time. It is less if many connections wait, which bounds memory."""
         share_bytes = limits.PEER_BYTES // (2 + 2 * self._peer.connections) if self._peer.waiting else math.inf
         return int(max(limits.SMALL_BYTES, min(self._peer.budget.part_bytes, share_bytes)))
+
+    def parts_of(self, data: bytes) -> Iterator[bytes]:
+        """Split bytes for `write`. Each part has the `part_bytes` of the moment at which it is taken."""
+        rest = memoryview(data)
+        while rest:
+            part = bytes(rest[: self.part_bytes])
+            rest = rest[len(part) :]
+            yield part
 
     async def read(self) -> bytes:
         """Return the next bytes; empty once the other end has half-closed and all its bytes have been read.

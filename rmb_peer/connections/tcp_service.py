@@ -14,7 +14,7 @@ from rmb_peer.connections.connections import Connections
 from rmb_peer.connections.pipes import LOCAL_RESET, TcpPipe, join, reset_on_close
 from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.server import collect_seldom, event_loop_factory
+from rmb_peer.runtime.server import run_tuned
 from rmb_peer.runtime.tasks import TaskSet, end_tasks
 from rmb_peer.sdk.errors import STOPPED, ServiceError
 from rmb_peer.sdk.handling import Request
@@ -55,9 +55,7 @@ class TcpService(Service):
         return self._connections.metrics()
 
     def _run_loop(self, main: Coroutine[None, None, None]) -> None:
-        with asyncio.Runner(loop_factory=event_loop_factory()) as runner:
-            collect_seldom()
-            runner.run(main)
+        run_tuned(main)
 
     async def serve(self) -> None:
         """Serve until `stop` is called, then reset the open connections."""

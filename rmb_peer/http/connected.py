@@ -189,9 +189,6 @@ class _Upload:
 async def _send_all(connection: Connection, parts: AsyncGenerator[bytes, None]) -> None:
     async with aclosing(parts):
         async for data in parts:
-            rest = memoryview(data)
-            while rest:
-                size = connection.part_bytes
-                await connection.write(bytes(rest[:size]))
-                rest = rest[size:]
+            for part in connection.parts_of(data):
+                await connection.write(part)
     connection.write_end()

@@ -27,7 +27,7 @@ from rmb_peer.http.upstream import BAD_GATEWAY, DROPPED, Upstream
 from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.relay_trust import pinned_context
-from rmb_peer.runtime.server import collect_seldom, event_loop_factory
+from rmb_peer.runtime.server import run_tuned
 from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.sdk.errors import STOPPED, ServiceError
 from rmb_peer.sdk.handling import Request
@@ -123,9 +123,7 @@ class HttpService(Service):
         return self._connections.metrics()
 
     def _run_loop(self, main: Coroutine[None, None, None]) -> None:
-        with asyncio.Runner(loop_factory=event_loop_factory()) as runner:
-            collect_seldom()
-            runner.run(main)
+        run_tuned(main)
 
     async def serve(self) -> None:
         """Serve until `stop` is called, then close the connections to the HTTP server."""

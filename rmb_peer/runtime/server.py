@@ -2,7 +2,7 @@
 
 import asyncio
 import gc
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Protocol, TypeVar
 
@@ -60,6 +60,13 @@ def run_until_signalled(
 
     with asyncio.Runner(loop_factory=event_loop_factory()) as runner:
         runner.run(serve())
+
+
+def run_tuned(main: Coroutine[None, None, None]) -> None:
+    """Run `main` in the fastest event loop, with rare garbage collections. It must handle signals itself."""
+    with asyncio.Runner(loop_factory=event_loop_factory()) as runner:
+        collect_seldom()
+        runner.run(main)
 
 
 def event_loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:

@@ -160,12 +160,9 @@ class Transfer:
         connection = self.connection
         try:
             async for data in parts:
-                rest = memoryview(data)
-                while rest:
-                    size = connection.part_bytes
+                for part in connection.parts_of(data):
                     async with asyncio.timeout(timeout_s):
-                        await connection.write(bytes(rest[:size]))
-                    rest = rest[size:]
+                        await connection.write(part)
             self.end_request()
             await connection.drain(SILENCE_S)
         except Reset:
