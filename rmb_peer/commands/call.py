@@ -7,9 +7,7 @@ has the flags and the output.
 import argparse
 import contextlib
 import os
-import signal
 import sys
-import threading
 from typing import TYPE_CHECKING
 
 from rmb_peer.commands.shared.command_line import (
@@ -17,6 +15,7 @@ from rmb_peer.commands.shared.command_line import (
     EXIT_OK,
     EXIT_TIMEOUT,
     EXIT_USAGE,
+    cancelled_by_sigterm,
     complain,
     make_parser,
     redis_unreachable,
@@ -142,8 +141,6 @@ def main(argv: list[str]) -> int:
 
 
 async def _call(arguments: argparse.Namespace, call: "Call") -> int:
-    import asyncio
-
     from rmb_peer.sdk.client import Client
 
     try:
@@ -153,17 +150,12 @@ async def _call(arguments: argparse.Namespace, call: "Call") -> int:
         return EXIT_USAGE
     report = _Report(arguments)
     terminated = False
-    if threading.current_thread() is threading.main_thread():  # signals do not arrive elsewhere
-        work = asyncio.current_task()
-        assert work is not None
 
-        def terminate() -> None:
-            nonlocal terminated
-            terminated, client.cancel_abandoned = True, False  # as after a timeout, the handler may finish
-            work.cancel()
+    def terminate() -> None:
+        nonlocal terminated
+        terminated, client.cancel_abandoned = True, False  # as after a timeout, the handler may finish
 
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminate)
-    try:
+    with cancelled_by_sigterm(terminate):
         async with client:
             if arguments.stream:
                 await _print_stream(client.stream_call(call, timeout_s=arguments.timeout), arguments, report)
@@ -177,10 +169,6 @@ async def _call(arguments: argparse.Namespace, call: "Call") -> int:
                 from rmb_peer.commands.call_timeouts import verify_causes
 
                 await verify_causes(client, report.missing, call.command)
-    except asyncio.CancelledError:
-        if terminated:
-            raise SystemExit(128 + signal.SIGTERM) from None
-        raise
     return report.exit_code()
 
 

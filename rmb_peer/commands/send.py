@@ -12,8 +12,8 @@ from rmb_peer.commands.shared.command_line import (
     EXIT_OK,
     EXIT_TIMEOUT,
     EXIT_USAGE,
+    cancelled_by_sigterm,
     complain,
-    exit_on_sigterm,
     make_parser,
     redis_unreachable,
 )
@@ -123,7 +123,6 @@ def main(argv: list[str]) -> int:
     except ValueError as error:
         complain(PROG, printable(str(error)))
         return EXIT_USAGE
-    exit_on_sigterm()
     try:
         asyncio.run(_send(client, message, arguments.timeout))
     except StoreUnavailable as error:
@@ -142,8 +141,9 @@ def main(argv: list[str]) -> int:
 
 
 async def _send(client: "Client", message: "DurableMessage", timeout_s: float) -> None:
-    async with client:
-        await client.send_message(message, timeout_s=timeout_s)
+    with cancelled_by_sigterm():
+        async with client:
+            await client.send_message(message, timeout_s=timeout_s)
 
 
 def _print(message: "DurableMessage", error: "CallError | None", as_json: bool) -> None:

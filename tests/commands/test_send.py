@@ -3,6 +3,7 @@
 import asyncio
 import json
 import signal
+import sys
 from typing import Any
 
 import pytest
@@ -131,6 +132,32 @@ async def test_a_signal_withdraws_a_message_that_no_gateway_took(redis_url: str,
         process.send_signal(number)
         _, said = await process.communicate()
     assert process.returncode in (128 + number, -number)
+    assert b"interrupted: no gateway took the message, so it was not sent" in said
+    assert await redis.keys("*") == []
+
+
+SIGNAL_WITH_THE_REPLY = """
+import signal, sys
+from rmb_peer.cli import main
+from rmb_peer.store.connection import StoreConnection
+
+def interrupted(self, data, receive=StoreConnection.data_received):
+    if data == b":1\\r\\n":
+        StoreConnection.data_received = receive
+        signal.raise_signal(int(sys.argv[1]))
+    receive(self, data)
+
+StoreConnection.data_received = interrupted
+sys.exit(main(sys.argv[2:]))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+async def test_a_signal_does_not_lose_the_reply_that_is_being_read(redis_url: str, redis: Redis, number: int) -> None:
+    command = (sys.executable, "-c", SIGNAL_WITH_THE_REPLY, str(int(number)), "send", "7", "x", "-r", redis_url)
+    async with background(await asyncio.create_subprocess_exec(*command, stderr=asyncio.subprocess.PIPE)) as process:
+        _, said = await process.communicate()
     assert b"interrupted: no gateway took the message, so it was not sent" in said
     assert await redis.keys("*") == []
 

@@ -4,7 +4,8 @@ import signal
 import sys
 import threading
 from argparse import ArgumentParser, Namespace, RawDescriptionHelpFormatter, _SubParsersAction
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from types import FrameType
 from typing import Never
 
@@ -155,7 +156,8 @@ def print_fields(fields: dict[str, str]) -> None:
 def exit_on_sigterm() -> None:
     """Make SIGTERM raise SystemExit(143), so that cleanup code runs as it does for Ctrl-C.
 
-    Does nothing outside the main thread, where signals are not delivered.
+    Does nothing outside the main thread, where signals are not delivered. Code in an event loop uses
+    `cancelled_by_sigterm` instead, because the exception could interrupt any callback halfway.
     """
     if threading.current_thread() is not threading.main_thread():
         return
@@ -164,3 +166,27 @@ def exit_on_sigterm() -> None:
         raise SystemExit(128 + number)
 
     signal.signal(signal.SIGTERM, unwind)
+
+
+@contextmanager
+def cancelled_by_sigterm(on_signal: Callable[[], None] = lambda: None) -> Iterator[None]:
+    """Make SIGTERM cancel the current task, as Ctrl-C does, and raise SystemExit(143) once it has cleaned up."""
+    import asyncio
+
+    work, terminated = asyncio.current_task(), False
+
+    def terminate() -> None:
+        nonlocal terminated
+        terminated = True
+        on_signal()
+        assert work is not None
+        work.cancel()
+
+    if threading.current_thread() is threading.main_thread():
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminate)
+    try:
+        yield
+    except asyncio.CancelledError:
+        if terminated:
+            raise SystemExit(128 + signal.SIGTERM) from None
+        raise
