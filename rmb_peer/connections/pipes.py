@@ -5,6 +5,7 @@ import os
 import queue
 import select
 import socket
+import stat
 import struct
 import threading
 from collections.abc import Callable
@@ -93,8 +94,9 @@ class StandardPipe:
         await self._writer.call(partial(_write_output, data))
 
     def write_end(self) -> None:
-        with suppress(OSError), socket.socket(fileno=os.dup(1)) as output:  # it may be one socket with the input
-            output.shutdown(socket.SHUT_WR)
+        if stat.S_ISSOCK(os.fstat(1).st_mode):  # it may be one socket with the input
+            with suppress(OSError), socket.socket(fileno=os.dup(1)) as output:
+                output.shutdown(socket.SHUT_WR)
         nothing = os.open(os.devnull, os.O_WRONLY)
         os.dup2(nothing, 1)
         os.close(nothing)
