@@ -39,7 +39,10 @@ async def _forward(pipe: Pipe, connections: Connections, client: Client, target:
     except (CallError, StoreUnavailable, Reset) as error:
         connections.counts["rejected"] += 1
         code = 502 if isinstance(error, StoreUnavailable) else error.code
-        raise Reset(code, f"cannot connect: {without_wire_prefix(str(error))}") from None
+        text = f"cannot connect: {without_wire_prefix(str(error))}"
+        if isinstance(error, CallError) and "has expired" in error.text and error.seconds < target.timeout_s / 2:
+            text += ", long before its timeout: check the clocks with `rmb-peer status` at both sites"
+        raise Reset(code, text) from None
     await join(pipe, connection, "the client")
 
 
