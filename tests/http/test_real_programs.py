@@ -4,6 +4,7 @@ import asyncio
 import os
 import random
 import socket
+import ssl
 import sys
 import zipfile
 from contextlib import asynccontextmanager
@@ -13,12 +14,15 @@ import aiohttp
 import boto3
 import pytest
 from aiohttp import web
-from aiohttp.test_utils import RawTestServer
+from aiohttp.test_utils import RawTestServer, TestServer
 from botocore.config import Config
 from websockets.asyncio.client import connect
 from websockets.asyncio.server import serve as serve_websocket
 
 from rmb_peer.embedded.seaweed import ACCESS_KEY
+from rmb_peer.protocol.tls_pins import pin_of_certificate
+from tests.support.browser import browser, needs_chromium
+from tests.support.certificates import issue
 from tests.support.programs import Program, running
 from tests.support.s3 import s3_server
 from tests.support.scripted_http import rejecting_server, scripted_http, sends
@@ -134,14 +138,20 @@ async def test_git_pushes_and_clones(shared, tmp_path, megabytes):
     assert len(sizes) == 2 and all(float(size) > 0.9 * len(data) for size in sizes)
 
 
-async def test_a_websocket_echoes(shared):
+@pytest.mark.parametrize("scheme", ["http", "https"])
+async def test_a_websocket_echoes(shared, tmp_path, scheme):
     async def echo(websocket):
         async for message in websocket:
             await websocket.send(message)
 
-    async with serve_websocket(echo, "127.0.0.1", 0, max_size=None) as server:
-        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-        async with tunnel(shared, "--http", url) as (port, serve, proxy):
+    tls, pin = None, ()
+    if scheme == "https":
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.load_cert_chain(*issue(1).write(tmp_path))
+        pin = "--pin", pin_of_certificate(ssl.PEM_cert_to_DER_cert(issue(1).certificate.decode()))
+    async with serve_websocket(echo, "127.0.0.1", 0, max_size=None, ssl=tls) as server:
+        url = f"{scheme}://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        async with tunnel(shared, "--http", url, *pin) as (port, serve, proxy):
             async with connect(f"ws://127.0.0.1:{port}/", max_size=None, compression=None, proxy=None) as client:
                 for message in ("text", bytes(5_000_000)):
                     await client.send(message)
@@ -149,6 +159,49 @@ async def test_a_websocket_echoes(shared):
                 assert "rmb_connections 1" in await metrics_of(serve)
             assert client.close_code == 1000
     assert "Traceback" not in repr((serve.events, proxy.events))
+
+
+LOGIN_PAGE = '<form method="post" action="/login"><input name="password"></form>'
+HOME_PAGE = "<script>new WebSocket(`ws://${location.host}/news`).onmessage = e => document.title = e.data</script>"
+
+
+@needs_chromium
+async def test_chromium_logs_in_with_a_form_and_opens_a_websocket(shared, tmp_path):
+    """Like web frameworks, the application compares `Origin` with `Host`, and redirects to an absolute URL."""
+
+    def check(request, is_known):
+        if not is_known or request.headers["Origin"] != f"http://{request.host}":
+            raise web.HTTPForbidden
+
+    async def home(request):
+        return web.Response(text=HOME_PAGE if request.cookies else LOGIN_PAGE, content_type="text/html")
+
+    async def login(request):
+        check(request, (await request.post())["password"] == "pão & 1")
+        response = web.Response(status=303, headers={"Location": f"http://{request.host}/"})
+        response.set_cookie("user", "ana", httponly=True, samesite="Strict")
+        return response
+
+    async def news(request):
+        check(request, "user" in request.cookies)
+        await (websocket := web.WebSocketResponse()).prepare(request)
+        await websocket.send_str(f"hello {request.cookies['user']}")
+        await websocket.close()
+        return websocket
+
+    app = web.Application()
+    app.add_routes([web.get("/", home), web.post("/login", login), web.get("/news", news)])
+    async with (
+        TestServer(app) as server,
+        tunnel(shared, "--http", str(server.make_url(""))) as (port, *_),
+        browser(tmp_path) as tab,
+    ):
+        await tab.open(url := f"http://localhost:{port}/")
+        await tab.click("input")
+        await tab.type("pão & 1")
+        await tab.press("Enter", "\r")
+        await tab.until("document.title === 'hello ana'")
+        assert await tab.run("location.href") == url
 
 
 async def test_an_early_response_to_an_upload_arrives(shared):
