@@ -115,6 +115,7 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
         **_refused(live.get("refused")),
         **_topics(live.get("topics"), live.get("topic_counts")),
         **_order(live.get("order")),
+        **_connections(live.get("connections")),
         **{
             name: f"{number}, oldest {span_text(oldest_s[name])}" if name in oldest_s else str(number)
             for name, number in depths.items()
@@ -210,6 +211,14 @@ def _order(order: Any) -> dict[str, str]:
     state = order.get("trouble") or f"at number {order.get('number')}"
     held = (f"{group['name']}: {group['obstacle']}" for group in order.get("groups", ()) if group["obstacle"])
     return {"ordered lists": "; ".join([state, f"{order.get('waiting')} uncommitted", *held])}
+
+
+def _connections(connections: Any) -> dict[str, str]:
+    """Return the status line about connections, or an empty dict if there is nothing to report."""
+    if not (isinstance(connections, dict) and (connections.get("open") or connections.get("dropped"))):
+        return {}
+    count, lists, dropped = (connections.get(name, 0) for name in ("open", "through_lists", "dropped"))
+    return {"connections": f"{count} open, of which {lists} use Redis lists; {dropped} frames dropped"}
 
 
 def _refused(refused: Any) -> dict[str, str]:

@@ -2,16 +2,27 @@
 
 import asyncio
 import logging
+import math
 import os
 import sys
 import tempfile
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
+from typing import Any
 
 from redis.asyncio import Redis
 
-from rmb_peer.connections.channels import REDIS_S_MAX, TOKEN_BYTES, Advert, ListChannel, Receiver, SocketChannel
+from rmb_peer.connections.channels import (
+    DROPPED,
+    REDIS_S_MAX,
+    TOKEN_BYTES,
+    Advert,
+    ListChannel,
+    Receiver,
+    SocketChannel,
+)
 from rmb_peer.connections.switch import Switch
 from rmb_peer.queues.keys import CONNECTION_ADVERT
 from rmb_peer.runtime.logs import event, get_logger
@@ -22,6 +33,9 @@ from rmb_peer.store.library import AWAY
 ADVERT_EVERY_S, ADVERT_TTL_S = 5.0, 30
 STRANGERS_MAX, TOKEN_S_MAX = 32, 10.0
 """Limits on the sockets that have not sent the token: their number, beyond which the oldest is closed, and time."""
+
+DROPPING_S = 30.0
+"""Seconds after a dropped frame for which the status reports a problem."""
 
 _LOG = get_logger("gateway")
 
@@ -36,8 +50,23 @@ class Listener:
         self._lists = ListChannel(redis, self._from_list, switch.counts)
         self._tokens = os.urandom(TOKEN_BYTES), os.urandom(TOKEN_BYTES)
         self._strangers: dict[SocketChannel, None] = {}
+        self._socket_problem: str | None = None
+        self._dropped, self._dropped_s = 0, -math.inf
         self.is_known = asyncio.Event()
         """Set after the first attempt to tell programs of this gateway."""
+
+    def status(self) -> dict[str, Any]:
+        """Return the gateway's status of connections. Drops are dated by the first call that sees them."""
+        programs, now_s = self._switch.programs(), time.monotonic()
+        if (dropped := self._switch.counts[DROPPED] + self._switch.counts["frame not sent"]) > self._dropped:
+            self._dropped, self._dropped_s = dropped, now_s
+        return {
+            "open": len(programs),
+            "through_lists": sum(not isinstance(program, SocketChannel) for program in programs),
+            "dropped": dropped,
+            "is_dropping": now_s - self._dropped_s < DROPPING_S,
+            "socket_problem": self._socket_problem,
+        }
 
     async def run(self) -> None:
         """Serve until cancelled. That resets no connection: the programs continue with the next gateway."""
@@ -59,7 +88,8 @@ class Listener:
         try:
             return await asyncio.get_running_loop().create_unix_server(partial(self._accept, tasks), address)
         except OSError as error:
-            event(_LOG, logging.WARNING, "no local socket, so connections use Redis lists", reason=error.strerror)
+            self._socket_problem = reason = error.strerror or str(error)
+            event(_LOG, logging.WARNING, "no local socket, so connections use Redis lists", reason=reason)
             return None
 
     async def _advertise(self, advert: Advert) -> None:

@@ -96,6 +96,10 @@ class Switch:
         """Forget all ends without resetting them."""
         self._entries.clear()
 
+    def programs(self) -> list[Hashable]:
+        """Return the program of each local end."""
+        return [entry.program for entry in self._entries.values()]
+
     def program_ended(self, program: Hashable) -> None:
         """Reset the connections of a program whose socket has closed."""
         for entry in [entry for entry in self._entries.values() if entry.program == program]:

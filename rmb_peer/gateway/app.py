@@ -88,6 +88,7 @@ class _Parts:
     topics: Topics
     ordered: OrderedLists
     workers: Workers | None
+    listener: Listener
     listening: asyncio.Task[None]
 
 
@@ -365,7 +366,7 @@ class Gateway:
         listener = Listener(path.connections, store.open())
         listening = tasks.create_task(listener.run())
         await self._unless_stopped(listener.is_known.wait())  # before a service gets a request for a connection
-        return _Parts(endpoint, path, topics, ordered, workers, listening)
+        return _Parts(endpoint, path, topics, ordered, workers, listener, listening)
 
     def _start(
         self, parts: _Parts, store: SiteStore, collector: StatusCollector, tasks: asyncio.TaskGroup
@@ -383,6 +384,7 @@ class Gateway:
                 streams=path.streams,
                 ordered=parts.ordered,
                 connections=path.connections,
+                listener=parts.listener,
             )
         )
         if parts.workers is not None:

@@ -15,6 +15,7 @@ import orjson
 
 from rmb_peer import __version__
 from rmb_peer.bao.core.engines import chosen_engine_name
+from rmb_peer.connections.listener import Listener
 from rmb_peer.connections.switch import Switch
 from rmb_peer.durable.backlog import Backlog, Call, read_backlog
 from rmb_peer.endpoint.answers import UnknownCommand
@@ -78,6 +79,7 @@ class GatewayComponents:
     streams: Streams | None = None
     ordered: OrderedLists | None = None
     connections: Switch | None = None
+    listener: Listener | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -278,6 +280,7 @@ class StatusCollector:
             "topics": [],
             "topic_counts": {},
             "order": self.ordered.status() if self.ordered else None,
+            "connections": self.parts.listener.status() if self.parts and self.parts.listener else None,
         }
         if self.parts is not None:
             pool = self.parts.endpoint.pool

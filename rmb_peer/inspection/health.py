@@ -96,6 +96,8 @@ def gateway_problems(live: Mapping[str, Any], store_problem: str | None) -> Iter
             why = (relay.get("last_error") or {}).get("text", "it has not responded yet")
             advice = "check the relay, and the network between it and the host of the active gateway"
             yield Problem("gateway's relay", f"{relay.get('url')} is not connected: {why}", advice, is_cut_off)
+    if isinstance(connections := live.get("connections"), dict):
+        yield from _connection_problems(connections)
     if isinstance(order := live.get("order"), dict):
         if order.get("trouble"):
             yield Problem("ordered lists", f"Ordered lists are stalled: {order['trouble']}", "see `px status`")
@@ -114,6 +116,15 @@ def _network_problems(network: Mapping[str, Any]) -> Iterator[Problem]:
         when = "yet" if age_s is None else f"for {span_text(age_s)}"
         text = f"No relay has confirmed the network's directory {when}, so removals may be missing here"
         yield Problem("directory", text, "check the relays; the gateway's log says why")
+
+
+def _connection_problems(connections: Mapping[str, Any]) -> Iterator[Problem]:
+    if problem := connections.get("socket_problem"):
+        text = f"The gateway has no local socket ({problem}), so connections use the slower Redis lists"
+        yield Problem("connections", text, "let the gateway listen on a Unix socket, and restart it")
+    if connections.get("is_dropping"):
+        text = f"Frames of connections are being dropped ({connections.get('dropped')} since the start)"
+        yield Problem("connections", text, "they are sent again; check Redis, the relays and the programs at both ends")
 
 
 def _dead_letter_problems(summary: Mapping[str, Any]) -> Iterator[Problem]:

@@ -12,6 +12,7 @@ from contextlib import AsyncExitStack, suppress
 import pytest
 import pytest_asyncio
 
+from rmb_peer.cli import main
 from rmb_peer.connections import gateway_link
 from rmb_peer.connections.forwarder import Forwarder, Target
 from rmb_peer.connections.tcp_service import TcpService
@@ -20,8 +21,9 @@ from rmb_peer.queues import keys
 from rmb_peer.sdk import Client, RemoteError, Service
 from tests.sdk.test_service import serving
 from tests.support.ports import CLOSED
+from tests.support.processes import run_here
 from tests.support.programs import Program, network, running
-from tests.support.waiting import PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until, until_slowly
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
@@ -284,3 +286,30 @@ async def test_standard_streams_carry_one_connection(setup, ends_cleanly):
     out, err = await output
     expected = (True, b"", 0) if ends_cleanly else (False, b"rmb-peer forward: the service was stopped\n", 1)
     assert (out == DATA, err, process.returncode) == expected
+
+
+async def test_standard_output_ends_while_standard_input_is_open(setup):
+    await setup.serve()
+    words = ("-m", "rmb_peer", "forward", "--stdio", "lisbon", "db", "-r", setup.near.store.url)
+    process = await asyncio.create_subprocess_exec(sys.executable, *words, stdin=-1, stdout=-1)
+    try:
+        reader, writer = await asyncio.wait_for(setup.accepted.get(), PATIENCE_S)
+        writer.write(b"first")
+        writer.write_eof()
+        assert await asyncio.wait_for(process.stdout.read(), PATIENCE_S) == b"first"
+    finally:
+        await process.communicate(b"last")
+    assert (await reader.read(), process.returncode) == (b"last", 0)
+
+
+async def test_the_status_shows_the_open_connections(setup, channel):
+    async def status():
+        return (await run_here(main, "status", "-r", setup.near.store.url)).out.decode()
+
+    async def is_shown():
+        return f"1 open, of which {int(channel == 'lists')} use Redis lists" in await status()
+
+    await setup.serve()
+    await setup.forward()
+    await setup.pair()
+    await until_slowly(is_shown)
