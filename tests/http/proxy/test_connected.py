@@ -20,8 +20,8 @@ from rmb_peer.http.service import HttpService
 from rmb_peer.sdk import Client, RemoteError
 from rmb_peer.sdk.errors import ServiceError
 from rmb_peer.sdk.payloads import Payload
-from tests.http.proxy.test_server import Events, background, response
-from tests.http.proxy.test_server import setup as setup
+from tests.http.proxy.proxied import Events, background, response
+from tests.http.proxy.proxied import setup as setup
 from tests.support.browser import browser, needs_chromium
 from tests.support.scripted_http import OK, rejecting_server, sends
 from tests.support.shared_network import shared_network
