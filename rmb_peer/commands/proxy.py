@@ -88,8 +88,8 @@ def build_parser() -> argparse.ArgumentParser:
         "--timeout",
         metavar="SECONDS",
         type=timeout,
-        default=TIMEOUT_S_DEFAULT,
-        help=f"time limit for a response to start, and for each pause in it (default {TIMEOUT_S_DEFAULT:g})",
+        help=f"time limit for a response to start, and for each pause in it (default {TIMEOUT_S_DEFAULT:g}, and no "
+        "limit for pauses in a stream of unknown length)",
     )
     parser.add_argument(
         "--client-timeout",
@@ -152,8 +152,9 @@ def main(argv: list[str]) -> int:
     setup_logging(arguments.debug, arguments.log_format)
     raise_open_files()
     limits = Limits(
-        arguments.requests_max, min(arguments.body_max or BODY_BYTES_DEFAULT, BODY_BYTES_MAX), arguments.timeout,
-        arguments.client_timeout, upload_bytes=arguments.body_max or math.inf, connections=arguments.connections_max,
+        arguments.requests_max, min(arguments.body_max or BODY_BYTES_DEFAULT, BODY_BYTES_MAX),
+        arguments.timeout or TIMEOUT_S_DEFAULT, arguments.client_timeout, upload_bytes=arguments.body_max or math.inf,
+        connections=arguments.connections_max, limits_pauses=arguments.timeout is not None,
     )  # fmt: skip
 
     class MeasuredProxy(Proxy):

@@ -135,6 +135,11 @@ def build_parser() -> argparse.ArgumentParser:
         "(default: the host of the URL)",
     )
     parser.add_argument(
+        "--no-trailing-slash",
+        action="store_true",
+        help="with --http: send a request for / to the URL itself, such as /graphql, and not to /graphql/",
+    )
+    parser.add_argument(
         "--unix-socket", metavar="PATH", type=path_type, help="with --http: connect to this socket, without TLS"
     )
     parser.add_argument(
@@ -162,9 +167,8 @@ def build_parser() -> argparse.ArgumentParser:
         "--timeout",
         metavar="SECONDS",
         type=flag_type(read_duration, positive=True),
-        default=TIMEOUT_S_DEFAULT,
         help="time limit after which the program is killed; with --http, for the response to begin and for each pause "
-        f"in its body (default {TIMEOUT_S_DEFAULT:g})",
+        f"in its body (default {TIMEOUT_S_DEFAULT:g}, and no limit for pauses in an HTTP stream of unknown length)",
     )
     parser.add_argument(
         "--description",
@@ -213,6 +217,10 @@ def parse_arguments(argv: list[str]) -> tuple[argparse.Namespace, list[str]]:
     parser = build_parser()
     split = argv.index("--") if "--" in argv else len(argv)  # by hand: argparse versions differ on "--"
     arguments, program = parser.parse_args(argv[:split]), argv[split + 1 :]
+    arguments.limits_pauses = arguments.timeout is not None
+    arguments.timeout = arguments.timeout or TIMEOUT_S_DEFAULT
+    if arguments.no_trailing_slash and arguments.http is None:
+        parser.error("--no-trailing-slash needs --http")
     if arguments.connections_max is not None and arguments.tcp is None and arguments.http is None:
         parser.error("--connections-max needs --tcp or --http")
     if arguments.tcp is not None:
@@ -275,13 +283,13 @@ def _http_service(arguments: argparse.Namespace, counts: "RequestCounts") -> "Ht
     from rmb_peer.runtime.open_files import raise_open_files
 
     raise_open_files()
-    base = replace(arguments.http, host=arguments.host)
+    base = replace(arguments.http, host=arguments.host, bare=arguments.no_trailing_slash)
     return HttpService(
         arguments.redis, arguments.command, base, workers=arguments.workers, timeout_s=arguments.timeout,
         whole_bytes_max=arguments.output_max, lease_s=arguments.lease, retries=arguments.retries,
         description=arguments.description, spare_workers=arguments.spare_workers, unix_socket=arguments.unix_socket,
         pins=arguments.pin, counts=counts, connections_max=arguments.connections_max or CONNECTIONS_DEFAULT,
-        workers_limit_load=arguments.workers_limit_load,
+        workers_limit_load=arguments.workers_limit_load, limits_pauses=arguments.limits_pauses,
     )  # fmt: skip
 
 

@@ -59,12 +59,14 @@ class BaseUrl:
         path: percent-encoded, without a trailing slash.
         authorization: the `Authorization` header for the URL's user and password, if it has them.
         host: the `Host` that the service gets in place of the URL's, or `CALLER`.
+        bare: the target `/` means `path` itself, without a slash after it.
     """
 
     origin: str
     path: str
     authorization: str | None = field(default=None, repr=False)
     host: str | None = field(default=None, kw_only=True)
+    bare: bool = field(default=False, kw_only=True)
 
     def __str__(self) -> str:
         return self.origin + self.path
@@ -125,7 +127,8 @@ class BaseUrl:
                 if not source.startswith(self.path + "/") or _may_escape(source):
                     raise BadHttpMessage("the source of the copy is outside the base URL")
         headers = (*carried, *((key, value) for key, value in own.items() if value))
-        target = self.path + (request.target[1:] if self.path and request.bare and path == "/" else request.target)
+        is_bare = self.path and path == "/" and (request.bare or self.bare)
+        target = self.path + (request.target[1:] if is_bare else request.target)
         return HttpRequest(method, target, headers, request.body, client=request.client, host=host)
 
     def without_slash(self, upstream: HttpRequest, status: int, location: str) -> HttpRequest | None:
@@ -163,7 +166,7 @@ class BaseUrl:
         return tuple((name, value) for name, value in translated if value is not None)
 
     def _may_leave(self, path: str) -> bool:
-        return _may_escape(path) if self.path else _ABOVE_ROOT.search(unquote_to_bytes(path)) is not None
+        return _may_escape(path) if self.path else _ABOVE_ROOT.search(unquote_to_bytes(_bytes(path))) is not None
 
     def _origin_for(self, host: str | None) -> str:
         """Return the origin that the service takes for its own if it gets this `Host`."""
@@ -208,6 +211,10 @@ class BaseUrl:
         return None if target.startswith(("//", "/\\")) else target  # a browser would read these as a host
 
 
+def _bytes(text: str) -> bytes:
+    return text.encode(errors="surrogateescape")
+
+
 def _path_of(url: str) -> str:
     return re.sub(r"^[^/]*//[^/?#]*/?", "/", url)
 
@@ -241,7 +248,7 @@ def _may_escape(path: str) -> bool:
 
     Servers differ: some decode twice, accept `%u002e` or overlong UTF-8, normalise Unicode, or ignore `;parameters`.
     """
-    data = path.encode()
+    data = _bytes(path)
     for decodings in range(_DECODINGS_MAX + 1):
         plain = _OVERLONG_UTF8.sub(lambda it: chr((it[0][-2] & 0x3F) << 6 | it[0][-1] & 0x3F).encode(), data)
         text = _SECOND_BYTE_BACKSLASH.sub(b"/", plain).decode(errors="replace")

@@ -92,7 +92,7 @@ class ConnectedExchanges:
             stack.enter_context(service.errors(request))
             try:
                 async with asyncio.timeout(service.timeout_s):
-                    message = decode_request(await read_head(connection.read))
+                    message = decode_request(await read_head(connection.read), exact=True)
             except TimeoutError:
                 raise BadHttpMessage(f"its first line did not arrive within {service.timeout_s:g} s") from None
             upstream = service.base.upstream_request(replace(message, body=b""), request.twin, request.source_name)
@@ -119,8 +119,9 @@ class ConnectedExchanges:
                 finally:
                     self.websockets -= 1
                 return
+            is_timed = not service.may_be_quiet(response)
             while True:
-                async with upload.limit(is_timed=response.content_type != "text/event-stream"):
+                async with upload.limit(is_timed=is_timed):
                     data = await response.content.read(connection.part_bytes)
                 if not data:
                     break

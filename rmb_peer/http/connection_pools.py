@@ -1,7 +1,9 @@
 """The connections to an offered HTTP service. Callers never share one, because a login may be bound to it."""
 
 import asyncio
+import logging
 import os
+import re
 import ssl
 from collections import Counter
 from collections.abc import AsyncIterator
@@ -9,11 +11,15 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import aiohttp
 from aiohttp.client_proto import ResponseHandler
+from aiohttp.http import HttpProcessingError
 
+from rmb_peer.http.header_bytes import keep_header_bytes
 from rmb_peer.http.messages import HEAD_BYTES_MAX, HttpRequest
+from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskSet
 
 IDLE_POOLS_MAX = 256
@@ -22,7 +28,10 @@ IDLE_POOLS_MAX = 256
 LOGIN_IDLE_S = 60.0
 """How long the connection of a login is kept without a request. The next step of a handshake may wait for a worker."""
 
+_HEAD_END = re.compile(rb"\n\r?\n|^\r?\n")  # the second, if the previous read has ended within it
 _CONNECTION_LOGINS = ("ntlm", "negotiate", "nego2", "kerberos", "pku2u")
+
+_LOG = get_logger("serve")
 
 _Owner = tuple[str, object]
 
@@ -34,11 +43,41 @@ class _Pool:
 
 
 class _Handler(ResponseHandler):
-    """Reads a response that the service sent before it closed. A failed write of an upload would discard it."""
+    """Keeps the responses that aiohttp would discard.
+
+    These are one with stray bytes after it, and one that the service sent before a write of an upload failed. The
+    second is read from the socket, which is impossible with TLS.
+    """
+
+    _awaits_head = False
+
+    def set_response_params(self, **options: Any) -> None:
+        self._awaits_head = True
+        super().set_response_params(**options)
+
+    def data_received(self, data: bytes) -> None:
+        """Parse the head apart from what follows, because an error discards all messages of the same call."""
+        start = 0
+        while self._awaits_head and (found := _HEAD_END.search(data, start)):
+            super().data_received(data[start : found.end()])
+            start = found.end()
+            if self.exception() is not None or start == len(data):
+                return
+        super().data_received(data[start:])
+
+    def feed_data(self, data: Any, size: int = 0) -> None:
+        if data[0].code >= 200 or data[0].code == 101:
+            self._awaits_head = False
+        super().feed_data(data, size)
 
     def set_exception(self, exc: BaseException, *cause: BaseException) -> None:
         if isinstance(exc, aiohttp.ClientOSError):
             self._read_rest()
+        elif isinstance(exc, HttpProcessingError) and not self._awaits_head and self._payload is not None:
+            if self._payload.is_eof():
+                event(_LOG, logging.WARNING, "ignored bytes after the end of a response of the HTTP service")
+            else:  # a malformed chunk; the parser in C would leave the body's reader waiting
+                self._payload.set_exception(exc)
         super().set_exception(exc, *cause)
 
     def connection_lost(self, exc: BaseException | None) -> None:
@@ -64,6 +103,7 @@ class ConnectionPools:
 
         They go to `unix_socket` if it is given. `tls` replaces the default check of a certificate.
         """
+        keep_header_bytes()
         self._unix_socket = unix_socket
         self._tls = tls
         self._idle_s = idle_s

@@ -2,6 +2,8 @@
 
 A payload is one line of JSON (the head), a line feed, and the raw body. In a streamed response only the first part has
 a head; later parts are body bytes. The decoders validate everything that ends up in a request line or a header.
+
+With `exact`, the bytes of a header value that are not UTF-8 become surrogate escapes, which the encoders accept.
 """
 
 import re
@@ -37,6 +39,7 @@ _TOKEN = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")
 _TARGET = re.compile(r"/[\x21\x22\x24-\x7e]*")  # visible ASCII without "#"
 _HOST = re.compile(r"([a-z0-9._-]+|\[[0-9a-f:.]+\])(:[0-9]{1,5})?", re.I | re.ASCII)
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+_ESCAPED = re.compile(r"[\udc80-\udcff]")
 _NOT_ALPHANUMERIC = re.compile(r"[^a-z0-9]")
 
 
@@ -93,7 +96,7 @@ class HttpResponse:
 
 def encode_request(request: HttpRequest) -> bytes:
     """Return the payload for a request."""
-    head: dict[str, object] = {"method": request.method, "target": request.target, "headers": request.headers}
+    head: dict[str, object] = {"method": request.method, "target": request.target, **_header_fields(request.headers)}
     optional = ("client", "host", "prefix", "origin", "bare", "offer")
     head |= {key: value for key in optional if (value := getattr(request, key))}
     if request.length is not None:
@@ -105,12 +108,12 @@ def encode_request(request: HttpRequest) -> bytes:
 
 def encode_response(response: HttpResponse) -> bytes:
     """Return the payload for a response, or for its first part."""
-    head: dict[str, object] = {"status": response.status, "headers": response.headers}
+    head: dict[str, object] = {"status": response.status, **_header_fields(response.headers)}
     head |= {key: value for key in ("reason", "connections", "accepted") if (value := getattr(response, key))}
     return orjson.dumps(head) + b"\n" + response.body
 
 
-def decode_request(payload: bytes) -> HttpRequest:
+def decode_request(payload: bytes, *, exact: bool = False) -> HttpRequest:
     """Parse a request. `headers` may be absent, and so may the line feed if there is no body.
 
     Raises:
@@ -127,14 +130,14 @@ def decode_request(payload: bytes) -> HttpRequest:
         raise BadHttpMessage("`host` must be a host name or address, with an optional port")
     length = head.get("length")
     return HttpRequest(
-        method, target, _headers(head), body, client=_optional_text(head, "client"), host=host,
+        method, target, _headers(head, exact), body, client=_optional_text(head, "client"), host=host,
         prefix=_optional_text(head, "prefix") or "", origin=_optional_text(head, "origin"),
         bare=head.get("bare") is True, offer=_optional_text(head, "offer"),
         length=length if type(length) is int and length >= 0 else None, upgrade=head.get("upgrade") == "websocket",
     )  # fmt: skip
 
 
-def decode_response(payload: bytes, *, upgrade: bool = False) -> HttpResponse:
+def decode_response(payload: bytes, *, upgrade: bool = False, exact: bool = False) -> HttpResponse:
     """Parse a response, or its first part. With `upgrade`, the status may be 101.
 
     Raises:
@@ -146,7 +149,7 @@ def decode_response(payload: bytes, *, upgrade: bool = False) -> HttpResponse:
         raise BadHttpMessage("`status` must be a final HTTP status, from 200 to 999")
     accepted = _optional_text(head, "accepted")
     return HttpResponse(
-        status, _headers(head), body, reason=_optional_text(head, "reason"),
+        status, _headers(head, exact), body, reason=_optional_text(head, "reason"),
         connections=head.get("connections") is True,
         accepted=accepted if accepted and len(accepted) <= UID_CHARS_MAX else None,
     )  # fmt: skip
@@ -157,9 +160,19 @@ def is_host(text: str) -> bool:
     return _HOST.fullmatch(text) is not None
 
 
-def read_headers(raw: Iterable[tuple[bytes, bytes]]) -> Headers:
-    """Decode headers as they were received. A value that is not UTF-8 is read as Latin-1."""
-    return tuple((name.decode("latin-1"), _text(value)) for name, value in raw)
+def read_headers(raw: Iterable[tuple[bytes, bytes]], *, exact: bool = False) -> Headers:
+    """Decode headers as they were received. Without `exact`, a value that is not UTF-8 is read as Latin-1."""
+    return tuple((name.decode("latin-1"), _text(value, exact)) for name, value in raw)
+
+
+def as_latin1(value: str) -> str:
+    """Return one character for each byte of a header value."""
+    return value.encode(errors="surrogateescape").decode("latin-1")
+
+
+def has_transfer_coding(values: Iterable[str]) -> bool:
+    """Return whether the values of `Transfer-Encoding` name a coding that would remain on the body."""
+    return bool(set(",".join(values).lower().replace(",", " ").split()) - {"chunked", "identity"})
 
 
 def response_headers(headers: Headers) -> Headers:
@@ -192,9 +205,17 @@ def normal_name(name: str) -> str:
     return _NOT_ALPHANUMERIC.sub("-", name.lower())
 
 
-def _text(value: bytes) -> str:
+def _header_fields(headers: Headers) -> dict[str, object]:
+    latin1 = [n for n, (_, value) in enumerate(headers) if not value.isascii() and _ESCAPED.search(value)]
+    if not latin1:
+        return {"headers": headers}
+    pairs = [(name, as_latin1(value) if n in latin1 else value) for n, (name, value) in enumerate(headers)]
+    return {"headers": pairs, "latin1": latin1}
+
+
+def _text(value: bytes, exact: bool) -> str:
     try:
-        return value.decode()
+        return value.decode(errors="surrogateescape" if exact else "strict")
     except UnicodeDecodeError:
         return value.decode("latin-1")
 
@@ -217,7 +238,7 @@ def _optional_text(head: dict[str, Any], key: str) -> str | None:
     return value if isinstance(value, str) and not _CONTROL.search(value) else None
 
 
-def _headers(head: dict[str, Any]) -> Headers:
+def _headers(head: dict[str, Any], exact: bool) -> Headers:
     pairs = head.get("headers", [])
     if not isinstance(pairs, list) or len(pairs) > HEADERS_MAX:
         raise BadHttpMessage(f"`headers` must be a list of at most {HEADERS_MAX} pairs")
@@ -227,4 +248,9 @@ def _headers(head: dict[str, Any]) -> Headers:
                 pass
             case _:
                 raise BadHttpMessage("each header must be a valid name and a value without control characters")
+    try:
+        for number in head.get("latin1", ()) if exact else ():
+            pairs[number][1] = _text(pairs[number][1].encode("latin-1"), exact)
+    except (TypeError, IndexError, UnicodeError):
+        raise BadHttpMessage("`latin1` must list the positions of headers whose values are Latin-1") from None
     return tuple((name, value) for name, value in pairs)

@@ -83,6 +83,7 @@ class HttpService(Service):
         counts: RequestCounts | None = None,
         connections_max: int = CONNECTIONS_DEFAULT,
         workers_limit_load: bool = True,
+        limits_pauses: bool = True,
     ) -> None:
         """Configure the service.
 
@@ -103,6 +104,8 @@ class HttpService(Service):
             counts: where requests are counted.
             connections_max: number of exchanges that may run on connections.
             workers_limit_load: whether those count against the number of workers too, apart from WebSockets.
+            limits_pauses: whether `timeout_s` also limits the pauses in a body of unknown length on a connection.
+                With `workers_limit_load`, it always does.
         """
         super().__init__(redis_url, lease_s=lease_s, retries=retries)
         self._timeout_s = timeout_s
@@ -113,7 +116,8 @@ class HttpService(Service):
             spare_workers = 0 if workers == 1 else math.ceil(workers / 4)
         self._spare_workers = spare_workers
         load_max = workers + spare_workers if workers_limit_load else None
-        self._upstream = Upstream(base, pools, counts or RequestCounts(), timeout_s, load_max)
+        counts = counts or RequestCounts()
+        self._upstream = Upstream(base, pools, counts, timeout_s, load_max, limits_pauses=limits_pauses)
         self._connections = Connections(self._url)
         self._connected = ConnectedExchanges(self._connections, self._upstream, connections_max)
         self.add(command, self._respond, concurrency=workers, description=description)
@@ -142,7 +146,8 @@ class HttpService(Service):
     async def _respond(self, request: Request) -> Payload | AsyncIterator[Payload]:
         if request.schema == frames.SCHEMA:
             return await self._connected.open(request)
-        exchange = self._exchange(request)
+        taken_over = asyncio.Event()
+        exchange = self._exchange(request, taken_over)
         first = await anext(exchange)
         assert isinstance(first, _First)
         response = replace(first.response, connections=self._connected.is_preferred)
@@ -150,16 +155,17 @@ class HttpService(Service):
         if not first.more:
             await exchange.aclose()
         elif self._connected.take_over(request, first.offer, rest):
+            taken_over.set()
             response = replace(response, accepted=request.uid)
         else:
             return _parts(encode_response(response), rest)
         return Payload(encode_response(response), SCHEMA)
 
-    async def _exchange(self, request: Request) -> AsyncGenerator[_First | bytes, None]:
+    async def _exchange(self, request: Request, taken_over: asyncio.Event) -> AsyncGenerator[_First | bytes, None]:
         """Yield the first part, then the rest of the body. Closing the generator closes an unfinished connection."""
         service = self._upstream
         with service.counts.request(), service.errors(request):
-            message = decode_request(request.payload)
+            message = decode_request(request.payload, exact=True)
             upstream = service.base.upstream_request(message, request.twin, request.source_name)
             async with (
                 service.load(),
@@ -182,8 +188,9 @@ class HttpService(Service):
                 async with asyncio.timeout_at(deadline):
                     body = await (self._first_bytes(response) if request.stream else self._whole_body(content))
                 yield _First(replace(head, body=body), not _complete(content), message.offer)
+                pause_s = None if taken_over.is_set() and service.may_be_quiet(response) else self._timeout_s
                 while True:
-                    async with asyncio.timeout(self._timeout_s):
+                    async with asyncio.timeout(pause_s):
                         body = await content.read(PART_BYTES)
                     if not body:
                         return

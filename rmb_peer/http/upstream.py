@@ -21,6 +21,7 @@ from rmb_peer.http.messages import (
     HttpRequest,
     HttpResponse,
     encode_response,
+    has_transfer_coding,
     read_headers,
     response_headers,
 )
@@ -45,11 +46,13 @@ class Upstream:
     """What all exchanges with one HTTP server share."""
 
     def __init__(
-        self, base: BaseUrl, pools: ConnectionPools, counts: RequestCounts, timeout_s: float, load_max: int | None
-    ) -> None:
+        self, base: BaseUrl, pools: ConnectionPools, counts: RequestCounts, timeout_s: float, load_max: int | None,
+        *, limits_pauses: bool = True,
+    ) -> None:  # fmt: skip
         """`load_max` limits the requests that run at the server at the same time, apart from WebSockets."""
         self.base, self.pools, self.counts, self.timeout_s = base, pools, counts, timeout_s
         self.has_load_limit = load_max is not None
+        self._limits_pauses = limits_pauses or self.has_load_limit
         self._load = None if load_max is None else asyncio.Semaphore(load_max)
         self._origin = URL(base.origin)
         self._tls_name = None
@@ -103,10 +106,9 @@ class Upstream:
             raise ServiceError(
                 BAD_GATEWAY, "the HTTP service switched protocols, which is supported only for WebSocket"
             )
-        codings = ",".join(response.headers.getall("Transfer-Encoding", ())).lower().replace(",", " ").split()
-        if set(codings) - {"chunked", "identity"}:
+        if has_transfer_coding(response.headers.getall("Transfer-Encoding", ())):
             raise ServiceError(BAD_GATEWAY, DROPPED.format("it has a Transfer-Encoding other than chunked"))
-        received = response_headers(read_headers(response.raw_headers))
+        received = response_headers(read_headers(response.raw_headers, exact=True))
         headers = self.base.with_relative_locations(received, upstream=upstream)
         if len(headers) < len(received):
             removed = {name.lower() for name, _ in received} - {name.lower() for name, _ in headers}
@@ -114,7 +116,7 @@ class Upstream:
                 cause = "it redirects to a path outside the base URL; offer a base URL that contains that path"
                 raise ServiceError(BAD_GATEWAY, DROPPED.format(cause))
             event(_LOG, logging.INFO, "removed response headers that point outside the base URL", url=str(self.base))
-        reason = response.reason if response.reason and response.reason.isascii() else None
+        reason = response.reason if response.reason and response.reason.isprintable() else None
         head = HttpResponse(response.status, headers, reason=reason)
         if len(headers) > HEADERS_MAX or len(encode_response(head)) > HEAD_BYTES_MAX - _ADDED_BYTES:
             cause = (
@@ -123,6 +125,11 @@ class Upstream:
             raise ServiceError(BAD_GATEWAY, DROPPED.format(cause))
         self.counts.responses[head.status] += 1
         return head
+
+    def may_be_quiet(self, response: aiohttp.ClientResponse) -> bool:
+        """Return whether a response's body may pause for any time, provided that it travels on a connection."""
+        is_stream = not self._limits_pauses and response.content_length is None
+        return is_stream or response.content_type == "text/event-stream"
 
     @contextmanager
     def errors(self, request: Request) -> Iterator[None]:
@@ -146,6 +153,10 @@ class Upstream:
             raise
 
 
+class _UploadEnded(aiohttp.ClientConnectionError):
+    """The connection of an upload has ended without a response."""
+
+
 async def _never_repeat(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
     """Some versions of aiohttp would send the rest of a body as a new request after these errors."""
     try:
@@ -153,7 +164,7 @@ async def _never_repeat(request: aiohttp.ClientRequest, send: aiohttp.ClientHand
     except aiohttp.ClientConnectorError:
         raise
     except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError):
-        raise aiohttp.ClientConnectionError from None
+        raise _UploadEnded from None
 
 
 def _is_websocket(response: aiohttp.ClientResponse) -> bool:
@@ -190,9 +201,11 @@ def _describe(error: Exception) -> str:
         case aiohttp.ClientPayloadError():
             return "the response of the HTTP service is incomplete: its connection ended before the body did"
         case aiohttp.ClientResponseError() | HttpProcessingError():
+            return "the HTTP service sent an invalid response: a malformed or oversized head, or a bad chunk"
+        case _UploadEnded():
             return (
-                "the HTTP service sent an invalid response: a malformed or oversized head, bytes beyond its "
-                "Content-Length, or a body where none is allowed (HEAD, 204, 304)"
+                "the HTTP service closed the connection of an upload, and no response arrived; it may have run the "
+                "request. With TLS, a response that rejects an upload early can be lost: see the service's log"
             )
         case _:
             return (

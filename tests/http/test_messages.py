@@ -59,3 +59,16 @@ def test_only_end_to_end_headers_are_carried() -> None:
 
 def test_a_value_that_is_not_utf8_keeps_its_characters() -> None:
     assert read_headers([(b"A", b"\xfc"), (b"B", "ü".encode())]) == (("A", "ü"), ("B", "ü"))
+
+
+def test_a_reader_that_ignores_latin1_gets_the_characters() -> None:
+    headers = read_headers([(b"A", "ü".encode()), (b"A", b"\xfc")], exact=True)
+    request, response = encode_request(HttpRequest("GET", "/", headers)), encode_response(HttpResponse(200, headers))
+    assert decode_request(request).headers == decode_response(response).headers == (("A", "ü"), ("A", "ü"))
+    assert decode_request(request, exact=True).headers == decode_response(response, exact=True).headers == headers
+
+
+@pytest.mark.parametrize("latin1", [[0], [1], [[]], "0"])
+def test_an_invalid_latin1_is_rejected(latin1: object) -> None:
+    with pytest.raises(BadHttpMessage, match="latin1"):
+        decode_response(json.dumps({"status": 200, "headers": [["A", "€"]], "latin1": latin1}).encode(), exact=True)

@@ -22,7 +22,7 @@ from rmb_peer.protocol.tls_pins import pin_of_certificate
 from rmb_peer.queues import keys
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url
-from tests.support.certificates import issue
+from tests.support.certificates import authority_pem, issue
 from tests.support.programs import Program, running
 from tests.support.requests import answered, entry
 from tests.support.scripted_http import OK, ScriptedHttp, scripted_http, sends
@@ -149,6 +149,20 @@ async def test_an_untrusted_certificate_is_an_error(redis_url: str, redis: Redis
     tls.load_cert_chain(tmp_path / "both.pem")
     async with scripted_http(tls) as server, offered(redis_url, f"https://127.0.0.1:{server.port}"):
         assert (await failure(redis)).startswith("502 the certificate of the HTTP service is not trusted")
+
+
+async def test_a_certificate_for_another_name_is_told_apart(
+    redis_url: str, redis: Redis, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(*issue(1).write(tmp_path))
+    trusting = ssl.create_default_context(cadata=authority_pem().decode())
+    monkeypatch.setattr(http_service, "pinned_context", lambda *_: trusting)  # aiohttp reads SSL_CERT_FILE on import
+    async with (
+        scripted_http(tls) as server,
+        offered(redis_url, f"https://127.0.0.1:{server.port}", host="other.test", pins=["any"]),
+    ):
+        assert "is for another name" in await failure(redis)
 
 
 async def test_a_pinned_key_replaces_the_ca(redis_url: str, redis: Redis, tmp_path: Path) -> None:
@@ -288,3 +302,18 @@ def test_wrong_usage_does_not_show_the_password(words: list[str], capsys: pytest
     with pytest.raises(SystemExit, match="2"):
         serve.main(["x", "--http", *words])
     assert "secret" not in capsys.readouterr().err
+
+
+@pytest.mark.slow
+async def test_the_root_can_be_the_base_url_itself(redis_url: str, redis: Redis, server: ScriptedHttp) -> None:
+    flags = ("--http", server.url + "/graphql", "--no-trailing-slash", "-r", redis_url)
+    async with running(Program("rmb_peer", "serve", "x", *flags)):
+        for target in ("/", "/?q", "/a/"):
+            await fetch(redis, "POST", target)
+    assert [request.split()[1] for request in server.requests] == [b"/graphql", b"/graphql?q", b"/graphql/a/"]
+
+
+@pytest.mark.parametrize(("flags", "expected"), [([], (60, False)), (["--timeout", "60"], (60, True))])
+def test_only_a_given_timeout_limits_the_pauses_of_streams(flags: list[str], expected: tuple[int, bool]) -> None:
+    arguments, _ = serve.parse_arguments(["x", "--http", "http://h", *flags])
+    assert (arguments.timeout, arguments.limits_pauses) == expected

@@ -9,11 +9,15 @@ import struct
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import cached_property
-from typing import cast
+from typing import Any, cast
 
 from aiohttp import http_exceptions, web
+from aiohttp.abc import AbstractStreamWriter
 
+from rmb_peer.http.header_bytes import keep_header_bytes
 from rmb_peer.http.proxy.errors import ProxyError
+from rmb_peer.http.proxy.half_close import HalfClosed
+from rmb_peer.http.proxy.request_parser import RequestParser
 from rmb_peer.runtime.logs import event, get_logger
 
 HEADER_BYTES_MAX = 16 * 1024
@@ -44,6 +48,7 @@ class Connections(web.Server):
     ) -> None:
         """Serve with `handle`, which is cancelled if its client disconnects. `exempt` connections are not counted."""
         super().__init__(handle, handler_cancellation=True)
+        keep_header_bytes()
         self._count_max = count_max
         self._exempt = exempt
         self._idle_s = idle_s
@@ -51,11 +56,7 @@ class Connections(web.Server):
         self._idle: dict[web.RequestHandler, asyncio.TimerHandle] = {}
 
     def __call__(self) -> web.RequestHandler:
-        return _Connection(
-            self, loop=asyncio.get_running_loop(), auto_decompress=False, read_bufsize=READ_BYTES,
-            access_log=None,  # type: ignore[arg-type]
-            max_line_size=HEADER_BYTES_MAX, max_field_size=HEADER_BYTES_MAX,
-        )  # fmt: skip
+        return _Connection(self)
 
     def connection_made(self, handler: web.RequestHandler, transport: asyncio.Transport) -> None:
         super().connection_made(handler, transport)
@@ -88,6 +89,32 @@ class Connections(web.Server):
 
 
 class _Connection(web.RequestHandler):
+    def __init__(self, server: Connections) -> None:
+        super().__init__(
+            server, loop=asyncio.get_running_loop(), read_bufsize=READ_BYTES,
+            access_log=None,  # type: ignore[arg-type]
+        )  # fmt: skip
+        self._requests = RequestParser(self, READ_BYTES, HEADER_BYTES_MAX)
+        self._responses = 0
+        self.is_responding = self._is_half_closed = False
+
+    def eof_received(self) -> bool:  # type: ignore[override]
+        """Stay open for complete requests. Within a response, nothing could tell whether the client has gone."""
+        is_waiting = self._responses < self._request_count and self._requests.is_complete and not self.is_responding
+        if is_waiting and not self._is_half_closed and self.transport is not None:
+            self._is_half_closed = True
+            self.transport = cast(asyncio.Transport, HalfClosed(self.transport))
+        return self._is_half_closed
+
+    async def finish_response(self, request: web.BaseRequest, resp: web.StreamResponse, start_time: Any) -> Any:
+        self.is_responding = True
+        result = await super().finish_response(request, resp, start_time)
+        self.is_responding = False
+        self._responses += 1
+        if self._is_half_closed and self._responses == self._request_count:
+            self.close()
+        return result
+
     @cached_property
     def client_id(self) -> str:
         return secrets.token_urlsafe(12)
@@ -108,19 +135,26 @@ def _malformed(error: BaseException | None) -> str:
         case http_exceptions.LineTooLong():
             return f"The request line or a header is longer than {HEADER_BYTES_MAX} bytes."
         case http_exceptions.BadHttpMethod():
-            return "The request uses TLS, or a method that the proxy does not know. Use http:// and a standard method."
+            return "The request uses TLS, or does not start with a method. Use http://."
         case http_exceptions.InvalidURLError():
-            return "The URL is invalid. Percent-encode spaces and characters that are not ASCII."
+            return "The URL is invalid. Percent-encode spaces and control characters."
         case http_exceptions.HttpProcessingError(message=message) if message.startswith("Duplicate"):
-            return "The request repeats a header that is allowed only once, such as Host or User-Agent."
+            return "The request repeats a header that is allowed only once, such as Host or Content-Length."
         case http_exceptions.HttpProcessingError(message=message) if message.startswith("Too many headers"):
             return "The request has too many headers."
+        case http_exceptions.BadStatusLine():
+            return "The request line must be a method, a URL without spaces, and HTTP/1.1."
         case _:
             return "The request is not valid HTTP/1.1."
 
 
 class StreamedResponse(web.StreamResponse):
     """A response to which aiohttp adds no `Content-Type`."""
+
+    async def prepare(self, request: web.BaseRequest) -> AbstractStreamWriter | None:
+        if isinstance(request.protocol, _Connection):
+            request.protocol.is_responding = True
+        return await super().prepare(request)
 
     async def _prepare_headers(self) -> None:
         has_type = "Content-Type" in self.headers

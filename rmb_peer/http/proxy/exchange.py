@@ -21,6 +21,7 @@ from rmb_peer.http.messages import (
     HttpResponse,
     decode_response,
     encode_request,
+    has_transfer_coding,
     read_headers,
 )
 from rmb_peer.http.proxy.access import is_browser, without_token
@@ -116,7 +117,7 @@ class Exchange:
             with _expecting_http():
                 if first is None or first.schema != SCHEMA:
                     raise BadHttpMessage(f"its schema is not {SCHEMA}")
-                response = decode_response(first.payload)
+                response = decode_response(first.payload, exact=True)
             if opening is None or response.accepted is None:
                 return await self._respond(response, partial(_next_payload, parts) if first.more else None)
             connection = connections.establish(opening, first.twin, response.accepted, route.command)
@@ -131,7 +132,7 @@ class Exchange:
             else:
                 transfer.start_request(self._upload(encode_request(message)))
             with _expecting_http():
-                response = decode_response(await read_head(transfer.read), upgrade=message.upgrade)
+                response = decode_response(await read_head(transfer.read), upgrade=message.upgrade, exact=True)
             if response.status == 101:
                 return await self._switch(connection, response)
             if message.upgrade:
@@ -165,8 +166,9 @@ class Exchange:
         async def read() -> bytes | None:
             return await transfer.read() or None
 
-        types = (value.lower() for name, value in message.headers if name.lower() == "content-type")
-        if next(types, "").startswith("text/event-stream"):
+        headers = {name.lower(): value.lower() for name, value in reversed(message.headers)}
+        is_stream = not self.limits.limits_pauses and "content-length" not in headers
+        if is_stream or headers.get("content-type", "").startswith("text/event-stream"):
             transfer.timeout_s = None
         return await self._respond(message, read)
 
@@ -200,7 +202,9 @@ class Exchange:
             is_upgrade = offered == "websocket" and "upgrade" in request.headers.get("Connection", "").lower()
             if not is_upgrade or request.method != "GET" or request.body_exists or request.version < (1, 1):
                 raise ProxyError(400, "Open a WebSocket with HTTP/1.1, GET, `Connection: Upgrade` and no body.")
-        headers = without_token(read_headers(request.raw_headers), token)
+        if has_transfer_coding(request.headers.getall("Transfer-Encoding", ())):
+            raise ProxyError(501, "A Transfer-Encoding other than chunked is not supported. Use Content-Encoding.")
+        headers = without_token(read_headers(request.raw_headers, exact=True), token)
         headers = self.route.request_headers(headers, is_browser(request.headers))
         try:
             headers = with_references(request.method, headers, self.route.target_of)

@@ -24,6 +24,7 @@ class Limits:
         client_timeout_s: limit for a client to send a request head, to send a body, and to continue reading.
         upload_bytes: maximum size of a request body on a connection, if that is more than `body_bytes`.
         connections: maximum number of exchanges on connections. They do not count as running requests.
+        limits_pauses: whether `timeout_s` also limits the pauses in a body of unknown length on a connection.
     """
 
     requests: int
@@ -32,6 +33,7 @@ class Limits:
     client_timeout_s: float
     upload_bytes: float = field(default=0, kw_only=True)
     connections: int = field(default=CONNECTIONS_DEFAULT, kw_only=True)
+    limits_pauses: bool = field(default=True, kw_only=True)
 
 
 class MemoryBudget:

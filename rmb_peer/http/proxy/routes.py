@@ -11,7 +11,7 @@ A host name cannot contain `@`, so the host form writes `warehouse@acme` as `war
 import re
 from contextlib import suppress
 from dataclasses import dataclass, field
-from urllib.parse import unquote, urljoin, urlsplit
+from urllib.parse import quote, unquote, urljoin, urlsplit
 
 from rmb_peer.http.messages import Headers, is_host, request_headers, response_headers
 from rmb_peer.http.proxy.errors import ProxyError
@@ -30,6 +30,11 @@ _OWN_URL = re.compile(r"(?:https?://([^/]+))?(/.*)", re.I)
 _TWIN = re.compile(r"[1-9][0-9]{0,9}")
 _DOT_SEGMENT = re.compile(r"/(\.|%2e){1,2}(/|$)", re.I)
 _SCHEME_OR_HOST = re.compile(r"[a-z][a-z0-9+.-]*:|//", re.I)
+_NOT_ASCII = re.compile(r"[^\x00-\x7f]+")
+
+_HOST_COOKIE = "__host-"
+_ALIAS = "__Secure-rmb-"
+"""Starts the second name of a `__Host-` cookie in the path form. Strict clients accept the first only with `Path=/`."""
 
 _ABOUT_THE_SERVER = frozenset({"alt-svc", "strict-transport-security"})
 _ABOUT_THE_ORIGIN = _ABOUT_THE_SERVER | {"clear-site-data", "nel", "refresh", "report-to", "service-worker-allowed"}
@@ -73,8 +78,9 @@ class Route:
             target = absolute[2]
         if not target.startswith("/"):
             raise ProxyError(400, f"This is not a forward proxy. {_USAGE}")
-        if not target.isascii() or not is_host(host):
-            raise ProxyError(400, "The URL must be ASCII with a valid Host header; percent-encode other characters.")
+        if not is_host(host):
+            raise ProxyError(400, "The Host header must be a host name or address in ASCII, with an optional port.")
+        target = _NOT_ASCII.sub(lambda found: quote(found[0], errors="surrogateescape"), target)
         if to is not None:
             return cls(*to, target, host, is_fixed=True)
         if is_service_host(host):
@@ -101,7 +107,11 @@ class Route:
         the cookies of all ports of a host and the passwords of a whole origin, so the path form removes those.
         """
         removed = ("origin", "cookie", "authorization", "referer") if from_browser and self.prefix else ("origin",)
-        return tuple(pair for pair in request_headers(headers) if pair[0].lower() not in removed)
+        return tuple(
+            (name, _without_aliases(value) if self.prefix and name.lower() == "cookie" else value)
+            for name, value in request_headers(headers)
+            if name.lower() not in removed
+        )
 
     def target_of(self, reference: str) -> str:
         """Return the target for a URL or path that addresses this service through the proxy; any other unchanged."""
@@ -123,6 +133,8 @@ class Route:
             if lower == "set-cookie":
                 if not (from_browser and self.prefix):
                     result.append((name, self._cookie(value)))
+                    if self.prefix and value.lower().startswith(_HOST_COOKIE):
+                        result.append((name, self._cookie(_ALIAS + value)))
             elif lower in ("location", "content-location"):
                 result.append((name, self._location(value)))
             elif lower == "link" and self.prefix:
@@ -202,6 +214,16 @@ def parse_service(text: str) -> tuple[int | str, str]:
 def is_service_host(host: str) -> bool:
     """Return whether a `Host` value is a name under `.localhost`, which never resolves to another machine."""
     return host.partition(":")[0].lower().endswith(".localhost")
+
+
+def _without_aliases(cookies: str) -> str:
+    if _ALIAS not in cookies:
+        return cookies
+    pairs = (pair.strip(" \t") for pair in cookies.split(";"))
+    restored = (
+        pair.removeprefix(_ALIAS) if pair[len(_ALIAS) :].lower().startswith(_HOST_COOKIE) else pair for pair in pairs
+    )
+    return "; ".join(dict.fromkeys(restored))
 
 
 def _site(text: str) -> int | str:

@@ -20,7 +20,7 @@ from tests.support.programs import Program, running
 from tests.support.scripted_http import scripted_http
 from tests.support.shared_network import shared_network
 from tests.support.slow_redis import slow_redis_is_no_outage as slow_redis_is_no_outage
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
@@ -162,3 +162,32 @@ async def test_a_page_in_the_shared_origin_is_passive(setup, tmp_path):
         assert await tab.run("[document.title, origin]") == ["", "null"]
         assert (await tab.do("Network.getCookies"))["cookies"] == []
     assert len(seen) == 1 and b"Authorization" not in seen[0]
+
+
+@pytest.mark.skipif(shutil.which("curl") is None, reason="no curl here: apt-get install curl")
+async def test_curl_returns_a_host_cookie_in_the_path_form(setup):
+    await setup.start()
+    setup.server.scripts = [response(headers="Set-Cookie: __Host-id=1; Secure; Path=/\r\n")]
+    url = setup.url.replace("127.0.0.1", "localhost") + "/"
+    await curl("-4", "-b", "", url, url)
+    assert b"\r\nCookie: __Host-id=1\r\n" in setup.server.requests[1]
+
+
+async def test_the_command_tells_a_half_close_from_a_disconnect(setup):
+    """The command may run on uvloop, whose transports differ."""
+    cancelled = asyncio.Event()
+
+    async def disconnect(service_reader, _):
+        writer.close()
+        await service_reader.read()
+        cancelled.set()
+
+    setup.server.scripts = [response(b"ok"), disconnect]
+    async with running(Program("rmb_peer", "proxy", "--listen", "0", "-r", setup.network.sites[0].store.url)) as proxy:
+        setup.port = int((await proxy.event("listening"))["address"].rpartition(":")[2])
+        reader, writer = await setup.connect("LIST")
+        writer.write_eof()
+        assert re.fullmatch(rb"HTTP/1\.1 200 .*\r\n\r\nok", await reader.read(), re.S)
+        _, writer = await setup.connect("GET")
+        await asyncio.wait_for(cancelled.wait(), PATIENCE_S)
+    assert "Traceback" not in repr(proxy.events)

@@ -3,6 +3,7 @@
 import asyncio
 import math
 import random
+import ssl
 from contextlib import suppress
 from io import BytesIO
 
@@ -17,12 +18,14 @@ from rmb_peer.connections.connections import Connections
 from rmb_peer.http.base_url import BaseUrl
 from rmb_peer.http.messages import HEAD_BYTES_MAX, SCHEMA, HttpResponse, encode_response
 from rmb_peer.http.service import HttpService
+from rmb_peer.protocol.tls_pins import pin_of_certificate
 from rmb_peer.sdk import Client, RemoteError
 from rmb_peer.sdk.errors import ServiceError
 from rmb_peer.sdk.payloads import Payload
 from tests.http.proxy.proxied import Events, background, response
 from tests.http.proxy.proxied import setup as setup
 from tests.support.browser import browser, needs_chromium
+from tests.support.certificates import issue
 from tests.support.scripted_http import OK, rejecting_server, sends
 from tests.support.shared_network import shared_network
 from tests.support.waiting import NEVER_S, PATIENCE_S, until
@@ -131,6 +134,40 @@ async def test_an_early_response_arrives_although_the_service_closes_at_once(set
         assert (await reader.readline()).startswith(b"HTTP/1.1 401")
         await reader.readuntil(b"\r\n\r\nno")
         writer.transport.abort()
+
+
+async def test_with_tls_an_early_response_that_is_lost_is_named_as_a_cause(setup, tmp_path):
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(*issue(1).write(tmp_path))
+
+    async def close(reader, writer):
+        await reader.readline()
+        writer.transport.abort()
+
+    server = await setup.stack.enter_async_context(await asyncio.start_server(close, "127.0.0.1", 0, ssl=tls))
+    pin = pin_of_certificate(ssl.PEM_cert_to_DER_cert(issue(1).certificate.decode()))
+    await start(setup, f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}", pins=[pin])
+    reader, writer = await raw(setup, "PUT", "Content-Length: 1000000000\r\n\r\n")
+    writer.write(DATA)
+    assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 502")
+    assert b"a response that rejects an upload" in await reader.readline()
+    writer.transport.abort()
+
+
+@pytest.mark.parametrize("limited_by", [None, "serve", "proxy"])
+async def test_a_stream_may_be_quiet_unless_pauses_are_limited(setup, limited_by):
+    proxy = {"timeout_s": 2, "limits_pauses": limited_by == "proxy"}
+    await start(setup, timeout_s=2, limits_pauses=limited_by == "serve", proxy=proxy)
+
+    async def pause(reader, writer):
+        writer.write(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n")
+        await (reader.read() if limited_by else asyncio.sleep(3))  # the service's pace
+        writer.write(b"1\r\nb\r\n0\r\n\r\n")
+
+    setup.server.scripts = [pause, pause]
+    results = await asyncio.gather(setup.fetch(), setup.fetch("PUT", data=BytesIO(DATA)), return_exceptions=True)
+    for result in results:
+        assert isinstance(result, aiohttp.ClientPayloadError) if limited_by else result[2] == b"ab"
 
 
 @pytest.mark.parametrize("body", [None, DATA], ids=["download", "upload"])

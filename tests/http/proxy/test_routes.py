@@ -35,7 +35,7 @@ def test_a_url_names_site_command_and_target(host, target, expected):
         *(("localhost", f"/7/{command}/", 404) for command in ("system.local", "rmb.version", "a%00", "a;Path=")),
         ("lisbon.localhost", "/", 404),
         ("localhost", "http://other.test/7/x", 400),
-        ("localhost", "/7/x/é", 400),
+        ("é.7.localhost", "/", 400),
         ("a/b.7.localhost", "/", 400),
     ],
 )
@@ -130,3 +130,14 @@ def test_a_browser_gets_no_state_in_the_shared_origin():
     headers = dict(PATH_FORM.response_headers(received, True))
     assert list(headers) == ["Content-Security-Policy", "X-Content-Type-Options"]
     assert headers["Content-Security-Policy"].startswith("sandbox allow-downloads; default-src 'none'")
+
+
+def test_a_host_cookie_gets_a_second_name_that_is_valid_with_a_path():
+    cookie = (("Set-Cookie", "__Host-id=1; Secure; Path=/"),)
+    assert HOST_FORM.response_headers(cookie, False) == list(cookie)
+    assert [value for _, value in PATH_FORM.response_headers(cookie, False)[:2]] == [
+        f"{name}=1; Secure; Path={PATH_FORM.prefix}" for name in ("__Host-id", "__Secure-rmb-__Host-id")
+    ]
+    for sent in ("a=2; __Secure-rmb-__Host-id=1", "a=2; __Secure-rmb-__Host-id=1; __Host-id=1"):
+        assert PATH_FORM.request_headers((("Cookie", sent),), False) == (("Cookie", "a=2; __Host-id=1"),)
+        assert HOST_FORM.request_headers((("Cookie", sent),), False) == (("Cookie", sent),)
