@@ -5,6 +5,7 @@ Both may drop messages, because the ends of a connection retransmit.
 
 import asyncio
 import hmac
+import socket
 import struct
 from collections import Counter
 from collections.abc import Callable
@@ -36,6 +37,8 @@ ENTRIES_MAX, LIST_TTL_S = 256, 30
 
 _LENGTH = struct.Struct("!I")
 _MESSAGE_BYTES_MAX = FRAME_BYTES_MAX + 4096
+_SOCKET_BYTES = 4 * FRAME_BYTES_MAX
+"""The kernel's buffer. The default is smaller than a frame, which then takes two writes and a wake-up."""
 _KEY_BYTES, _BLOCK_S, _BOXES_MAX = 32, 5, 1024
 
 Receiver = Callable[[memoryview], None]
@@ -120,6 +123,8 @@ class SocketChannel(asyncio.BufferedProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
+        with suppress(OSError):
+            transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SOCKET_BYTES)
         if self._on_token is None:
             self.close()
 

@@ -124,12 +124,10 @@ def head_of(number: int, size: int) -> bytes:
 
 def varint_at(data: bytes | memoryview, at: int) -> tuple[int, int]:
     """Decode the varint at `at`. Return its value and end offset; the offset exceeds the data if it is malformed."""
-    value = 0
-    for shift in range(_VARINT_BYTES_MAX):
-        if at + shift >= len(data):
-            break
-        byte = data[at + shift]
-        value |= (byte & 0x7F) << (7 * shift)
+    value = shift = 0
+    for byte in data[at : at + _VARINT_BYTES_MAX]:
+        value |= (byte & 0x7F) << shift
+        shift += 7
         if byte < 0x80:
-            return value, at + shift + 1
+            return value, at + shift // 7
     return 0, len(data) + 1

@@ -4,11 +4,12 @@
     python -m tests.benchmarks.tcp_connections memory [--connections 1000] [--mib 5120]
     python -m tests.benchmarks.tcp_connections link ocean [--rounds 3]
 
-cost    processor time per GiB of a download, beside three nginx hops with TLS between them, in alternating rounds.
-        The client and the server are not counted. The relay has no TLS; payloads are encrypted end to end.
+cost    processor time per GiB of a download, in alternating rounds: through three nginx hops with TLS between them,
+        `ssh -L`, and rmb-peer as TCP, as HTTP, and as TCP through a relay with TLS. Payloads are always encrypted end
+        to end. The client and the server are not counted.
 memory  each process's peak (VmHWM) after an upload, and after many connections have each echoed 64 KiB at once.
-link    over an emulated link (needs root): a download beside plain TCP, each with its handshake, and the echo of one
-        byte, alone and beside a download.
+link    over an emulated link (needs root), with plain TCP, rmb-peer and `ssh -L`: a download including the opening of
+        its connection, and the echo of one byte, alone and beside a download.
 """
 
 import argparse
@@ -17,21 +18,18 @@ import json
 import os
 import re
 import socket
-import subprocess
 import threading
 import time
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from contextlib import AsyncExitStack, contextmanager, suppress
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
 from rmb_peer.runtime.open_files import raise_open_files
 from tests.benchmarks.machine import cpu_s, peak_resident_bytes
+from tests.benchmarks.tunnels import nginx_hops, rmb_peer, ssh_tunnel
 from tests.benchmarks.wan.profiles import parse_profile
-from tests.benchmarks.wan.sites import require, two_sites
-from tests.support.certificates import issue
-from tests.support.ports import server_port
-from tests.support.programs import Program, network, running
+from tests.benchmarks.wan.sites import two_sites
 
 BLOCK = os.urandom(2**18)
 DOWNLOAD_S = 15
@@ -75,71 +73,35 @@ def server(host):
 def download_s(address, size):
     began_s = time.monotonic()
     with socket.create_connection(address, 120) as client:
-        client.sendall(b"GET /%d HTTP/1.0\r\n\r\n" % size)
+        client.sendall(b"GET /%d HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n" % size)
         assert drain(client) > size
     return time.monotonic() - began_s
-
-
-@asynccontextmanager
-async def tunnel(folder, port):
-    """Yield the port of a tunnel to `port`, and its processes."""
-    async with AsyncExitStack() as stack:
-        net = await stack.enter_async_context(network(folder, (), ()))
-        (near, far), own_port = net.sites, server_port()
-        serve = Program("rmb_peer", "serve", "tcp", "--tcp", f"127.0.0.1:{port}", "-r", far.store.url)
-        forward = Program("rmb_peer", "forward", str(own_port), str(far.twin), "tcp", "-r", near.store.url)
-        for program, text in ((serve, "serving"), (forward, "listening")):
-            await stack.enter_async_context(running(program))
-            await program.event(text)
-        pids = {"forward": forward.pid, "near": near.gateway.pid, "relay": net.relay.pid, "far": far.gateway.pid}
-        pids["serve"] = serve.pid
-        for name, site in (("near Redis", near), ("far Redis", far)):
-            pids[name] = (await site.redis.info("server"))["process_id"]
-        yield own_port, pids
-
-
-@contextmanager
-def nginx_hops(folder, port):
-    """Yield the port of the first hop, and the one process that runs all three."""
-    ports, identity = [server_port() for _ in range(3)], issue(1)
-    (folder / "both.pem").write_bytes(identity.certificate + identity.key)
-    hops = zip(
-        (f"{ports[0]}", f"{ports[1]} ssl", f"{ports[2]} ssl"),
-        ("https", "https", "http"),
-        (*ports[1:], port),
-        strict=True,
-    )
-    servers = "".join(
-        f"server {{ listen 127.0.0.1:{own}; location / {{ proxy_pass {scheme}://127.0.0.1:{to}; }} }}"
-        for own, scheme, to in hops
-    )
-    temporary = "".join(f"{kind}_temp_path tmp;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
-    (folder / "conf").write_text(
-        "daemon off; master_process off; pid pid; error_log stderr; events {} http { access_log off; "
-        f"proxy_max_temp_file_size 0; ssl_certificate both.pem; ssl_certificate_key both.pem; {temporary} {servers} }}"
-    )
-    with subprocess.Popen(["nginx", "-p", folder, "-c", "conf"]) as nginx:
-        try:
-            require("nginx", (folder / "pid").exists)
-            yield ports[0], {"nginx": nginx.pid}
-        finally:
-            nginx.kill()
 
 
 async def cost(folder, flags):
     async def used_s(port, pids):
         before = {name: cpu_s(pid) for name, pid in pids.items()}
-        await asyncio.to_thread(download_s, ("127.0.0.1", port), flags.mib * 2**20)
-        return {name: (cpu_s(pid) - before[name]) * 1024 / flags.mib for name, pid in pids.items()}
+        took_s = await asyncio.to_thread(download_s, ("127.0.0.1", port), flags.mib * 2**20)
+        return took_s, {name: (cpu_s(pid) - before[name]) * 1024 / flags.mib for name, pid in pids.items()}
 
-    with server("127.0.0.1") as port, nginx_hops(folder, port) as hops:
-        async with tunnel(folder, port) as ours:
-            rounds = [(await used_s(*ours), (await used_s(*hops))["nginx"]) for _ in range(flags.rounds)]
-    return {
-        "s_per_gib": {name: round(median(own[name] for own, _ in rounds), 2) for name in ours[1]},
-        "nginx_s_per_gib": round(median(other for _, other in rounds), 2),
-        "ratios": sorted(round(sum(own.values()) / other, 2) for own, other in rounds),
-    }
+    def summary(name):
+        totals = [(sum(one[name][1].values()), sum(one["nginx"][1].values())) for one in rounds]
+        return {
+            "s_per_gib": round(median(own for own, _ in totals), 1),
+            "times_nginx": sorted(round(own / other, 2) for own, other in totals),
+            "mib_per_s": round(flags.mib / median(one[name][0] for one in rounds)),
+            "processes": {part: round(median(one[name][1][part] for one in rounds), 1) for part in ways[name][1]},
+        }
+
+    async with AsyncExitStack() as stack:
+        port = stack.enter_context(server("127.0.0.1"))
+        ways = {"nginx": stack.enter_context(nginx_hops(folder, port))}
+        ways["ssh"] = stack.enter_context(ssh_tunnel(folder, "127.0.0.1", port))
+        for name in ("tcp", "http", "tcp+tls"):
+            ours = rmb_peer(folder / name, port, http=name == "http", tls="tls" in name)
+            ways[name] = await stack.enter_async_context(ours)
+        rounds = [{name: await used_s(*way) for name, way in ways.items()} for _ in range(flags.rounds)]
+    return {name: summary(name) for name in ways}
 
 
 async def memory(folder, flags):
@@ -157,7 +119,7 @@ async def memory(folder, flags):
 
     raise_open_files()
     with server("127.0.0.1") as port:
-        async with tunnel(folder, port) as (own_port, pids):
+        async with rmb_peer(folder / "tcp", port) as (own_port, pids):
             await asyncio.to_thread(upload)
             ends = [await asyncio.open_connection("127.0.0.1", own_port) for _ in range(flags.connections)]
             for data in (b"x", BLOCK[: 2**16]):
@@ -167,40 +129,49 @@ async def memory(folder, flags):
             return {"peak_mib": {name: round(peak_resident_bytes(pid) / 2**20) for name, pid in pids.items()}}
 
 
-def link(folder, flags):
-    def echo_ms(count):
-        times_s = []
-        for _ in range(count):
-            began_s = time.monotonic()
-            session.sendall(b"x")
-            assert session.recv(1) == b"x"
-            times_s.append(time.monotonic() - began_s)
-        return round(1000 * median(times_s), 1)
+def echo_ms(session, count):
+    times_s = []
+    for _ in range(count):
+        began_s = time.monotonic()
+        session.sendall(b"x")
+        assert session.recv(1) == b"x"
+        times_s.append(time.monotonic() - began_s)
+    return round(1000 * median(times_s), 1)
 
-    size, ours = int(DOWNLOAD_S * flags.link.bytes_per_s), ("127.0.0.1", 7001)
-    with two_sites(folder, flags.link, 120) as sites:
-        sites.start_gateways()
-        with server(_entered(sites.a)) as port:
-            theirs, config = (sites.a.address, port), ("--config", "gateway.toml")
-            sites.a.start("serve", "rmb-peer", "serve", "tcp", "--tcp", f"{sites.a.address}:{port}", *config)
-            sites.b.start("forward", "rmb-peer", "forward", ours[1], sites.a.twin, "tcp", *config)
-            sites.b.wait_for_port(ours[1])
-            download_s(ours, 1)
-            sites.slow_down()
-            ratios = sorted(round(download_s(ours, size) / download_s(theirs, size), 2) for _ in range(flags.rounds))
-            with socket.create_connection(ours, 120) as session:
-                figures = {"download_ratios": ratios, "echo_ms": echo_ms(11)}
-                beside = threading.Thread(target=download_s, args=(ours, size))
-                beside.start()
-                time.sleep(DOWNLOAD_S / 3)
-                figures["echo_beside_download_ms"] = echo_ms(7)
-                beside.join()
+
+def echoes(address, size):
+    with socket.create_connection(address, 120) as session:
+        figures = {"echo_ms": echo_ms(session, 21)}
+        beside = threading.Thread(target=download_s, args=(address, size))
+        beside.start()
+        time.sleep(DOWNLOAD_S / 3)
+        figures["echo_beside_download_ms"] = echo_ms(session, 7)
+        beside.join()
     return figures
 
 
-def _entered(site):
-    site.enter()
-    return site.address
+def link(folder, flags):
+    size, config = int(DOWNLOAD_S * flags.link.bytes_per_s), ("--config", "gateway.toml")
+    with two_sites(folder, flags.link, 120) as sites:
+        sites.slow_down()  # first: for ten seconds, the kernel would size its window by the fast link's round trip
+        sites.start_gateways()
+        a, b = sites
+        a.enter()
+        with server(a.address) as port, ssh_tunnel(folder, a.address, port, b.enter) as (ssh_port, _):
+            ways = {"plain": (a.address, port), "rmb-peer": ("127.0.0.1", 7001), "ssh": ("127.0.0.1", ssh_port)}
+            a.start("serve", "rmb-peer", "serve", "tcp", "--tcp", f"{a.address}:{port}", *config)
+            b.start("forward", "rmb-peer", "forward", 7001, a.twin, "tcp", *config)
+            b.wait_for_port(7001)
+            download_s(ways["rmb-peer"], 1)
+            rounds = [{name: download_s(way, size) for name, way in ways.items()} for _ in range(flags.rounds)]
+            return {
+                name: {
+                    "download_s": round(median(one[name] for one in rounds), 1),
+                    "times_plain": [round(one[name] / one["plain"], 2) for one in rounds],
+                    **echoes(way, size),
+                }
+                for name, way in ways.items()
+            }
 
 
 def main():

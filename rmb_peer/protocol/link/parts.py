@@ -26,6 +26,9 @@ PART_BYTES = 128 * 1024
 Sending this much takes 10 ms at 100 Mbit/s, and under a millisecond per process on loopback.
 """
 
+UNORDERED_PART_BYTES_MAX = 256 * 1024
+"""Size up to which a part of an unordered envelope follows the socket's capacity. A connection's frame fits whole."""
+
 UNORDERED_BYTES_MIN = 16 * 1024
 """Size above which an unordered envelope is sent in parts. Sending this much takes half a second at 250 kbit/s."""
 
@@ -84,11 +87,9 @@ class PartQueue(Generic[Entry]):
         unordered = len(data) > UNORDERED_BYTES_MIN and self._is_unordered is not None and self._is_unordered(data)
         if not (unordered or self._waiting or len(data) > PART_BYTES):
             return False
-        conversation = self._conversation(data)
-        if len(data) <= self._whole_bytes_max(unordered=unordered) and conversation not in self._held:
+        if len(data) <= self._whole_bytes_max(unordered=unordered) and self._conversation(data) not in self._held:
             return False
-        if unordered:
-            conversation = _UNORDERED
+        conversation = _UNORDERED if unordered else self._conversation(data)
         self._puts += 1
         self._waiting.append((entry, data, (last, self._puts), conversation))
         self._held[conversation] = self._held.get(conversation, 0) + 1
@@ -120,7 +121,7 @@ class PartQueue(Generic[Entry]):
         Return empty bytes if only the final fragment is left; `released` returns that one.
         """
         data, begin = self._waiting[0][1], self._sent_bytes
-        part_bytes = PART_BYTES if bytes_max is None else min(bytes_max, PART_BYTES)
+        part_bytes = PART_BYTES if bytes_max is None else min(bytes_max, UNORDERED_PART_BYTES_MAX)
         if len(data) - begin <= part_bytes:
             return b""
         self._sent_bytes += part_bytes

@@ -43,6 +43,8 @@ class _Held(NamedTuple):
     entry: str
     part: StreamPart
     after: Position
+    size_bytes: int
+    """At least the serialised size. Asking the part for it would copy the payload."""
 
 
 class Sending:
@@ -102,7 +104,7 @@ class Sending:
             self.abort(*problem)
         else:
             self._added = Position(added.parts + 1, added.bytes + len(payload), order, checksum)
-            self._held.append(_Held(entry, part, self._added))
+            self._held.append(_Held(entry, part, self._added, len(payload) + _other_bytes(part)))
             self._has_last = not part.more
             self._release()
 
@@ -192,7 +194,7 @@ class Sending:
         for held in islice(self._held, self._sent - self.acknowledged.parts, None):
             if total_bytes >= bytes_max:
                 break
-            size_bytes = held.part.ByteSize()
+            size_bytes = held.size_bytes
             if not frames or frame_bytes + size_bytes > FRAME_BYTES:
                 frames.append(self._probe())
                 frame_bytes = 0
@@ -208,3 +210,8 @@ class Sending:
         frame = StreamFrame()
         frame.parts.first, frame.parts.round = self._sent, self._round
         return frame
+
+
+def _other_bytes(part: StreamPart) -> int:
+    """Return an upper bound on the serialised size of a part without its payload."""
+    return 32 + 4 * (len(part.schema) + len(part.traceparent) + len(part.error.text))
