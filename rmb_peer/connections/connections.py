@@ -173,7 +173,7 @@ class Connections:
         del self._open[end.key]
         peer.connections -= 1
         if not peer.connections:
-            del self._peers[end.twin]
+            self._peers.pop(end.twin).budget.close()
 
     def _register_all(self) -> None:
         for opening in self._opening.values():

@@ -40,6 +40,7 @@ Its program may yet register it: the gateway has restarted, or the frame was fas
 
 _DENIED = NotAllowed.code, "the caller is no longer allowed to call this command"
 _UNKNOWN = 502, "the other site no longer has this connection: its program has stopped, or has reset it"
+_GIVEN_UP = 499, "the caller has stopped waiting for the connection"
 _STOPPED = 502, "the program at the other site has stopped"
 _SIDES = {bytes([side]): side for side in Side}
 
@@ -70,6 +71,8 @@ class Switch:
         self._entries: dict[Key, _Entry] = {}
         self._unsent = InFlightLimit(UNSENT_MAX, UNSENT_BYTES_MAX)
         self._unknown_since_s: Lru[Key, float] = Lru(UNKNOWN_MAX)
+        self._given_up: Lru[Key, bool] = Lru(UNKNOWN_MAX)
+        """The offers that programs have withdrawn before a response. The service may have accepted them."""
         endpoint.gate.exclusions.listeners.append(self._review_twin)
         if endpoint.guests is not None:
             endpoint.guests.listeners.append(self._review_twin)
@@ -110,6 +113,8 @@ class Switch:
         kind, end, frame = parse_message(message)
         if kind is not Kind.FRAME:
             self._entries.pop(end.key, None)
+            if not end.twin:
+                self._given_up.put(end.key, True)
             return
         self._unknown_since_s.drop(end.key)
         entry = self._entries[end.key] = _Entry(end, program, send, time.monotonic())
@@ -142,7 +147,10 @@ class Switch:
 
     def _reset_if_gone(self, end: End) -> None:
         now_s = time.monotonic()
-        if (since_s := self._unknown_since_s.get(end.key)) is None:
+        if self._given_up.get(end.key):
+            self._given_up.drop(end.key)
+            self._send(end, reset_frame(*_GIVEN_UP))
+        elif (since_s := self._unknown_since_s.get(end.key)) is None:
             self._unknown_since_s.put(end.key, now_s)
         elif now_s - since_s >= REGISTER_S:
             self._unknown_since_s.drop(end.key)

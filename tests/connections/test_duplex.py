@@ -115,6 +115,17 @@ def test_a_sender_that_ignores_the_window_is_reset(monkeypatch):
     assert end.error == OVERRUN
 
 
+@pytest.mark.parametrize("greedy", [1, 3])
+def test_peers_that_ignore_their_windows_leave_another_its_share(greedy):
+    total = Usage()
+    honest, *others = (PeerBudget(total) for _ in range(1 + greedy))
+    for other in others:
+        other.add(unread=40 * 2**20)
+    assert honest.window_bytes(0) >= 2 * 2**20
+    honest.add(unread=honest.window_bytes(0))
+    assert [one.is_overrun for one in (honest, *others)] == [False, *[greedy > 1] * greedy]
+
+
 def test_reports_of_gaps_cause_one_retransmission_at_a_time():
     end = Duplex(PeerBudget(Usage()), 1, 0)
     end.write(b"x", 0)

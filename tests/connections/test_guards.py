@@ -87,6 +87,15 @@ async def test_an_unknown_connection_is_reset_only_after_its_program_had_time_to
     assert [is_reset(frame) for frame in await until(lambda: caller.frames)] == [True]
 
 
+async def test_an_offer_that_its_program_has_given_up_is_reset_at_once(ends, monkeypatch):
+    caller, service = ends
+    monkeypatch.setattr(switch, "REGISTER_S", NEVER_S)
+    for kind in (Kind.FRAME, Kind.FORGET):
+        caller.switch.from_program(caller, print, memoryview(message_head(kind, End(Side.CALLER, ID))))
+    service.send()
+    assert [is_reset(frame) for frame in await until(lambda: service.frames)] == [True]
+
+
 def test_a_socket_gets_memory_only_for_the_token_until_that_has_arrived():
     channel, message = SocketChannel(ID, lambda: print, Counter()), b"\0\0\0\x10" + ID
     for at, byte in enumerate(message):

@@ -13,21 +13,32 @@ class Usage:
     Attributes:
         unacknowledged: sent, and kept for retransmission.
         unread: received, and not yet read by the program.
+        peers: the number of budgets that share it.
     """
 
     def __init__(self) -> None:
-        self.unacknowledged = self.unread = 0
+        self.unacknowledged = self.unread = self.peers = 0
 
 
 class PeerBudget:
     """The share of the connections to one twin.
 
-    A peer that holds nothing always gets a little, so that others cannot stop it by using up the total.
+    Others cannot stop a peer by using up the total: it can always send a little, and receive an equal share of half
+    the total. Call `close` after its last connection.
     """
 
     def __init__(self, total: Usage) -> None:
         self.path = PathEstimate(limits.PATH_BYTES_MIN, limits.PATH_BYTES_MAX)
         self._own, self._total = Usage(), total
+        total.peers += 1
+
+    def close(self) -> None:
+        """Leave this peer's share to the others."""
+        self._total.peers -= 1
+
+    @property
+    def _share_bytes(self) -> int:
+        return max(limits.PATH_BYTES_MIN, limits.TOTAL_BYTES // (2 * self._total.peers))
 
     def add(self, *, unacknowledged: int = 0, unread: int = 0) -> None:
         """Account for more bytes, or fewer if a number is negative."""
@@ -56,9 +67,10 @@ class PeerBudget:
     def is_overrun(self) -> bool:
         """Whether far more is unread than the windows allow."""
         own, total = self._own.unread // limits.OVERRUN, self._total.unread // limits.OVERRUN
-        return own > limits.PEER_BYTES or (total > limits.TOTAL_BYTES and own > limits.PATH_BYTES_MIN)
+        return own > limits.PEER_BYTES or (total > limits.TOTAL_BYTES and own > self._share_bytes)
 
     def window_bytes(self, unread_bytes: int) -> int:
         """Return how much a connection may have unread: half of what the others leave. It has `unread_bytes` now."""
-        free_bytes = min(limits.PEER_BYTES - self._own.unread, limits.TOTAL_BYTES - self._total.unread)
+        own = self._own.unread
+        free_bytes = min(limits.PEER_BYTES - own, max(limits.TOTAL_BYTES - self._total.unread, self._share_bytes - own))
         return max(limits.WINDOW_BYTES_MIN, (free_bytes + unread_bytes) // 2)

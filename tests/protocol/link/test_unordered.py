@@ -61,6 +61,14 @@ def test_later_envelopes_pass_while_the_socket_is_full() -> None:
     assert wire.came == [*later, large]
 
 
+@pytest.mark.parametrize(("size", "frames"), [(250_500, 1), (600_000, 3)])
+def test_a_part_grows_with_the_capacity_up_to_a_frame(size: int, frames: int) -> None:
+    wire = Wire()
+    wire.capacity = 4_000_000
+    wire.put(envelope(0, size, unordered=True))
+    assert len(list(iter(wire.sender.take_frame, None))) == frames
+
+
 def test_an_ordered_envelope_neither_waits_for_room_nor_is_overtaken() -> None:
     wire = Wire()
     wire.capacity = 0
