@@ -10,9 +10,11 @@ from types import SimpleNamespace
 import pytest
 import pytest_asyncio
 
+from rmb_peer.connections.channels import DROPPED
 from rmb_peer.queues import keys
 from tests.benchmarks.failover import all_connected
 from tests.connections.test_tcp import Setup, is_reset
+from tests.connections.test_tcp import channel as channel
 from tests.faults.clock import Clock
 from tests.support.ports import server_port
 from tests.support.programs import GatewayProgram, Network, Program, RelayProgram, new_secret, running, site
@@ -158,6 +160,18 @@ async def test_it_survives_full_redis_servers_and_a_new_one_is_rejected_with_a_r
         for place in world.net.sites:
             await place.redis.config_set("maxmemory", 0)
     await setup.pair()
+
+
+@pytest.mark.parametrize("channel", ["lists"], indirect=True)
+async def test_on_the_lists_it_continues_when_redis_has_room_again(setup, channel):
+    await setup.serve()
+    await setup.forward()
+    async with transfer(setup):
+        await setup.far.redis.config_set("maxmemory", 1)
+        try:
+            await until(lambda: re.search(f'"{DROPPED}"}} [1-9]', "".join(setup.service.metrics())))
+        finally:
+            await setup.far.redis.config_set("maxmemory", 0)
 
 
 async def test_it_survives_a_takeover_by_a_standby(world, setup):

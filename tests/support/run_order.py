@@ -26,6 +26,7 @@ SLOW_FIRST = (
     "integration/combinations",
     "integration/test_end_to_end.py",
     "integration",
+    "connections",
     "commands/test_every_command.py",
     "commands/test_operator.py",
     "commands/test_run.py",
