@@ -74,6 +74,8 @@ class Connection:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = math.inf
         self._is_closed = False
+        self.last_message: tuple[bytes, bytes] | None = None
+        """Once it is complete: what lets a gateway repeat the final acknowledgement."""
         self._flush()
 
     @property
@@ -166,6 +168,8 @@ class Connection:
         """Make the end known to a gateway that has just been reached."""
         if not self._ended.is_set():
             self._send(self._head, b"")
+        elif self.last_message is not None:
+            self._send(*self.last_message)
 
     def on_frame(self, data: bytes) -> None:
         """Apply a frame of the other end, or a reset by the own gateway."""
@@ -228,7 +232,10 @@ class Connection:
         error = self._core.error
         if tell and error is not None:
             self._send(self._head, reset_frame(*error))
-        self._send(message_head(Kind.FORGET, self.end), b"")
+        head = message_head(Kind.FORGET, self.end)
+        if error is None:
+            self.last_message = head, self._core.final_ack().SerializeToString()
+        self._send(*self.last_message or (head, b""))
         self._counts["completed" if error is None else "reset"] += 1
         self._counts["part resent"] += self._core.retransmitted
         if self._timer is not None:

@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
@@ -27,6 +27,8 @@ NOT_SUPPORTED = 501
 _NO_GATEWAY = "gateway does not carry connections: it is not running, or is of an earlier release. Start or upgrade it"
 _PROGRAMS = {"tcp": "forward", "http": "proxy"}
 _EARLY_BYTES_MAX = 2 * frames.FRAME_BYTES_MAX
+_COMPLETED_MAX = 1024
+"""Number of the latest complete connections that a new gateway is told of."""
 
 
 @dataclass(slots=True)
@@ -52,6 +54,7 @@ class Connections:
         self._opening: dict[Key, Opening] = {}
         self._peers: dict[int, Peer] = {}
         self._usage = Usage()
+        self._last_messages: deque[tuple[bytes, bytes]] = deque(maxlen=_COMPLETED_MAX)
 
     async def __aenter__(self) -> Self:
         self._task = asyncio.create_task(self._link.run())
@@ -170,7 +173,8 @@ class Connections:
         return self._open[end.key]
 
     def _remove(self, end: End, peer: Peer) -> None:
-        del self._open[end.key]
+        if (message := self._open.pop(end.key).last_message) is not None:
+            self._last_messages.append(message)
         peer.connections -= 1
         if not peer.connections:
             self._peers.pop(end.twin).budget.close()
@@ -180,6 +184,8 @@ class Connections:
             self._link.send(frames.message_head(Kind.FRAME, opening.end), b"")
         for connection in self._open.values():
             connection.register()
+        for message in self._last_messages:
+            self._link.send(*message)
 
     def _on_message(self, message: memoryview) -> None:
         kind, end, frame = frames.parse_message(message)

@@ -11,6 +11,7 @@ from rmb_peer.connections.core.frames import (
     Key,
     Kind,
     Side,
+    has_parts,
     is_reset,
     key_of,
     message_head,
@@ -37,6 +38,9 @@ REGISTER_S, UNKNOWN_MAX = 10.0, 16_384
 
 Its program may yet register it: the gateway has restarted, or the frame was faster than a Redis list.
 """
+
+COMPLETED_MAX = 16_384
+"""Number of the latest complete connections whose final acknowledgement is repeated if the other end asks."""
 
 _DENIED = NotAllowed.code, "the caller is no longer allowed to call this command"
 _UNKNOWN = 502, "the other site no longer has this connection: its program has stopped, or has reset it"
@@ -73,6 +77,7 @@ class Switch:
         self._unknown_since_s: Lru[Key, float] = Lru(UNKNOWN_MAX)
         self._given_up: Lru[Key, bool] = Lru(UNKNOWN_MAX)
         """The offers that programs have withdrawn before a response. The service may have accepted them."""
+        self._final_acks: Lru[tuple[Key, int], bytes] = Lru(COMPLETED_MAX)
         endpoint.gate.exclusions.listeners.append(self._review_twin)
         if endpoint.guests is not None:
             endpoint.guests.listeners.append(self._review_twin)
@@ -115,6 +120,9 @@ class Switch:
             self._entries.pop(end.key, None)
             if not end.twin:
                 self._given_up.put(end.key, True)
+            if frame:
+                self._final_acks.put((end.key, end.twin), bytes(frame))
+                self._outsiders.await_from(end.twin, SILENCE_S)
             return
         self._unknown_since_s.drop(end.key)
         entry = self._entries[end.key] = _Entry(end, program, send, time.monotonic())
@@ -141,8 +149,12 @@ class Switch:
                 self.counts["frame received"] += 1
             return True
         self.counts["frame of no connection"] += 1
-        if not (is_reset(frame) or self._outsiders.is_unwanted(source.twin)):
+        if is_reset(frame) or self._outsiders.is_unwanted(source.twin):
+            return True
+        if (ack := self._final_acks.get((end.key, end.twin))) is None:
             self._reset_if_gone(end._replace(uid=uid))
+        elif has_parts(frame):  # otherwise two gateways could answer each other for ever
+            self._send(end._replace(uid=uid), ack)
         return True
 
     def _reset_if_gone(self, end: End) -> None:

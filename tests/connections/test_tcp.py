@@ -14,6 +14,7 @@ import pytest_asyncio
 
 from rmb_peer.cli import main
 from rmb_peer.connections import gateway_link
+from rmb_peer.connections.core.frames import Kind, Side, parse_message
 from rmb_peer.connections.forwarder import Forwarder, Target
 from rmb_peer.connections.tcp_service import TcpService
 from rmb_peer.monitoring.request_counts import RequestCounts
@@ -200,6 +201,37 @@ async def test_a_transfer_survives_a_kill(setup, victim):
     await program.start()
     received = await asyncio.wait_for(asyncio.gather(client[0].read(), server[0].read()), 3 * PATIENCE_S)
     assert [received[0] == DATA * 9, received[1] == DATA * 10] == [True, True]
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+async def test_a_lost_final_acknowledgement_is_repeated(setup, monkeypatch, is_killed):
+    """The caller's end completes, but its frames are lost; with `is_killed`, also all that its gateway knew."""
+
+    def send_unless_lost(link, head, frame):
+        _, end, _ = parse_message(memoryview(head))
+        if not (is_lost and end.side is Side.CALLER and (is_killed or head[0] == Kind.FRAME)):
+            send(link, head, frame)
+
+    def outcomes():
+        return [line for line in setup.service.metrics() if '"completed"' in line or '"reset"' in line]
+
+    send, is_lost = gateway_link.GatewayLink.send, False
+    monkeypatch.setattr(gateway_link.GatewayLink, "send", send_unless_lost)
+    await setup.serve()
+    await setup.forward()
+    client, server = await setup.pair()
+    client[1].write_eof()
+    assert await server[0].read() == b""
+    is_lost = True
+    server[1].write(b"last")
+    server[1].write_eof()
+    assert await client[0].read() == b"last"
+    await until(lambda: "rmb_connections 0" in setup.forwarder.metrics())
+    is_lost = False
+    if is_killed:
+        await setup.near.gateway.kill()
+        await setup.near.gateway.start()
+    assert await until(outcomes) == ['rmb_connection_events_total{event="completed"} 1']
 
 
 @pytest.mark.parametrize("victim", ["serve", "forward"])

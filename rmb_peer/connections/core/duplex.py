@@ -6,7 +6,7 @@ from collections import deque
 from rmb_peer.connections.core import limits
 from rmb_peer.connections.core.budget import PeerBudget
 from rmb_peer.protocol.path_estimate import Transfer
-from rmb_peer.protocol.pb.stream_pb2 import ConnectionFrame, StreamPart, StreamParts
+from rmb_peer.protocol.pb.stream_pb2 import ConnectionFrame, StreamAck, StreamPart, StreamParts
 from rmb_peer.streaming.core.limits import PROBE_S_MAX, TEXT_CHARS_MAX, WINDOW_BYTES, WINDOW_PARTS
 from rmb_peer.streaming.core.receiving import Receiving
 from rmb_peer.streaming.core.sending import Saved, Sending
@@ -228,6 +228,10 @@ class Duplex:
             return None
         self._own_window = number, end = number + 1, self._read_bytes + window_bytes
         return ConnectionFrame(ack=None if due is None else due.ack, window_end=end, window_number=number)
+
+    def final_ack(self) -> ConnectionFrame:
+        """Return a frame that confirms all that has arrived."""
+        return ConnectionFrame(ack=StreamAck(stored=self._receiving.stored, timeout_s=limits.SILENCE_S))
 
     def fail(self, code: int, text: str) -> None:
         """End both directions, unless they have ended."""

@@ -21,6 +21,7 @@ FRAME_BYTES_MAX = 256 * 1024
 
 parse_frame = BoundedParser(ConnectionFrame, fields_max=16_384).parse
 _RESET_TAG = ConnectionFrame(reset={}).SerializeToString()[:1]
+_PARTS_TAG = ConnectionFrame(parts={}).SerializeToString()[:1]
 _MESSAGE = struct.Struct(f"!BB{ID_BYTES}sIHH")
 
 
@@ -70,7 +71,7 @@ class Kind(IntEnum):
     FRAME = 1
     """A frame from or for the other end. From a program it also registers the end, and may then be empty."""
     FORGET = 2
-    """From a program: the end is closed."""
+    """From a program: the end is closed. If it was complete, the frame is its final acknowledgement."""
     RESET = 3
     """From the gateway: a frame with its own reason for ending the connection."""
 
@@ -104,6 +105,11 @@ def reset_frame(code: int, text: str) -> bytes:
 def is_reset(frame: bytes | memoryview) -> bool:
     """Return whether a frame is a reset, without parsing it."""
     return frame[:1] == _RESET_TAG
+
+
+def has_parts(frame: bytes | memoryview) -> bool:
+    """Return whether a frame asks for an acknowledgement, without parsing it."""
+    return frame[:1] == _PARTS_TAG
 
 
 def encode_opening(id_: bytes, protocol: str) -> bytes:
