@@ -39,6 +39,7 @@ async def rmb_peer(folder, port, *, http=False, tls=False):
             await program.event(text)
         pids = {words[0]: entry.pid, "near": near.gateway.pid, "relay": relay.pid, "far": far.gateway.pid}
         pids["serve"] = serve.pid
+        pids["relay Redis"] = children(relay.pid)[0]
         for name, place in (("near Redis", near), ("far Redis", far)):
             pids[name] = (await place.redis.info("server"))["process_id"]
         yield own_port, pids
