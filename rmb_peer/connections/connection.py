@@ -171,7 +171,7 @@ class Connection:
         elif self.last_message is not None:
             self._send(*self.last_message)
 
-    def on_frame(self, data: bytes) -> None:
+    def on_frame(self, data: bytes | memoryview) -> None:
         """Apply a frame of the other end, or a reset by the own gateway."""
         if self._ended.is_set():
             return

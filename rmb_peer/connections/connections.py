@@ -191,7 +191,7 @@ class Connections:
         kind, end, frame = frames.parse_message(message)
         if (connection := self._open.get(end.key)) is not None:
             if kind is Kind.RESET or end.twin == connection.end.twin:
-                connection.on_frame(bytes(frame))
+                connection.on_frame(frame)
         elif (opening := self._opening.get(end.key)) is not None and opening.early_bytes < _EARLY_BYTES_MAX:
             opening.early.append((end.twin, bytes(frame)))
             opening.early_bytes += max(len(frame), 1024)

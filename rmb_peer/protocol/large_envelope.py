@@ -19,7 +19,7 @@ from rmb_peer.protocol.errors import (
     InvalidSignature,
     MessageExpired,
 )
-from rmb_peer.protocol.large_fields import cut, head_of
+from rmb_peer.protocol.large_fields import CUT_BYTES_MIN, cut, head_of
 from rmb_peer.protocol.lifetime import stamp_envelope
 from rmb_peer.protocol.signatures import Signer, verify
 
@@ -42,7 +42,7 @@ def for_routing(data: bytes) -> Envelope:
     Raises:
         InvalidPayloadData: the bytes are not a valid envelope.
     """
-    pieces = cut(data, PAYLOAD_FIELDS) if len(data) > LARGE_BYTES else None
+    pieces = cut(data, PAYLOAD_FIELDS) if len(data) > CUT_BYTES_MIN else None
     if pieces is None:
         return parse_envelope(data)
     light = parse_envelope(pieces.rest)

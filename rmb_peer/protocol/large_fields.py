@@ -14,6 +14,9 @@ from google.protobuf.message import DecodeError
 
 from rmb_peer.protocol.leb128 import unsigned
 
+CUT_BYTES_MIN = 64 * 1024
+"""Size above which it is cheaper to `cut` a field out of a message, or to append it, than to let protobuf copy it."""
+
 FIELDS_MAX = 64
 """Maximum number of top-level protobuf fields that are scanned in search of a message's large field.
 

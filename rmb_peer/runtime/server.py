@@ -63,8 +63,9 @@ def run_until_signalled(
 
 
 def run_tuned(main: Coroutine[None, None, None]) -> None:
-    """Run `main` in the fastest event loop, with rare garbage collections. It must handle signals itself."""
+    """Run `main` in the fastest event loop, tuned as for a server. It must handle signals itself."""
     with asyncio.Runner(loop_factory=event_loop_factory()) as runner:
+        reuse_memory()
         collect_seldom()
         runner.run(main)
 

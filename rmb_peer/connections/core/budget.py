@@ -3,7 +3,7 @@
 from rmb_peer.connections.core import limits
 from rmb_peer.protocol.path_estimate import PathEstimate
 
-_SLACK_S = 4 * limits.ACK_DELAY_S
+_SLACK_S = 3 * limits.ACK_DELAY_S
 """Added to the window's duration, because on a short path the delays in the programs exceed the round trip."""
 
 

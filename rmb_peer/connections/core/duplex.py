@@ -33,6 +33,8 @@ class Duplex:
         self._sending = Sending(Saved(timeout_s=limits.SILENCE_S), first_round, now_s)
         self._receiving = Receiving(0, 0, now_s)
         self._written_parts = self._written_bytes = 0
+        self._payloads: dict[int, bytes] = {}
+        """The unacknowledged parts, by their numbers."""
         self._wrote_end = self._has_end = False
         self._transfers: deque[tuple[int, float, Transfer]] = deque()
         """For each part on the path: the number of parts up to it, and when it counts as lost."""
@@ -89,7 +91,7 @@ class Duplex:
 
     def write(self, data: bytes, now_s: float) -> None:
         """Add at most `room_bytes`."""
-        self._add(StreamPart(payload=data, more=True))
+        self._add(data)
         self._written_bytes += len(data)
         path = self._budget.path
         lost_s = now_s + path.timeout_s(len(data), 2 * PROBE_S_MAX)
@@ -100,11 +102,12 @@ class Duplex:
         """Half-close: nothing more is written."""
         if not self._wrote_end:
             self._wrote_end = True
-            self._add(StreamPart())
+            self._add(b"")
 
-    def _add(self, part: StreamPart) -> None:
+    def _add(self, data: bytes) -> None:
+        self._payloads[self._written_parts] = data
         self._written_parts += 1
-        self._sending.add("", (self._written_parts, 0), part, None)
+        self._sending.add("", (self._written_parts, 0), StreamPart(more=bool(data)), None, kept_bytes=len(data))
 
     def read(self, now_s: float) -> bytes:
         """Return the oldest unread part; empty if there is none."""
@@ -137,15 +140,17 @@ class Duplex:
         if ack.stored > self._written_parts or ack.closed or ack.timeout_s < limits.SILENCE_S:
             self.fail(*BROKEN)
             return
-        before_bytes, retransmitted = sending.acknowledged.bytes, sending.retransmitted
+        before, retransmitted = sending.acknowledged, sending.retransmitted
         if now_s - self._resent_s < limits.REORDER_S / 2:  # each report costs a window, and a true one comes again
             ack.ClearField("gap_round")
         sending.on_ack(ack, now_s)
-        if sending.acknowledged.bytes > before_bytes:
+        for number in range(before.parts, sending.acknowledged.parts):
+            del self._payloads[number]
+        if sending.acknowledged.bytes > before.bytes:
             self._busy_s = now_s
         sending.take_finished_entries()
         sending.grant(WINDOW_BYTES)
-        self._budget.add(unacknowledged=before_bytes - sending.acknowledged.bytes)
+        self._budget.add(unacknowledged=before.bytes - sending.acknowledged.bytes)
         while self._transfers and self._transfers[0][0] <= sending.acknowledged.parts:
             self._budget.path.finish(self._transfers.popleft()[2], now_s)
         if sending.credit.error is not None:
@@ -210,7 +215,7 @@ class Duplex:
             return []
         if self._transfers and now_s >= self._transfers[0][1]:
             self._abandon_transfers()
-        frames = [ConnectionFrame(parts=frame.parts) for frame in self._sending.frames(now_s, 2 * WINDOW_BYTES)]
+        frames = [self._with_payloads(frame.parts) for frame in self._sending.frames(now_s, 2 * WINDOW_BYTES)]
         has_small_frame = bool(frames) and self.unacknowledged_bytes <= limits.SMALL_BYTES
         if now_s >= self._ack_at_s or has_small_frame or self.is_complete:
             if (report := self._report(now_s)) is not None and has_small_frame:
@@ -218,6 +223,12 @@ class Duplex:
             elif report is not None:
                 frames.insert(0, report)
         return frames
+
+    def _with_payloads(self, parts: StreamParts) -> ConnectionFrame:
+        frame = ConnectionFrame(parts=parts)
+        for number, part in enumerate(frame.parts.parts[:], parts.first):
+            part.payload = self._payloads[number]
+        return frame
 
     def _report(self, now_s: float) -> ConnectionFrame | None:
         """Return the acknowledgement and the window, unless neither is worth a frame."""
@@ -242,6 +253,7 @@ class Duplex:
         self._hold(-sum(size_bytes for _, size_bytes in self._early.values()))
         self._budget.add(unacknowledged=-self.unacknowledged_bytes)
         self._sending.close(code, text)
+        self._payloads.clear()
         self._early.clear()
 
     def discard(self) -> None:

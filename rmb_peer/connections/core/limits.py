@@ -18,7 +18,7 @@ OVERRUN = 3
 WINDOW_BYTES_MIN, WINDOW_BYTES_FIRST, IDLE_S = 16 * 1024, 64 * 1024, 2.0
 """A reader's least window, and the one that a writer assumes at the start and after a pause of `IDLE_S`."""
 
-ACK_DELAY_S, ACK_BYTES = 0.01, 2**20
+ACK_DELAY_S, ACK_BYTES = 0.02, 2 * 2**20
 """An acknowledgement waits so long for data that it can accompany, unless it covers so many bytes."""
 
 REORDER_S = 2.0

@@ -16,6 +16,7 @@ from google.protobuf.message import DecodeError
 from rmb_peer.protocol.bounded_parser import BoundedParser
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX
 from rmb_peer.protocol.large_envelope import is_unordered
+from rmb_peer.protocol.large_fields import CUT_BYTES_MIN, cut, head_of
 from rmb_peer.protocol.link.bodies import KeptBody, SentBody
 from rmb_peer.protocol.link.incoming import LinkReceiver
 from rmb_peer.protocol.link.outcomes import (
@@ -66,6 +67,7 @@ CAPACITY_CHECK_S = 0.02
 """Seconds between checks of whether a busy socket has capacity for the next part of an unordered envelope."""
 
 _parse_frame = BoundedParser(pb.Frame, fields_max=16_384).parse
+_ENVELOPES = pb.Frame.ENVELOPES_FIELD_NUMBER
 
 
 @dataclass(slots=True)
@@ -249,6 +251,9 @@ class Link(Generic[Entry]):
             frame.first = number
             if number <= outgoing.joined < number + len(envelopes):
                 frame.joined, outgoing.joined = outgoing.joined, 0
+            if len(envelopes) == 1 and len(envelopes[0]) > CUT_BYTES_MIN:
+                data = self._shortened(frame, number, envelopes[0])
+                return b"".join((frame.SerializeToString(), head_of(_ENVELOPES, len(data)), data))
             add = frame.envelopes.append
             for data in envelopes:
                 add(self._shortened(frame, number, data) if len(data) > BODY_BYTES_MIN else data)
@@ -273,13 +278,15 @@ class Link(Generic[Entry]):
         Raises:
             LinkBroken: the frame is malformed or violates the protocol; the connection must be closed.
         """
+        single = cut(data, (_ENVELOPES,)) if len(data) > CUT_BYTES_MIN else None
         try:
-            frame = _parse_frame(data)
+            frame = _parse_frame(data if single is None else single.rest)
         except DecodeError as error:
             raise LinkBroken(f"malformed frame: {error}") from None
         if frame.HasField("window") or not self._has_peer_window:
             self._apply_peer_window(frame)
-        envelopes = frame.envelopes[:]  # iterating over a repeated field costs an exception at the end
+        # A slice, because iterating over a repeated field costs an exception at the end.
+        envelopes = frame.envelopes[:] if single is None else [bytes(single.content)]
         if frame.part or frame.joined:
             self._join(frame, envelopes)
         if frame.bodies or frame.forget_body:

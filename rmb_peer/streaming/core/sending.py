@@ -92,19 +92,25 @@ class Sending:
     def _awaits_ack(self) -> bool:
         return bool(self._held) or not self._has_heard or self.credit.error is not None
 
-    def add(self, entry: str, order: tuple[int, int], part: StreamPart, number: int | None) -> None:
-        """Append what the service pushed; `order` is the sort key of its outbox `entry`, `number` its field `part`."""
+    def add(
+        self, entry: str, order: tuple[int, int], part: StreamPart, number: int | None, *, kept_bytes: int = 0
+    ) -> None:
+        """Append what the service pushed; `order` is the sort key of its outbox `entry`, `number` its field `part`.
+
+        `kept_bytes` is the size of a payload that the caller keeps, and puts into the frames itself to save copies.
+        """
         added, payload = self._added, part.payload
+        size_bytes = len(payload) + kept_bytes
         checksum = None if number is None else zlib.crc32(payload)
         is_repeat = number == added.parts - 1 and checksum == added.checksum and part.more
         if self.ended or self.credit.error or self._has_last or order <= added.entry or is_repeat:
             self._finished_entries.append(entry)
-        elif (problem := self._problem(part, number, len(payload))) is not None:
+        elif (problem := self._problem(part, number, size_bytes)) is not None:
             self._finished_entries.append(entry)
             self.abort(*problem)
         else:
-            self._added = Position(added.parts + 1, added.bytes + len(payload), order, checksum)
-            self._held.append(_Held(entry, part, self._added, len(payload) + _other_bytes(part)))
+            self._added = Position(added.parts + 1, added.bytes + size_bytes, order, checksum)
+            self._held.append(_Held(entry, part, self._added, size_bytes + _other_bytes(part)))
             self._has_last = not part.more
             self._release()
 
