@@ -45,7 +45,7 @@ a gateway restarts. If it cannot, both ends get a TCP reset, and the log says wh
 
 exit codes:
   0  stopped by a signal; with --stdio, all bytes have arrived in both directions
-  1  an address or the Redis URL cannot be used; with --stdio, the connection has failed
+  1  an address or the Redis URL cannot be used; with --stdio, the connection has failed or was stopped
   2  wrong usage
 """
 
@@ -54,11 +54,12 @@ def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer forward`."""
     parser = make_parser(PROG, "Let TCP clients connect to a TCP service of another site.", _EPILOG)
     parser.usage = f"{PROG} [options] [HOST:]PORT SITE COMMAND\n       {PROG} [options] --stdio SITE COMMAND"
-    parser.add_argument(
-        "listen", metavar="[HOST:]PORT", nargs="?", help="address to listen on; a port alone means loopback"
-    )
-    parser.add_argument("site", metavar="SITE", help="the site's name or twin id")
-    parser.add_argument("command", metavar="COMMAND", help="the command under which it offers the service")
+    for word in (
+        parser.add_argument("listen", metavar="[HOST:]PORT", help="address to listen on; a port alone means loopback"),
+        parser.add_argument("site", metavar="SITE", help="the site's name or twin id"),
+        parser.add_argument("command", metavar="COMMAND", help="the command of its service; SITE/COMMAND also works"),
+    ):
+        word.required = False  # with nargs="?", a flag between the words would end them
     parser.add_argument("--stdio", action="store_true", help="carry one connection on standard input and output")
     parser.add_argument(
         "--allow-remote", action="store_true", help="allow an address at which other machines can connect as this site"
@@ -84,12 +85,14 @@ def parse_arguments(argv: list[str]) -> argparse.Namespace:
 
     parser = build_parser()
     arguments = parser.parse_args(argv)
-    if arguments.stdio == (arguments.listen is not None):
-        parser.error("give either a port or --stdio, before the site and the command")
+    words = [word for word in (arguments.listen, arguments.site, arguments.command) if word is not None]
+    service = words if arguments.stdio else words[1:]
+    if len(service) != 2 and not (len(service) == 1 and "/" in service[0]):
+        parser.error("expected PORT SITE COMMAND, or --stdio SITE COMMAND")
     if arguments.stdio and arguments.metrics:
         parser.error("--metrics cannot be combined with --stdio")
     try:
-        arguments.site, arguments.command = parse_service(f"{arguments.site}/{arguments.command}")
+        arguments.site, arguments.command = parse_service("/".join(service))
         arguments.listen = None if arguments.stdio else listen_address(arguments.listen)
     except ValueError:
         parser.error("expected a site name in lower case or a twin id, and then a command, such as: lisbon pg")
@@ -124,13 +127,13 @@ def _one_connection(redis_url: str, target: "Target") -> int:
 
     from rmb_peer.connections.connection import Reset
     from rmb_peer.connections.forwarder import forward_standard_streams
+    from rmb_peer.connections.pipes import StreamFailed
 
     try:
-        asyncio.run(forward_standard_streams(redis_url, target))
-    except Reset as error:
+        return EXIT_OK if asyncio.run(forward_standard_streams(redis_url, target)) else EXIT_FAILED
+    except (Reset, StreamFailed) as error:
         complain(PROG, str(error))
         return EXIT_FAILED
-    return EXIT_OK
 
 
 def _listen(arguments: argparse.Namespace, target: "Target") -> int:
@@ -148,9 +151,8 @@ def _listen(arguments: argparse.Namespace, target: "Target") -> int:
         try:
             listeners = _bind(stack, *arguments.listen)
         except OSError as error:
-            address = address_text(arguments.listen[0] or "127.0.0.1", arguments.listen[1])
             reason = str(error.strerror).partition(" (while")[0]
-            complain(PROG, f"cannot listen on {address}: {reason}. Choose another address")
+            complain(PROG, f"cannot listen on {error.filename}: {reason}. Choose another address")
             return EXIT_FAILED
         try:
             run_until_signalled(
@@ -165,18 +167,28 @@ def _listen(arguments: argparse.Namespace, target: "Target") -> int:
 
 
 def _bind(stack: ExitStack, host: str, port: int) -> list[socket.socket]:
-    """Listen on the address. Without a host, that is 127.0.0.1 and, if the machine has it, ::1."""
+    """Listen on the address. Without a host or with `localhost`, that is 127.0.0.1 and, if the machine has it, ::1.
+
+    Raises:
+        OSError: its `filename` is the address that cannot be used.
+    """
 
     def bind(host: str, port: int) -> socket.socket:
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         both = host == "::" and socket.has_dualstack_ipv6()
-        return stack.enter_context(
-            socket.create_server((host, port), family=family, backlog=BACKLOG, dualstack_ipv6=both)
-        )
+        try:
+            return stack.enter_context(
+                socket.create_server((host, port), family=family, backlog=BACKLOG, dualstack_ipv6=both)
+            )
+        except OSError as error:
+            error.filename = address_text(host, port)
+            raise
 
-    listeners = [bind(host or "127.0.0.1", port)]
+    if host.lower() not in ("", "localhost"):
+        return [bind(host, port)]
+    listeners = [bind("127.0.0.1", port)]
     try:
-        return listeners if host else [*listeners, bind("::1", listeners[0].getsockname()[1])]
+        return [*listeners, bind("::1", listeners[0].getsockname()[1])]
     except OSError as error:
         if error.errno == errno.EADDRINUSE and port:  # clients of `localhost` would reach another program
             raise

@@ -2,8 +2,10 @@
 
 import asyncio
 import logging
+import signal
 import socket
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from rmb_peer.connections.connection import Reset
@@ -15,10 +17,13 @@ from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskSet, end_tasks
 from rmb_peer.sdk.client import Client
-from rmb_peer.sdk.errors import CallError, StoreUnavailable
+from rmb_peer.sdk.errors import CallError, StoreUnavailable, UnknownTwin
 
 ACCEPT_AGAIN_S = 0.5
 """Pause after a failed accept, as when no file descriptor is left."""
+
+HANGUP_S = 2.0
+"""Seconds in which a connection can still end by itself after SIGHUP, which ssh sends after its last bytes."""
 
 _LOG = get_logger("forward")
 
@@ -46,14 +51,38 @@ async def _forward(pipe: Pipe, connections: Connections, client: Client, target:
     await join(pipe, connection, "the client")
 
 
-async def forward_standard_streams(redis_url: str, target: Target) -> None:
-    """Carry one connection on standard input and output.
+async def forward_standard_streams(redis_url: str, target: Target) -> bool:
+    """Carry one connection on standard input and output. Return False if it is incomplete after SIGHUP or SIGTERM.
 
     Raises:
         Reset: it could not be opened, or has failed.
+        StreamFailed: a standard stream is not open.
     """
+    pipe, loop, is_signalled = StandardPipe(), asyncio.get_running_loop(), False
+
+    def give_up(number: int) -> None:
+        connections.reset_all(LOCAL_RESET, f"the client has ended the connection: {signal.Signals(number).name}")
+        forwarding.cancel()
+
+    def on_signal(number: int, _frame: object) -> None:
+        nonlocal is_signalled
+        is_signalled = True
+        pipe.hold_end()
+        if not forwarding.done():
+            loop.call_soon_threadsafe(loop.call_later, HANGUP_S if number == signal.SIGHUP else 0, give_up, number)
+
     async with Client(redis_url) as client, Connections(redis_url) as connections:
-        await _forward(StandardPipe(), connections, client, target)
+        forwarding = asyncio.create_task(_forward(pipe, connections, client, target))
+        for number in (signal.SIGHUP, signal.SIGTERM):
+            if signal.getsignal(number) is signal.SIG_DFL:  # not under `nohup`
+                signal.signal(number, on_signal)  # a handler of the loop could run after the input's end is sent
+        try:
+            await forwarding
+        except (Reset, asyncio.CancelledError):
+            if not is_signalled:
+                raise
+            return False
+    return True
 
 
 class Forwarder:
@@ -84,14 +113,24 @@ class Forwarder:
     async def run(self) -> None:
         """Serve until `stop` is called."""
         async with self._client, self._connections:
-            accepting = [asyncio.create_task(self._accept(listener)) for listener in self._listeners]
+            tasks = [asyncio.create_task(self._accept(listener)) for listener in self._listeners]
+            tasks.append(asyncio.create_task(self._check_name()))
             event(_LOG, logging.INFO, "listening", address=address_text(*self._listeners[0].getsockname()[:2]))
             self.listening.set()
             try:
                 await self._stopped.wait()
             finally:
-                await end_tasks(accepting)
+                await end_tasks(tasks)
                 await end_tasks(self._joined)
+
+    async def _check_name(self) -> None:
+        """Warn of a mistyped site name. Other failures may be over when the first client connects."""
+        if isinstance(self._target.site, str):
+            with suppress(CallError, StoreUnavailable):
+                try:
+                    await self._client.commands(self._target.site)
+                except UnknownTwin as error:
+                    event(_LOG, logging.WARNING, "unknown site", reason=without_wire_prefix(str(error)))
 
     async def _accept(self, listener: socket.socket) -> None:
         reset_on_close(listener).setblocking(False)

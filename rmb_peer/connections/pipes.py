@@ -1,12 +1,14 @@
 """Copies bytes between a connection and a TCP socket or the standard streams, including half-close and reset."""
 
 import asyncio
+import fcntl
 import os
 import queue
 import select
 import socket
 import stat
 import struct
+import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -81,19 +83,37 @@ class TcpPipe:
         self._socket.close()
 
 
+class StreamFailed(OSError):
+    """A standard stream cannot be used, although no client has closed it. The text says which, and why."""
+
+
 class StandardPipe:
     """Standard input and output. Threads do the I/O, because these may be files, or be shared with other programs."""
 
     def __init__(self) -> None:
-        self._reader, self._writer = _Thread(), _Thread()
+        """Raise `StreamFailed` if a stream was closed at the start: its number then belongs to some other file."""
+        if sys.__stdin__ is None or fcntl.fcntl(0, fcntl.F_GETFL) & os.O_ACCMODE == os.O_WRONLY:
+            raise StreamFailed("standard input is not open for reading: to send nothing, use </dev/null")
+        if sys.__stdout__ is None or fcntl.fcntl(1, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY:
+            raise StreamFailed("standard output is not open for writing: to discard it, use >/dev/null")
+        self._reader, self._writer = _Thread("read standard input"), _Thread("write standard output")
+        self._input_may_end = asyncio.Event()
+        self._input_may_end.set()
+
+    def hold_end(self) -> None:
+        """Withhold the end of the input until the output ends. The writer of the input may have been killed."""
+        self._input_may_end.clear()
 
     async def read(self, bytes_max: int) -> bytes:
-        return await self._reader.call(partial(_read_input, bytes_max))
+        if not (data := await self._reader.call(partial(_read_input, bytes_max))):
+            await self._input_may_end.wait()
+        return data
 
     async def write(self, data: bytes) -> None:
         await self._writer.call(partial(_write_output, data))
 
     def write_end(self) -> None:
+        self._input_may_end.set()
         if stat.S_ISSOCK(os.fstat(1).st_mode):  # it may be one socket with the input
             with suppress(OSError), socket.socket(fileno=os.dup(1)) as output:
                 output.shutdown(socket.SHUT_WR)
@@ -117,7 +137,8 @@ def _write_output(data: bytes) -> None:
 class _Thread:
     """Runs blocking calls in turn. Unlike a thread of an executor, it does not delay the end of the process."""
 
-    def __init__(self) -> None:
+    def __init__(self, action: str) -> None:
+        self._action = action
         self._calls: queue.SimpleQueue[tuple[Callable[[], Any], asyncio.Future[Any]]] = queue.SimpleQueue()
         threading.Thread(target=self._run, daemon=True).start()
 
@@ -133,8 +154,10 @@ class _Thread:
             function, result = self._calls.get()
             try:
                 outcome = function()
-            except OSError as error:
+            except ConnectionError as error:
                 outcome = error
+            except OSError as error:
+                outcome = StreamFailed(f"cannot {self._action}: {error.strerror}")
             with suppress(RuntimeError):  # the event loop has closed
                 result.get_loop().call_soon_threadsafe(_resolve, result, outcome)
 
@@ -159,7 +182,8 @@ async def join(pipe: Pipe, connection: Connection, whose: str) -> None:
             await asyncio.wait([sending], timeout=LAST_BYTES_S)
             await end_tasks([sending])
             await connection.drain(LAST_BYTES_S)
-            error = Reset(LOCAL_RESET, f"{whose} has ended the connection: {error.strerror or error}")
+            text = f"{whose} has ended the connection: {error.strerror or error}"
+            error = Reset(LOCAL_RESET, str(error) if isinstance(error, StreamFailed) else text)
             connection.close(error.code, str(error))
         elif error is not None:
             await asyncio.wait([receiving], timeout=LAST_BYTES_S)

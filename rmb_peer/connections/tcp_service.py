@@ -20,6 +20,7 @@ from rmb_peer.sdk.errors import STOPPED, ServiceError
 from rmb_peer.sdk.handling import Request
 from rmb_peer.sdk.payloads import Payload
 from rmb_peer.sdk.service import Service
+from rmb_peer.transport.localhost import service_addresses
 
 PROTOCOL = "tcp"
 CONNECT_S_MAX = 10.0
@@ -99,9 +100,8 @@ class TcpService(Service):
         """Errors are not encrypted, so they never name the address."""
         try:
             async with asyncio.timeout(CONNECT_S_MAX):
-                found = await asyncio.get_running_loop().getaddrinfo(*self._address, type=socket.SOCK_STREAM)
                 return await start_connection(
-                    found,
+                    await service_addresses(*self._address),
                     happy_eyeballs_delay=0.25,
                     socket_factory=lambda info: reset_on_close(socket.socket(*info[:3])),
                 )

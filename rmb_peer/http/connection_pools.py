@@ -4,6 +4,7 @@ import asyncio
 import logging
 import os
 import re
+import socket
 import ssl
 from collections import Counter
 from collections.abc import AsyncIterator
@@ -14,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
+from aiohttp.abc import ResolveResult
 from aiohttp.client_proto import ResponseHandler
 from aiohttp.http import HttpProcessingError
 
@@ -21,6 +23,7 @@ from rmb_peer.http.header_bytes import keep_header_bytes
 from rmb_peer.http.messages import HEAD_BYTES_MAX, HttpRequest
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskSet
+from rmb_peer.transport.localhost import is_localhost, service_addresses
 
 IDLE_POOLS_MAX = 256
 """Maximum number of pools without a running request. Beyond it, the caller with the most loses its oldest."""
@@ -93,6 +96,18 @@ class _Handler(ResponseHandler):
                     self.data_received(data)
 
 
+class _Resolver(aiohttp.ThreadedResolver):
+    async def resolve(
+        self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET
+    ) -> list[ResolveResult]:
+        if not is_localhost(host):
+            return await super().resolve(host, port, family)
+        return [
+            ResolveResult(hostname=host, host=address[0], port=port, family=kind, proto=proto, flags=0)
+            for kind, _, proto, _, address in await service_addresses(host, port)
+        ]
+
+
 class ConnectionPools:
     """One pool for each caller, and one for each of its clients that has sent a login such as NTLM."""
 
@@ -157,7 +172,7 @@ class ConnectionPools:
 
     def _new_session(self, idle_s: float) -> aiohttp.ClientSession:
         connector = (
-            aiohttp.TCPConnector(limit=0, keepalive_timeout=idle_s, ssl=self._tls or True)
+            aiohttp.TCPConnector(limit=0, keepalive_timeout=idle_s, ssl=self._tls or True, resolver=_Resolver())
             if self._unix_socket is None
             else aiohttp.UnixConnector(str(self._unix_socket), limit=0, keepalive_timeout=idle_s)
         )

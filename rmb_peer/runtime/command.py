@@ -38,6 +38,8 @@ def run_command(run: Callable[[], int]) -> int:
 
     Ctrl-C and a broken pipe end it without a message; a full disk is reported as an error.
     """
+    if sys.stderr is None:  # closed by the parent process: logging would fail, and `print` would use standard output
+        sys.stderr = Path(os.devnull).open("w")  # noqa: SIM115
     try:
         code = run()
         if sys.stdout is not None:  # closed by the parent process

@@ -60,8 +60,9 @@ async def offered(site, command, port, words, ready, **options):
         try:
             await until(lambda: ready in Path(log.name).read_text() or server.poll() is not None)
             assert server.poll() is None
-            async with running(Program("rmb_peer", "serve", command, "--tcp", str(port), "-r", site.store.url)):
-                yield
+            serve = Program("rmb_peer", "serve", command, "--tcp", str(port), "-r", site.store.url)
+            async with running(serve):
+                yield serve
         finally:
             server.send_signal(signal.SIGQUIT)
             print(Path(log.name).read_text())  # pytest shows it after a failure
@@ -92,11 +93,13 @@ async def test_rsync_over_ssh(sites, tmp_path):
     if IS_ROOT:  # sshd then needs this empty directory, which only its system service creates
         Path("/run/sshd").mkdir(0o755, exist_ok=True)
     rsync = ("rsync", "-r", "-e", f"ssh -F {tmp_path}/ssh.conf")
-    async with offered(far, "ssh", port, (SSHD, "-D", "-e", "-f", tmp_path / "sshd.conf"), "Server listening"):
+    sshd = (SSHD, "-D", "-e", "-f", tmp_path / "sshd.conf")
+    async with offered(far, "ssh", port, sshd, "Server listening") as serve:
         await run(*rsync, f"{tmp_path}/source/", f"far:{tmp_path}/there")
         await run(*rsync, f"far:{tmp_path}/there/", tmp_path / "back")
     is_intact = {file.name: file.read_bytes() for file in (tmp_path / "back").iterdir()} == files
     assert is_intact
+    assert 502 not in [one.get("code") for one in serve.events]
 
 
 @pytest.mark.skipif(POSTGRES is None, reason="no PostgreSQL here: apt-get install postgresql")

@@ -8,6 +8,7 @@ import socket
 import struct
 import sys
 from contextlib import AsyncExitStack, suppress
+from pathlib import Path
 
 import pytest
 import pytest_asyncio
@@ -21,6 +22,8 @@ from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.queues import keys
 from rmb_peer.sdk import Client, RemoteError, Service
 from tests.sdk.test_service import serving
+from tests.support.ipv6 import hosts_without_ipv6 as hosts_without_ipv6
+from tests.support.ipv6 import needs_ipv6
 from tests.support.ports import CLOSED
 from tests.support.processes import run_here
 from tests.support.programs import Program, network, running
@@ -50,18 +53,18 @@ class Setup:
         self.near, self.far = net.sites
         self.accepted = asyncio.Queue()
 
-    async def listen(self):
+    async def listen(self, host="127.0.0.1"):
         def accept(reader, writer):
             self.stack.callback(writer.transport.abort)
             self.accepted.put_nowait((reader, writer))
 
-        server = await asyncio.start_server(accept, "127.0.0.1", 0)
+        server = await asyncio.start_server(accept, host, 0)
         self.stack.callback(server.close)
         self.server_port = server.sockets[0].getsockname()[1]
 
-    async def serve(self, port=None, command="db", connections_max=1000):
+    async def serve(self, port=None, command="db", connections_max=1000, host="127.0.0.1"):
         self.service = TcpService(
-            self.far.store.url, command, ("127.0.0.1", port or self.server_port), RequestCounts(), workers=4,
+            self.far.store.url, command, (host, port or self.server_port), RequestCounts(), workers=4,
             connections_max=connections_max, lease_s=30,
         )  # fmt: skip
         await self.stack.enter_async_context(serving(self.service))
@@ -85,6 +88,19 @@ class Setup:
         server = await asyncio.wait_for(self.accepted.get(), PATIENCE_S)
         await exchange(client, server, b"hello")
         return client, server
+
+    async def stdio(self, stdout=-1):
+        """Return the process of `forward --stdio`, and the server's streams once a byte has reached it."""
+        words = ("-m", "rmb_peer", "forward", "--stdio", "lisbon", "db", "-r", self.near.store.url)
+        source, sink = os.pipe()
+        self.input = self.stack.enter_context(os.fdopen(sink, "wb", 0))
+        process = await asyncio.create_subprocess_exec(sys.executable, *words, stdin=source, stdout=stdout, stderr=-1)
+        os.close(source)
+        self.stack.callback(lambda: process.returncode is None and process.kill())
+        self.input.write(b"?")
+        server = await asyncio.wait_for(self.accepted.get(), PATIENCE_S)
+        await server[0].readexactly(1)
+        return process, server
 
     async def reload(self, text):
         self.config.write_text(text)
@@ -332,6 +348,81 @@ async def test_standard_output_ends_while_standard_input_is_open(setup):
     finally:
         await process.communicate(b"last")
     assert (await reader.read(), process.returncode) == (b"last", 0)
+
+
+async def test_standard_error_may_be_closed(setup):
+    await setup.serve()
+    words = (sys.executable, "-m", "rmb_peer", "forward", "--stdio", "lisbon/db", "-r", setup.near.store.url)
+    process = await asyncio.create_subprocess_exec("sh", "-c", 'exec "$@" 2>&-', "sh", *words, stdin=-1, stdout=-1)
+    output = asyncio.ensure_future(process.communicate(b"?"))
+    reader, _ = await asyncio.wait_for(setup.accepted.get(), PATIENCE_S)
+    assert await reader.read() == b"?"
+    setup.service.stop()
+    assert (await output, process.returncode) == ((b"", None), 1)
+
+
+async def test_a_hangup_lets_the_service_end_the_connection(setup):
+    """This is how ssh ends: its last message, the end of its output, and SIGHUP."""
+    await setup.serve()
+    process, (reader, writer) = await setup.stdio()
+    process.send_signal(signal.SIGHUP)
+    setup.input.write(b"bye")
+    setup.input.close()
+    assert await reader.readexactly(3) == b"bye"
+    writer.write_eof()
+    assert await reader.read() == b""
+    assert (await process.communicate(), process.returncode) == ((b"", b""), 0)
+    await until(lambda: 'rmb_connection_events_total{event="completed"} 1' in setup.service.metrics())
+
+
+@pytest.mark.parametrize(
+    ("number", "only_reads"), [(signal.SIGHUP, False), (signal.SIGHUP, True), (signal.SIGTERM, False)]
+)
+async def test_input_that_a_signal_cuts_off_is_reset_without_a_warning(setup, caplog, number, only_reads):
+    """The signal also ends the program that writes the input."""
+    caplog.set_level("INFO")
+    await setup.serve()
+    process, server = await setup.stdio()
+    if only_reads:
+        server[1].write_eof()
+        assert await process.stdout.read() == b""
+    process.send_signal(number)
+    setup.input.close()
+    await is_reset(server)
+    (record,) = await until(lambda: [one for one in caplog.records if one.msg == "connection reset"])
+    assert (record.levelname, record.fields["reason"]) == (
+        "INFO",
+        f"the client has ended the connection: {number.name}",
+    )
+    assert (await process.communicate(), process.returncode) == ((b"", b""), 1)
+
+
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="no /dev/full here")
+async def test_a_full_disk_is_not_blamed_on_the_client(setup):
+    await setup.serve()
+    with Path("/dev/full").open("wb") as full:
+        process, (_, writer) = await setup.stdio(full)
+    setup.input.close()
+    writer.write(b"data")
+    _, err = await process.communicate()
+    assert (err, process.returncode) == (
+        b"rmb-peer forward: cannot write standard output: No space left on device\n",
+        1,
+    )
+
+
+@needs_ipv6
+@pytest.mark.usefixtures("hosts_without_ipv6")
+async def test_localhost_includes_ipv6(setup):
+    await setup.listen("::1")
+    await setup.serve(host="localhost")
+    await setup.forward()
+    await setup.pair()
+
+
+async def test_an_unknown_site_is_reported_at_the_start(setup):
+    async with running(Program("rmb_peer", "forward", "0", "lisbn", "db", "-r", setup.near.store.url)) as forward:
+        assert "no site is named lisbn" in (await forward.event("unknown site"))["reason"]
 
 
 async def test_the_status_shows_the_open_connections(setup, channel):

@@ -23,6 +23,8 @@ from rmb_peer.queues import keys
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url
 from tests.support.certificates import authority_pem, issue
+from tests.support.ipv6 import hosts_without_ipv6 as hosts_without_ipv6
+from tests.support.ipv6 import needs_ipv6
 from tests.support.programs import Program, running
 from tests.support.requests import answered, entry
 from tests.support.scripted_http import OK, ScriptedHttp, scripted_http, sends
@@ -317,3 +319,16 @@ async def test_the_root_can_be_the_base_url_itself(redis_url: str, redis: Redis,
 def test_only_a_given_timeout_limits_the_pauses_of_streams(flags: list[str], expected: tuple[int, bool]) -> None:
     arguments, _ = serve.parse_arguments(["x", "--http", "http://h", *flags])
     assert (arguments.timeout, arguments.limits_pauses) == expected
+
+
+@needs_ipv6
+@pytest.mark.usefixtures("hosts_without_ipv6")
+async def test_localhost_includes_ipv6(redis: Redis, redis_url: str) -> None:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
+
+    with closing(await asyncio.start_server(respond, "::1", 0)) as server:
+        async with offered(redis_url, f"http://localhost:{server.sockets[0].getsockname()[1]}"):
+            assert (await fetch(redis)).status == 204
