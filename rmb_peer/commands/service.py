@@ -130,7 +130,8 @@ def main(argv: list[str]) -> int:
     try:
         if arguments.action == "remove":
             is_forward = KINDS[arguments.kind] is FORWARD
-            manager.remove(_name(arguments, arguments.words[-2:] if is_forward else arguments.words[:1]))
+            subject = "/".join(arguments.words).split("/")[-2:] if is_forward else arguments.words[:1]
+            manager.remove(_name(arguments, subject))
         else:
             _install(arguments, manager)
     except ValueError as error:

@@ -169,6 +169,8 @@ def test_each_forward_gets_its_own_service(machine):
     assert service.main(["remove", "forward", "pg"]) == 2
     for words in (("ghent", "a.b"), ("7005", "ghent", "pg")):
         assert service.main(["remove", "forward", *words]) == 0
+    machine.install("forward", 7006, "faro/pg")
+    assert service.main(["remove", "forward", "7006", "faro/pg"]) == 0
     assert [file.stem for file in machine.units.glob("*.service")] == ["rmb-forward-12-pg"]
 
 
