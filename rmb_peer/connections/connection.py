@@ -84,11 +84,16 @@ class Connection:
         share_bytes = limits.PEER_BYTES // (2 + 2 * self._peer.connections) if self._peer.waiting else math.inf
         return int(max(limits.SMALL_BYTES, min(self._peer.budget.part_bytes, share_bytes)))
 
+    @property
+    def progress(self) -> int:
+        """A number that grows when the other end receives or reads a part, even if its window stays closed."""
+        return self._core.progress
+
     def parts_of(self, data: bytes) -> Iterator[bytes]:
         """Split bytes for `write`. Each part has the `part_bytes` of the moment at which it is taken."""
         rest = memoryview(data)
         while rest:
-            part = bytes(rest[: self.part_bytes])
+            part = data if len(rest) == len(data) <= self.part_bytes else bytes(rest[: self.part_bytes])
             rest = rest[len(part) :]
             yield part
 

@@ -13,7 +13,7 @@ from rmb_peer.connections.connections import Connections
 from rmb_peer.connections.pipes import LOCAL_RESET, Pipe, StandardPipe, TcpPipe, join, reset_on_close
 from rmb_peer.connections.tcp_service import PROTOCOL
 from rmb_peer.runtime.address import address_text
-from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.error_text import clock_hint, without_wire_prefix
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskSet, end_tasks
 from rmb_peer.sdk.client import Client
@@ -45,8 +45,8 @@ async def _forward(pipe: Pipe, connections: Connections, client: Client, target:
         connections.counts["rejected"] += 1
         code = 502 if isinstance(error, StoreUnavailable) else error.code
         text = f"cannot connect: {without_wire_prefix(str(error))}"
-        if isinstance(error, CallError) and "has expired" in error.text and error.seconds < target.timeout_s / 2:
-            text += ", long before its timeout: check the clocks with `rmb-peer status` at both sites"
+        if isinstance(error, CallError):
+            text += clock_hint(error.text, error.seconds, target.timeout_s)
         raise Reset(code, text) from None
     await join(pipe, connection, "the client")
 

@@ -1,22 +1,28 @@
 """The exchanges of `serve --http` that run on a connection, and so need no worker: uploads, downloads, WebSocket."""
 
 import asyncio
+import logging
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Coroutine
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from dataclasses import replace
+from functools import partial
 
 from rmb_peer.connections.admission import Admission
 from rmb_peer.connections.connection import Connection, Reset
 from rmb_peer.connections.connections import Connections
 from rmb_peer.connections.core.frames import End
+from rmb_peer.connections.pipes import LOCAL_RESET
 from rmb_peer.http.messages import PROTOCOL, UPGRADE, BadHttpMessage, decode_request, encode_response
-from rmb_peer.http.raw_io import read_head, tunnel
+from rmb_peer.http.raw_io import read_head, tunnel, write_all
 from rmb_peer.http.upstream import Upstream
+from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskSet, end_tasks
 from rmb_peer.sdk.errors import ServiceError
 from rmb_peer.sdk.handling import Request
 from rmb_peer.sdk.payloads import Payload
+
+_LOG = get_logger("serve")
 
 
 class ConnectedExchanges:
@@ -54,7 +60,7 @@ class ConnectedExchanges:
             connection, _ = self._accept(end)
         except ServiceError:
             return False
-        self._start(connection, _send_all(connection, rest))
+        self._start(connection, self._send_all(connection, request, rest))
         return True
 
     def _accept(self, end: End) -> tuple[Connection, Payload]:
@@ -73,12 +79,14 @@ class ConnectedExchanges:
         tasks = [work, asyncio.create_task(connection.wait_ended())]
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
-            if work in done:
-                work.result()
+            for task in tasks:
+                if task in done:
+                    task.result()
         except ServiceError as error:
             connection.close(error.code, error.text)
-        except Reset:
-            pass  # the caller has cancelled, or has got the reason
+        except Reset as error:
+            end, level = connection.end, logging.INFO if error.code == LOCAL_RESET else logging.WARNING
+            event(_LOG, level, "connection reset", uid=end.uid, source=end.twin, code=error.code, reason=str(error))
         finally:
             connection.close()
             self._admission.leave(connection.end.twin)
@@ -103,30 +111,48 @@ class ConnectedExchanges:
             elif message.length:
                 upstream = replace(upstream, headers=(*upstream.headers, ("Content-Length", str(message.length))))
             load = await stack.enter_async_context(AsyncExitStack())
-            await load.enter_async_context(service.load())
+            await load.enter_async_context(service.load(request.twin))
             upload = _Upload(connection, message.body, message.length, service.timeout_s)
-            session = await stack.enter_async_context(service.pools.session(request.source, upstream))
+            has_body = not message.upgrade and message.length != 0
+            pool = service.pools.session(request.source, upstream, is_streamed=has_body)
+            session = await stack.enter_async_context(pool)
             async with upload.limit():
-                body = None if message.upgrade or message.length == 0 else upload.parts()
+                body = upload.parts() if has_body else None
                 response = await stack.enter_async_context(await service.send(session, upstream, body))
             head = replace(service.head_of(response, upstream), connections=self.is_preferred)
-            await connection.write(encode_response(head))
+            write_head = partial(self._write, connection, encode_response(head))
             if head.status == 101 and response.connection is not None and response.connection.protocol is not None:
                 await load.aclose()
                 self.websockets += 1
                 try:
-                    await tunnel(response.connection.protocol, connection, message.body)
+                    await tunnel(response.connection.protocol, connection, message.body, write_head)
                 finally:
                     self.websockets -= 1
                 return
+            await write_head()
             is_timed = not service.may_be_quiet(response)
             while True:
                 async with upload.limit(is_timed=is_timed):
-                    data = await response.content.read(connection.part_bytes)
+                    data = await response.content.readany()
                 if not data:
                     break
-                await connection.write(data)
+                await self._write(connection, data)
             connection.write_end()
+
+    async def _send_all(self, connection: Connection, request: Request, parts: AsyncGenerator[bytes, None]) -> None:
+        async with aclosing(parts):
+            async for data in parts:
+                with self._upstream.errors(request):
+                    await self._write(connection, data)
+        connection.write_end()
+
+    async def _write(self, connection: Connection, data: bytes) -> None:
+        timeout_s = self._upstream.timeout_s
+        try:
+            await write_all(connection, data, timeout_s)
+        except TimeoutError:
+            text = f"the caller has read nothing of the response for {timeout_s:g} s (--timeout of serve)"
+            raise ServiceError(504, text) from None
 
 
 class _Upload:
@@ -185,11 +211,3 @@ class _Upload:
         if self._limit is not None:
             with suppress(RuntimeError):  # it has just expired
                 self._limit.reschedule(asyncio.get_running_loop().time() + delay_s)
-
-
-async def _send_all(connection: Connection, parts: AsyncGenerator[bytes, None]) -> None:
-    async with aclosing(parts):
-        async for data in parts:
-            for part in connection.parts_of(data):
-                await connection.write(part)
-    connection.write_end()

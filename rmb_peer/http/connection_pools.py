@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import aiohttp
 from aiohttp.abc import ResolveResult
@@ -20,7 +20,9 @@ from aiohttp.client_proto import ResponseHandler
 from aiohttp.http import HttpProcessingError
 
 from rmb_peer.http.header_bytes import keep_header_bytes
+from rmb_peer.http.internals import has_private
 from rmb_peer.http.messages import HEAD_BYTES_MAX, HttpRequest
+from rmb_peer.http.sized_reads import ReadBudget, SizedReads
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskSet
 from rmb_peer.transport.localhost import is_localhost, service_addresses
@@ -33,6 +35,11 @@ LOGIN_IDLE_S = 60.0
 
 _HEAD_END = re.compile(rb"\n\r?\n|^\r?\n")  # the second, if the previous read has ended within it
 _CONNECTION_LOGINS = ("ntlm", "negotiate", "nego2", "kerberos", "pku2u")
+_CHALLENGE = re.compile(rf"(^|,)\s*({'|'.join(_CONNECTION_LOGINS)})\b", re.I)
+
+_CHECKED_BYTES_MAX = 64 * 1024
+_START_OF_METHOD = re.compile(rb"\s*[a-z-]+", re.I)
+_PARTS_OF_REQUESTS = (b"\n", b"\r", b" /", b"\t/", b"http/")
 
 _LOG = get_logger("serve")
 
@@ -53,6 +60,14 @@ class _Handler(ResponseHandler):
     """
 
     _awaits_head = False
+
+    def __init__(self, reads: ReadBudget) -> None:
+        super().__init__(asyncio.get_running_loop())
+        self._reads = reads
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        SizedReads(cast(asyncio.Transport, transport), self._reads, lambda: self._payload)
 
     def set_response_params(self, **options: Any) -> None:
         self._awaits_head = True
@@ -109,7 +124,14 @@ class _Resolver(aiohttp.ThreadedResolver):
 
 
 class ConnectionPools:
-    """One pool for each caller, and one for each of its clients that has sent a login such as NTLM."""
+    """One pool for each caller, and one for each of its clients that has sent a login such as NTLM.
+
+    A server that ignores a request's body reads it as the next request, which `serve` has not checked. A request
+    whose body could pass for one therefore gets a connection of its own, with `Connection: close`.
+
+    Attributes:
+        reads: the budget of their sockets.
+    """
 
     def __init__(
         self, idle_s: float, read_bytes: int, *, unix_socket: Path | None = None, tls: ssl.SSLContext | None = None
@@ -123,15 +145,21 @@ class ConnectionPools:
         self._tls = tls
         self._idle_s = idle_s
         self._read_bytes = read_bytes
+        self.reads = ReadBudget()
+        self._has_logins = False
+        self._closing_session: aiohttp.ClientSession | None = None
         self._pools: dict[_Owner, _Pool] = {}
         self._idle: dict[_Owner, asyncio.TimerHandle] = {}
         self._closing: TaskSet[asyncio.Task[None]] = TaskSet()
 
     @asynccontextmanager
-    async def session(self, source: str, request: HttpRequest) -> AsyncIterator[aiohttp.ClientSession]:
+    async def session(
+        self, source: str, request: HttpRequest, *, is_streamed: bool = False
+    ) -> AsyncIterator[aiohttp.ClientSession]:
         """Yield the pool for a request from the address `source`. The response must be read within the block.
 
-        A login that names no client gets a connection for this request alone.
+        A login that names no client gets a connection for this request alone. `is_streamed` means that the
+        request has a body that is not known yet.
         """
         owner: _Owner = source, request.client
         is_single_use = False
@@ -140,6 +168,11 @@ class ConnectionPools:
                 owner = source, object()
         elif owner not in self._pools:
             owner = source, None
+        needs_connection = self._has_logins and owner[1] is not None and not is_single_use
+        if not needs_connection and (is_streamed or _may_pass_for_request(request.body)):
+            self._closing_session = self._closing_session or self._new_session(None)
+            yield self._closing_session
+            return
         if (pool := self._pools.get(owner)) is None:
             pool = self._pools[owner] = _Pool(self._new_session(self._idle_s_of(owner)))
         if (timer := self._idle.pop(owner, None)) is not None:
@@ -156,6 +189,11 @@ class ConnectionPools:
                     ((most, _),) = Counter(map(_twin_of, self._idle)).most_common(1)
                     self._drop(next(one for one in self._idle if _twin_of(one) == most))
 
+    def note(self, response: aiohttp.ClientResponse) -> None:
+        """Learn whether the service uses logins. A caller's word for that would let it keep any connection open."""
+        if any(map(_CHALLENGE.search, response.headers.getall("WWW-Authenticate", ()))):
+            self._has_logins = True
+
     def _idle_s_of(self, owner: _Owner) -> float:
         return self._idle_s if owner[1] is None else LOGIN_IDLE_S
 
@@ -164,19 +202,24 @@ class ConnectionPools:
         for owner in list(self._pools):
             self._drop(owner)
         await asyncio.gather(*self._closing)
+        if self._closing_session is not None:
+            await self._closing_session.close()
 
     def _drop(self, owner: _Owner) -> None:
         if (timer := self._idle.pop(owner, None)) is not None:
             timer.cancel()
         self._closing.keep(asyncio.create_task(self._pools.pop(owner).session.close()))
 
-    def _new_session(self, idle_s: float) -> aiohttp.ClientSession:
+    def _new_session(self, idle_s: float | None) -> aiohttp.ClientSession:
+        """Without `idle_s`, each connection carries one request."""
+        reuse: dict[str, Any] = {"force_close": True} if idle_s is None else {"keepalive_timeout": idle_s}
         connector = (
-            aiohttp.TCPConnector(limit=0, keepalive_timeout=idle_s, ssl=self._tls or True, resolver=_Resolver())
+            aiohttp.TCPConnector(limit=0, ssl=self._tls or True, resolver=_Resolver(), **reuse)
             if self._unix_socket is None
-            else aiohttp.UnixConnector(str(self._unix_socket), limit=0, keepalive_timeout=idle_s)
+            else aiohttp.UnixConnector(str(self._unix_socket), limit=0, **reuse)
         )
-        connector._factory = partial(_Handler, loop=asyncio.get_running_loop())  # type: ignore[assignment]
+        if has_private(connector, "_factory") and has_private(_Handler(self.reads), "_parser", "_payload"):
+            connector._factory = partial(_Handler, self.reads)  # type: ignore[assignment]
         return aiohttp.ClientSession(
             connector=connector,
             cookie_jar=aiohttp.DummyCookieJar(),
@@ -191,6 +234,13 @@ class ConnectionPools:
 
 def _twin_of(owner: _Owner) -> str:
     return owner[0].partition(":")[0]
+
+
+def _may_pass_for_request(body: bytes) -> bool:
+    """Return whether an unread body could be a request, or give the next one another method, target or header."""
+    if len(body) > _CHECKED_BYTES_MAX or _START_OF_METHOD.fullmatch(body):
+        return True
+    return any(map(body.lower().__contains__, _PARTS_OF_REQUESTS))
 
 
 def _has_connection_login(request: HttpRequest) -> bool:

@@ -1,16 +1,18 @@
-"""Reads a head line from a connection, and takes over a socket from aiohttp after a switch to WebSocket."""
+"""Reads and writes on the connection of an exchange, and takes over a WebSocket's socket from aiohttp."""
 
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Any
 
 from aiohttp import web
 from aiohttp.client_proto import ResponseHandler
 
 from rmb_peer.connections.connection import Connection
-from rmb_peer.connections.pipes import join
+from rmb_peer.connections.pipes import join, reset_on_close
 from rmb_peer.http.messages import HEAD_BYTES_MAX, BadHttpMessage
+from rmb_peer.http.sized_reads import set_protocol
 
 
 async def read_head(read: Callable[[], Awaitable[bytes]]) -> bytes:
@@ -27,16 +29,50 @@ async def read_head(read: Callable[[], Awaitable[bytes]]) -> bytes:
     raise BadHttpMessage(f"the first line must end within {HEAD_BYTES_MAX} bytes")
 
 
-async def tunnel(handler: web.RequestHandler | ResponseHandler, connection: Connection, early: bytes) -> None:
+async def write_all(connection: Connection, data: bytes, timeout_s: float) -> None:
+    """Send bytes for as long as the other end reads. Its window may stay closed while it reads earlier ones.
+
+    Raises:
+        TimeoutError: it has neither received nor read a part for `timeout_s`, or up to twice that.
+        Reset: the connection has failed.
+    """
+    loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
+
+    def check(before: int) -> None:
+        nonlocal timer
+        if connection.progress > before:
+            timer = loop.call_later(timeout_s, check, connection.progress)
+        else:
+            limit.reschedule(loop.time())
+
+    timer = loop.call_later(timeout_s, check, connection.progress)
+    try:
+        async with asyncio.timeout(None) as limit:
+            for part in connection.parts_of(data):
+                await connection.write(part)
+    finally:
+        timer.cancel()
+
+
+async def tunnel(
+    handler: web.RequestHandler | ResponseHandler,
+    connection: Connection,
+    early: bytes,
+    write_head: Callable[[], Awaitable[None]] | None = None,
+) -> None:
     """Copy both directions between the socket of `handler` and a connection, and close both.
 
-    `early` are the bytes that have been read from the connection already.
+    `early` are the bytes that have been read from the connection already. `write_head` runs first, while the
+    socket's bytes are held back.
 
     Raises:
         Reset: either side has failed.
     """
     pipe, cleanly = _UpgradedPipe(handler), False
     try:
+        if write_head is not None:
+            await write_head()
         pipe.send(early)
         await join(pipe, connection, "the WebSocket's other end")
         cleanly = True
@@ -45,7 +81,7 @@ async def tunnel(handler: web.RequestHandler | ResponseHandler, connection: Conn
 
 
 class _UpgradedPipe(asyncio.Protocol):
-    """A `Pipe` that replaces aiohttp as the protocol of a transport."""
+    """A `Pipe` that replaces aiohttp as the protocol of a transport. Unless closed cleanly, its socket is reset."""
 
     def __init__(self, handler: web.RequestHandler | ResponseHandler) -> None:
         self._handler = handler
@@ -53,6 +89,7 @@ class _UpgradedPipe(asyncio.Protocol):
         self._readable, self._writable = asyncio.Event(), asyncio.Event()
         self._writable.set()
         self._failure: OSError | None = None
+        self._is_awaited = False
         parser: Any = self  # it gets the bytes that followed the head
         if isinstance(handler, ResponseHandler):
             handler.set_parser(parser, None)
@@ -62,7 +99,8 @@ class _UpgradedPipe(asyncio.Protocol):
         self._transport = None if transport is None or transport.is_closing() else transport
         self._at_end = self._is_lost = self._transport is None
         if self._transport is not None:
-            self._transport.set_protocol(self)
+            set_protocol(self._transport, self)
+            self._reset_on_close(True)
 
     def feed_data(self, data: bytes) -> tuple[bool, bytes]:
         self._unread.append(data)
@@ -72,7 +110,7 @@ class _UpgradedPipe(asyncio.Protocol):
         pass
 
     def data_received(self, data: bytes) -> None:
-        if self._unread and self._transport is not None:
+        if self._transport is not None and (self._unread or not self._is_awaited):
             self._transport.pause_reading()
         self._unread.append(data)
         self._readable.set()
@@ -80,7 +118,10 @@ class _UpgradedPipe(asyncio.Protocol):
     def eof_received(self) -> bool:
         self._at_end = True
         self._readable.set()
-        return self._transport is not None and self._transport.can_write_eof()
+        if self._transport is not None and self._transport.can_write_eof():
+            return True
+        self._reset_on_close(False)  # TLS has no half-close, so the transport now closes
+        return False
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._at_end = self._is_lost = True
@@ -104,7 +145,9 @@ class _UpgradedPipe(asyncio.Protocol):
             if (transport := self._open_transport()) is not None:
                 transport.resume_reading()
             self._readable.clear()
+            self._is_awaited = True
             await self._readable.wait()
+            self._is_awaited = False
         data = self._unread.popleft()
         if len(data) > bytes_max:
             self._unread.appendleft(data[bytes_max:])
@@ -125,6 +168,7 @@ class _UpgradedPipe(asyncio.Protocol):
             if transport.can_write_eof():
                 transport.write_eof()
             else:  # TLS
+                self._reset_on_close(False)
                 transport.close()
 
     def close(self, *, cleanly: bool) -> None:
@@ -133,13 +177,19 @@ class _UpgradedPipe(asyncio.Protocol):
         if self._is_lost:
             asyncio.get_running_loop().call_soon(self._handler.connection_lost, None)
             return
-        self._transport.set_protocol(self._handler)
+        set_protocol(self._transport, self._handler)
         if not self._writable.is_set():
             self._handler.pause_writing()
         if cleanly:
+            self._reset_on_close(False)
             self._transport.close()
         else:
             self._transport.abort()
+
+    def _reset_on_close(self, is_on: bool) -> None:
+        if self._transport is not None and (tcp := self._transport.get_extra_info("socket")) is not None:
+            with suppress(OSError, ValueError):  # it may be closed already
+                reset_on_close(tcp, is_on=is_on)
 
     def _open_transport(self) -> asyncio.Transport | None:
         return None if self._transport is None or self._transport.is_closing() else self._transport

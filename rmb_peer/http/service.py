@@ -17,6 +17,7 @@ from rmb_peer.connections.core.limits import CONNECTIONS_DEFAULT
 from rmb_peer.http.base_url import BaseUrl
 from rmb_peer.http.connected import ConnectedExchanges
 from rmb_peer.http.connection_pools import ConnectionPools
+from rmb_peer.http.load import Load
 from rmb_peer.http.messages import (
     SCHEMA,
     HttpResponse,
@@ -115,9 +116,9 @@ class HttpService(Service):
         if spare_workers is None:
             spare_workers = 0 if workers == 1 else math.ceil(workers / 4)
         self._spare_workers = spare_workers
-        load_max = workers + spare_workers if workers_limit_load else None
+        load = Load(workers, spare_workers) if workers_limit_load else None
         counts = counts or RequestCounts()
-        self._upstream = Upstream(base, pools, counts, timeout_s, load_max, limits_pauses=limits_pauses)
+        self._upstream = Upstream(base, pools, counts, timeout_s, load, limits_pauses=limits_pauses)
         self._connections = Connections(self._url)
         self._connected = ConnectedExchanges(self._connections, self._upstream, connections_max)
         self.add(command, self._respond, concurrency=workers, description=description)
@@ -168,7 +169,7 @@ class HttpService(Service):
             message = decode_request(request.payload, exact=True)
             upstream = service.base.upstream_request(message, request.twin, request.source_name)
             async with (
-                service.load(),
+                service.load(request.twin),
                 service.pools.session(request.source, upstream) as session,
                 AsyncExitStack() as stack,
             ):
@@ -186,25 +187,31 @@ class HttpService(Service):
                         yield await _read_for(content, interval_s)
                     return
                 async with asyncio.timeout_at(deadline):
-                    body = await (self._first_bytes(response) if request.stream else self._whole_body(content))
+                    if request.stream:
+                        body = await self._first_bytes(response, message.offer is not None)
+                    else:
+                        body = await self._whole_body(content)
                 yield _First(replace(head, body=body), not _complete(content), message.offer)
                 pause_s = None if taken_over.is_set() and service.may_be_quiet(response) else self._timeout_s
                 while True:
                     async with asyncio.timeout(pause_s):
-                        body = await content.read(PART_BYTES)
+                        body = await (content.readany() if taken_over.is_set() else content.read(PART_BYTES))
                     if not body:
                         return
                     yield body
 
-    async def _first_bytes(self, response: aiohttp.ClientResponse) -> bytes:
-        """Return a small body completely, and otherwise what is available soon."""
+    async def _first_bytes(self, response: aiohttp.ClientResponse, has_offer: bool) -> bytes:
+        """Return a small body completely, and otherwise what is available soon: less, if many readers stall."""
         content, body = response.content, bytearray()
         if response.content_length is not None and response.content_length <= PART_BYTES:
             return await content.read()
+        bytes_max = PART_BYTES
+        if has_offer and self._connected.is_preferred:
+            bytes_max = min(bytes_max, 2 * self._upstream.pools.reads.step_bytes)
         with suppress(TimeoutError):
             async with asyncio.timeout(GATHER_S):
-                while len(body) < PART_BYTES and not content.at_eof():
-                    body += await content.read(PART_BYTES - len(body))
+                while len(body) < bytes_max and not content.at_eof():
+                    body += await content.read(bytes_max - len(body))
         return bytes(body)
 
     async def _whole_body(self, content: aiohttp.StreamReader) -> bytes:

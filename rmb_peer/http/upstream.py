@@ -13,6 +13,8 @@ from yarl import URL
 
 from rmb_peer.http.base_url import CALLER, BaseUrl
 from rmb_peer.http.connection_pools import ConnectionPools
+from rmb_peer.http.header_bytes import as_received
+from rmb_peer.http.load import Load
 from rmb_peer.http.messages import (
     HEAD_BYTES_MAX,
     HEADERS_MAX,
@@ -46,33 +48,34 @@ class Upstream:
     """What all exchanges with one HTTP server share."""
 
     def __init__(
-        self, base: BaseUrl, pools: ConnectionPools, counts: RequestCounts, timeout_s: float, load_max: int | None,
+        self, base: BaseUrl, pools: ConnectionPools, counts: RequestCounts, timeout_s: float, load: Load | None,
         *, limits_pauses: bool = True,
     ) -> None:  # fmt: skip
-        """`load_max` limits the requests that run at the server at the same time, apart from WebSockets."""
+        """`load` limits the requests that run at the server at the same time, apart from WebSockets."""
         self.base, self.pools, self.counts, self.timeout_s = base, pools, counts, timeout_s
-        self.has_load_limit = load_max is not None
+        self.has_load_limit = load is not None
         self._limits_pauses = limits_pauses or self.has_load_limit
-        self._load = None if load_max is None else asyncio.Semaphore(load_max)
+        self._load = load
         self._origin = URL(base.origin)
         self._tls_name = None
         if base.host and base.host != CALLER and self._origin.scheme == "https":
             self._tls_name = re.sub(r":[0-9]+$", "", base.host).strip("[]")
 
     @asynccontextmanager
-    async def load(self) -> AsyncIterator[None]:
-        """Wait until the load limit allows another request, or raise `ServiceError` after the timeout."""
-        if self._load is not None:
-            try:
-                async with asyncio.timeout(self.timeout_s):
-                    await self._load.acquire()
-            except TimeoutError:
-                raise ServiceError(429, f"all --workers of serve were busy for {self.timeout_s:g} s") from None
+    async def load(self, twin: int) -> AsyncIterator[None]:
+        """Wait until the load limit allows another request of `twin`, or raise `ServiceError` after the timeout."""
+        if self._load is None:
+            yield
+            return
+        try:
+            async with asyncio.timeout(self.timeout_s):
+                is_spare = await self._load.enter(twin)
+        except TimeoutError:
+            raise ServiceError(429, f"all --workers of serve were busy for {self.timeout_s:g} s") from None
         try:
             yield
         finally:
-            if self._load is not None:
-                self._load.release()
+            self._load.leave(twin, is_spare)
 
     async def send(
         self, session: aiohttp.ClientSession, upstream: HttpRequest, body: AsyncIterator[bytes] | None = None
@@ -83,7 +86,7 @@ class Upstream:
             return await session.request(
                 request.method,
                 self._origin.with_path(request.target, encoded=True),  # with the query, which then is not normalised
-                headers=_one_spelling(request.headers),
+                headers=as_received(_one_spelling(request.headers)),
                 data=body or request.body or None,
                 allow_redirects=False,
                 server_hostname=self._tls_name,
@@ -91,6 +94,7 @@ class Upstream:
             )
 
         response = await send(upstream)
+        self.pools.note(response)
         if again := self.base.without_slash(upstream, response.status, response.headers.get("Location", "")):
             response.release()
             if body is not None:

@@ -12,3 +12,9 @@ def without_wire_prefix(text: str) -> str:
     responses (spec rmb 5.9), so call this only to print or log an error.
     """
     return _PREFIX.sub("", text)
+
+
+def clock_hint(text: str, seconds: float, timeout_s: float) -> str:
+    """Return what to add to the error of a call that has expired after far fewer `seconds` than its timeout."""
+    is_early = "has expired" in text and seconds < timeout_s / 2
+    return ", long before its timeout: check the clocks with `rmb-peer status` at both sites" if is_early else ""

@@ -82,7 +82,7 @@ async def test_the_request_arrives_unchanged(redis_url: str, redis: Redis, serve
         await fetch(redis, "POST", target, headers, b"\xff\r\n", src_name="lisbon")
     assert server.requests[0].split(b"\r\n") == [
         f"POST /api{target} HTTP/1.1".encode(), f"Host: 127.0.0.1:{server.port}".encode(), b"A: 1", b"A: 2",
-        b"X-Rmb-Source: 7", b"X-Rmb-Source-Name: lisbon", b"Content-Length: 3", b"", b"\xff", b"",
+        b"X-Rmb-Source: 7", b"X-Rmb-Source-Name: lisbon", b"Content-Length: 3", b"Connection: close", b"", b"\xff", b"",
     ]  # fmt: skip
 
 
@@ -332,3 +332,40 @@ async def test_localhost_includes_ipv6(redis: Redis, redis_url: str) -> None:
     with closing(await asyncio.start_server(respond, "::1", 0)) as server:
         async with offered(redis_url, f"http://localhost:{server.sockets[0].getsockname()[1]}"):
             assert (await fetch(redis)).status == 204
+
+
+@pytest.mark.parametrize(
+    ("body", "is_closed"),
+    [
+        (b'{"text": "one line", "path": "/a"}', False),
+        (b"a=1&b=2", False),
+        (b"GET /admin HTTP/1.1\r\nX-Rmb-Source: 99\r\n\r\n", True),
+        (b"GET admin\n", True),
+        (b"DELETE /admin?", True),
+        (b"DELETE admin http/1.1 ", True),
+        (b"TRA", True),
+        pytest.param(b"=" * 100_000, True, id="large"),
+    ],
+)
+async def test_a_body_that_could_run_as_a_request_ends_its_connection(
+    redis_url: str, redis: Redis, server: ScriptedHttp, monkeypatch: pytest.MonkeyPatch, body: bytes, is_closed: bool
+) -> None:
+    monkeypatch.setattr(http_service, "IDLE_CONNECTION_S", 60)
+    async with offered(redis_url, server.url):
+        await fetch(redis, "POST", "/", (), body)
+        await fetch(redis)
+    assert (b"\r\nConnection: close\r\n" in server.requests[0]) is is_closed
+    assert len(server.connections) == 1 + is_closed
+
+
+async def test_a_login_keeps_its_connection_after_a_body_only_if_the_service_asks_for_logins(
+    redis_url: str, redis: Redis, server: ScriptedHttp
+) -> None:
+    server.scripts = [sends(b"HTTP/1.1 401 X\r\nWWW-Authenticate: Basic, NTLM\r\nContent-Length: 0\r\n\r\n")]
+    request = HttpRequest("POST", "/", (("Authorization", "NTLM YQ=="),), b"a\nb", client="c")
+    async with offered(redis_url, server.url):
+        for _ in range(3):
+            await redis.lpush("msgbus.x", entry(encode_request(request)))
+            await answered(redis)
+    assert [b"Connection: close" in request for request in server.requests] == [True, False, False]
+    assert len(server.connections) == 2

@@ -24,11 +24,13 @@ class Duplex:
 
     Attributes:
         error: the code and text with which the connection has failed. Bytes that arrived before can still be read.
+        progress: a number that grows when the other end receives or reads a part.
     """
 
     def __init__(self, budget: PeerBudget, first_round: int, now_s: float) -> None:
         """`first_round` is positive."""
         self.error: tuple[int, str] | None = None
+        self.progress = 0
         self._budget = budget
         self._sending = Sending(Saved(timeout_s=limits.SILENCE_S), first_round, now_s)
         self._receiving = Receiving(0, 0, now_s)
@@ -41,7 +43,7 @@ class Duplex:
         self._unread: deque[bytes] = deque()
         self._early: dict[int, tuple[StreamParts, int]] = {}
         self._gap_s = math.inf
-        self._heard_s = self._ack_at_s = now_s
+        self._heard_s = self._ack_at_s = self._acked_s = now_s
         self._bytes_since_ack = self._unread_bytes = self._read_bytes = 0
         self._own_window = self._other_window = 0, limits.WINDOW_BYTES_FIRST
         """The latest windows of this end's reader and of the other's: their numbers, and their ends."""
@@ -117,6 +119,8 @@ class Duplex:
         self._hold(-len(data))
         self._read_bytes += len(data)
         self._receiving.on_stored(self._receiving.take(), len(self._unread), now_s)
+        if now_s - self._acked_s >= limits.READ_REPORT_S:
+            self._receiving.on_parts(StreamParts())  # like a probe, this makes an acknowledgement due
         self._owe_ack(now_s, len(data))
         return data
 
@@ -144,6 +148,7 @@ class Duplex:
         if now_s - self._resent_s < limits.REORDER_S / 2:  # each report costs a window, and a true one comes again
             ack.ClearField("gap_round")
         sending.on_ack(ack, now_s)
+        self.progress = max(self.progress, ack.stored + ack.parts_limit)
         for number in range(before.parts, sending.acknowledged.parts):
             del self._payloads[number]
         if sending.acknowledged.bytes > before.bytes:
@@ -234,6 +239,8 @@ class Duplex:
         """Return the acknowledgement and the window, unless neither is worth a frame."""
         self._ack_at_s, self._bytes_since_ack = now_s + limits.KEEPALIVE_S, 0
         due = self._receiving.ack(now_s, limits.SILENCE_S, WINDOW_BYTES)
+        if due is not None:
+            self._acked_s = now_s
         window_bytes, (number, old_end) = self._budget.window_bytes(self._unread_bytes), self._own_window
         if due is None and self._read_bytes + window_bytes - old_end < window_bytes // 4:
             return None

@@ -21,6 +21,9 @@ WINDOW_BYTES_MIN, WINDOW_BYTES_FIRST, IDLE_S = 16 * 1024, 64 * 1024, 2.0
 ACK_DELAY_S, ACK_BYTES = 0.02, 2 * 2**20
 """An acknowledgement waits so long for data that it can accompany, unless it covers so many bytes."""
 
+READ_REPORT_S = 0.25
+"""Seconds after an acknowledgement from which any read causes another, so that a slow reader does not look stalled."""
+
 REORDER_S = 2.0
 """Seconds without progress after which a missing part counts as lost. A small envelope may overtake a large one."""
 

@@ -11,6 +11,7 @@ from rmb_peer.http.messages import PROTOCOL
 from rmb_peer.http.proxy.errors import ProxyError, failed_call, failed_connection, redis_failed
 from rmb_peer.http.proxy.limits import Limits
 from rmb_peer.http.proxy.routes import Route
+from rmb_peer.http.raw_io import write_all
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.tasks import TaskSet, end_tasks
@@ -79,7 +80,7 @@ class ServiceConnections:
             if isinstance(error, CallError) and not (
                 isinstance(error, RemoteError) and error.code in (BAD_REQUEST, NOT_SUPPORTED)
             ):
-                raise failed_call(error) from None
+                raise failed_call(error, self._limits.timeout_s) from None
             self.note(route, False)
             if error.code == BAD_REQUEST:
                 raise Unsupported("the service accepts no HTTP connections: upgrade `rmb-peer serve --http`") from None
@@ -105,12 +106,14 @@ class Transfer:
 
     Attributes:
         timeout_s: limit for each wait for the response, once the request has arrived.
+        unread: bytes of the response that `read` returns first.
     """
 
     def __init__(self, owner: ServiceConnections, connection: Connection, timeout_s: float) -> None:
         self.connection = connection
         self.timeout_s: float | None = timeout_s
-        self._owner = owner
+        self.unread = b""
+        self._owner, self._write_timeout_s = owner, timeout_s
         self._sending: asyncio.Task[None] | None = None
         self._failure: ProxyError | None = None
         self._is_sent = self._is_received = False
@@ -122,7 +125,7 @@ class Transfer:
 
     def start_request(self, parts: AsyncIterator[bytes]) -> None:
         """Send a request in the background. If `parts` raises `ProxyError`, so does `read`."""
-        self._sending = asyncio.create_task(self._send(parts, self.timeout_s))
+        self._sending = asyncio.create_task(self._send(parts))
 
     async def write(self, data: bytes) -> None:
         """Send bytes, or raise `ProxyError`."""
@@ -133,6 +136,9 @@ class Transfer:
 
     async def read(self) -> bytes:
         """Return the next bytes of the response, or none at its end. Raise `ProxyError` for every failure."""
+        if data := self.unread:
+            self.unread = b""
+            return data
         while True:
             is_timed = self._sending is None or self._sending.done()
             try:
@@ -156,13 +162,11 @@ class Transfer:
         if self._sending is not None:
             await end_tasks([self._sending])
 
-    async def _send(self, parts: AsyncIterator[bytes], timeout_s: float | None) -> None:
-        connection = self.connection
+    async def _send(self, parts: AsyncIterator[bytes]) -> None:
+        connection, timeout_s = self.connection, self._write_timeout_s
         try:
             async for data in parts:
-                for part in connection.parts_of(data):
-                    async with asyncio.timeout(timeout_s):
-                        await connection.write(part)
+                await write_all(connection, data, timeout_s)
             self.end_request()
             await connection.drain(SILENCE_S)
         except Reset:

@@ -11,19 +11,22 @@ from contextlib import asynccontextmanager, suppress
 from functools import cached_property
 from typing import Any, cast
 
-from aiohttp import http_exceptions, web
+from aiohttp import StreamReader, http_exceptions, web
 from aiohttp.abc import AbstractStreamWriter
 
 from rmb_peer.http.header_bytes import keep_header_bytes
+from rmb_peer.http.internals import has_private
 from rmb_peer.http.proxy.errors import ProxyError
 from rmb_peer.http.proxy.half_close import HalfClosed
-from rmb_peer.http.proxy.request_parser import RequestParser
+from rmb_peer.http.proxy.request_parser import replace_parser
+from rmb_peer.http.sized_reads import ReadBudget, SizedReads
 from rmb_peer.runtime.logs import event, get_logger
 
 HEADER_BYTES_MAX = 16 * 1024
 """Maximum length of the request line, and of one header."""
 
-READ_BYTES = 64 * 1024
+READ_BYTES = 256 * 1024
+"""aiohttp's limit for an unread body. `SizedReads` pauses a client before that."""
 
 UNSENT_BYTES = 64 * 1024
 """Unsent bytes that the kernel accepts for a client. With its default of megabytes, slow reading looks like none."""
@@ -49,6 +52,8 @@ class Connections(web.Server):
         """Serve with `handle`, which is cancelled if its client disconnects. `exempt` connections are not counted."""
         super().__init__(handle, handler_cancellation=True)
         keep_header_bytes()
+        has_private(web.StreamResponse, "_prepare_headers")
+        self._reads = ReadBudget()
         self._count_max = count_max
         self._exempt = exempt
         self._idle_s = idle_s
@@ -62,6 +67,7 @@ class Connections(web.Server):
         super().connection_made(handler, transport)
         with suppress(AttributeError, OSError):  # not every system has the option
             transport.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES)
+        SizedReads(transport, self._reads, cast(_Connection, handler).last_body)
         self._open[handler] = transport
         self.set_idle(handler)
         if len(self._open) > self._count_max + self._exempt():
@@ -91,15 +97,21 @@ class Connections(web.Server):
 class _Connection(web.RequestHandler):
     def __init__(self, server: Connections) -> None:
         super().__init__(
-            server, loop=asyncio.get_running_loop(), read_bufsize=READ_BYTES,
+            server, loop=asyncio.get_running_loop(), read_bufsize=READ_BYTES, auto_decompress=False,
+            max_line_size=HEADER_BYTES_MAX, max_field_size=HEADER_BYTES_MAX,
             access_log=None,  # type: ignore[arg-type]
         )  # fmt: skip
-        self._requests = RequestParser(self, READ_BYTES, HEADER_BYTES_MAX)
+        self._requests = replace_parser(self, READ_BYTES, HEADER_BYTES_MAX)
         self._responses = 0
         self.is_responding = self._is_half_closed = False
 
+    def last_body(self) -> StreamReader | None:
+        return None if self._requests is None else self._requests.last_body
+
     def eof_received(self) -> bool:  # type: ignore[override]
         """Stay open for complete requests. Within a response, nothing could tell whether the client has gone."""
+        if self._requests is None:
+            return False
         is_waiting = self._responses < self._request_count and self._requests.is_complete and not self.is_responding
         if is_waiting and not self._is_half_closed and self.transport is not None:
             self._is_half_closed = True

@@ -2,7 +2,7 @@
 
 import re
 
-from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.error_text import clock_hint, without_wire_prefix
 from rmb_peer.runtime.printable import printable
 from rmb_peer.sdk.errors import CallError, NoAnswer, NotTaken, RelayError, RemoteError, StoreUnavailable
 
@@ -69,7 +69,7 @@ class ProxyError(Exception):
         return headers
 
 
-def failed_call(error: CallError) -> ProxyError:
+def failed_call(error: CallError, timeout_s: float = 0) -> ProxyError:
     """Return the error response for a call that a gateway, a relay or the service's worker ended."""
     text = without_wire_prefix(str(error)).rstrip(".")
     if isinstance(error, NotTaken):
@@ -88,7 +88,8 @@ def failed_call(error: CallError) -> ProxyError:
         status, advice = 502, "Run `rmb-peer doctor`."
     not_sent = status < 500 or isinstance(error, NotTaken) or _NOT_SENT.search(text) is not None
     cause = text if not_sent else _RETRY_ADVICE.sub("", text)
-    return ProxyError(status, f"{cause}. {advice}", error.code, not_sent=not_sent)
+    hint = clock_hint(text, error.seconds, timeout_s)
+    return ProxyError(status, f"{cause}{hint}." if hint else f"{cause}. {advice}", error.code, not_sent=not_sent)
 
 
 def failed_connection(code: int, text: str) -> ProxyError:

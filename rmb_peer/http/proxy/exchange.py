@@ -11,6 +11,7 @@ from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
 from rmb_peer.connections.connection import Connection, Reset
+from rmb_peer.http.header_bytes import as_received
 from rmb_peer.http.messages import (
     HEAD_BYTES_MAX,
     HEADERS_MAX,
@@ -113,7 +114,7 @@ class Exchange:
             parts = await stack.enter_async_context(
                 client.stream(route.site, route.command, payload, timeout_s=self.limits.timeout_s, tag=FAIL_FAST)
             )
-            first = await _next_part(parts)
+            first = await _next_part(parts, self.limits.timeout_s)
             with _expecting_http():
                 if first is None or first.schema != SCHEMA:
                     raise BadHttpMessage(f"its schema is not {SCHEMA}")
@@ -123,6 +124,9 @@ class Exchange:
             connection = connections.establish(opening, first.twin, response.accepted, route.command)
             transfer = await stack.enter_async_context(self._transfer(connection))
             transfer.end_request()
+            transfer.unread, response = response.body, replace(response, body=b"")
+            del first  # neither this nor `parts` may keep the first bytes for the whole download
+            await parts.aclose()
             return await self._respond_from(transfer, response)
 
     async def _on_connection(self, connection: Connection, message: HttpRequest) -> web.StreamResponse:
@@ -148,7 +152,7 @@ class Exchange:
 
     async def _switch(self, connection: Connection, message: HttpResponse) -> web.StreamResponse:
         headers = self.route.response_headers(message.headers, is_browser(self.request.headers))
-        response = StreamedResponse(status=101, reason=message.reason, headers=[*headers, *UPGRADE])
+        response = StreamedResponse(status=101, reason=message.reason, headers=[*as_received(headers), *UPGRADE])
         response.headers.setdefault("Server", "rmb-peer")
         response.force_close()
         self.counts.responses[101] += 1
@@ -275,7 +279,7 @@ class Exchange:
             headers = self.route.response_headers(message.headers, is_browser(self.request.headers))
             length = _declared_length(headers)
         kind = StreamedResponse if more else WholeResponse
-        response = kind(status=message.status, reason=message.reason, headers=headers)
+        response = kind(status=message.status, reason=message.reason, headers=as_received(headers))
         response.headers.setdefault("Server", "rmb-peer")
         if self.request.method == "HEAD" or message.status in (204, 304):
             return response, b"", 0
@@ -300,6 +304,7 @@ class Exchange:
                     raise ProxyError(502, _WRONG_LENGTH)
                 async with while_reading(self.request, self.limits.client_timeout_s):
                     await response.write(body)
+                    await self.request.writer.drain()
                 if (part := await more()) is None:
                     break
                 body = part
@@ -318,11 +323,11 @@ class Exchange:
 _WRONG_LENGTH = "The service's body does not match its Content-Length. Tell the service's operator."
 
 
-async def _next_part(parts: AsyncIterator[Answer]) -> Answer | None:
+async def _next_part(parts: AsyncIterator[Answer], timeout_s: float = 0) -> Answer | None:
     try:
         return await anext(parts, None)
     except CallError as error:
-        raise failed_call(error) from None
+        raise failed_call(error, timeout_s) from None
     except StoreUnavailable as error:
         raise redis_failed(error) from None
 

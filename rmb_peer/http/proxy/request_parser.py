@@ -1,34 +1,44 @@
-"""aiohttp's parser in Python, for the proxy's clients. The one in C rejects uncommon methods and URLs."""
+"""aiohttp's parser in Python, for the proxy's clients. The one in C rejects uncommon methods and URLs.
+
+Before aiohttp 3.14.4, it allowed request smuggling.
+"""
 
 import asyncio
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from aiohttp import StreamReader, web, web_protocol
+from aiohttp import StreamReader, http_parser, web, web_protocol
 from aiohttp.http_exceptions import BadHttpMethod
-from aiohttp.http_parser import HttpRequestParserPy
+
+from rmb_peer.http.internals import has_private
+
+if TYPE_CHECKING:
+    from aiohttp.http_parser import HttpRequestParserPy
+else:
+    HttpRequestParserPy = getattr(http_parser, "HttpRequestParserPy", object)
 
 _TLS_HANDSHAKE = b"\x16"
 
 
 class RequestParser(HttpRequestParserPy):
-    """The parser of one client's connection."""
+    """The parser of one client's connection.
+
+    Attributes:
+        last_body: the body of the latest request.
+    """
 
     def __init__(self, handler: web.RequestHandler, read_bytes: int, line_bytes_max: int) -> None:
-        """Replace the parser of `handler`."""
-        queue_max = getattr(web_protocol, "MAX_MSG_QUEUE_SIZE", None)  # the limit of pipelined requests, if it has one
-        options: dict[str, Any] = {} if queue_max is None else {"max_msg_queue_size": queue_max}
         super().__init__(
             handler, asyncio.get_running_loop(), read_bytes, max_line_size=line_bytes_max,
-            max_field_size=line_bytes_max, payload_exception=web.RequestPayloadError, auto_decompress=False, **options,
+            max_field_size=line_bytes_max, payload_exception=web.RequestPayloadError, auto_decompress=False,
+            max_msg_queue_size=web_protocol.MAX_MSG_QUEUE_SIZE,
         )  # fmt: skip
         self._is_started = False
-        self._last_body: StreamReader | None = None
-        setattr(handler, "_request_parser" if hasattr(handler, "_request_parser") else "_parser", self)
+        self.last_body: StreamReader | None = None
 
     @property
     def is_complete(self) -> bool:
         """Whether the last request needs no further bytes."""
-        return not self._upgraded and (self._last_body is None or self._last_body.is_eof())
+        return not self._upgraded and (self.last_body is None or self.last_body.is_eof())
 
     def feed_data(self, data: bytes, *args: Any, **options: Any) -> Any:
         if not self._is_started and data.startswith(_TLS_HANDSHAKE):  # it need not contain a line end
@@ -36,7 +46,7 @@ class RequestParser(HttpRequestParserPy):
         self._is_started = True
         messages, is_upgraded, rest = super().feed_data(data, *args, **options)
         if messages:
-            self._last_body = messages[-1][1]
+            self.last_body = messages[-1][1]
         return messages, is_upgraded, rest
 
     def parse_headers(self, lines: list[bytes]) -> Any:
@@ -44,3 +54,15 @@ class RequestParser(HttpRequestParserPy):
         further = [number for number, line in enumerate(lines) if line[:11].lower() == b"user-agent:"][1:]
         headers, raw, *rest = super().parse_headers([line for n, line in enumerate(lines) if n not in further])
         return headers, (*raw, *((lines[n][:10], lines[n][11:].strip(b" \t")) for n in further)), *rest
+
+
+def replace_parser(handler: web.RequestHandler, read_bytes: int, line_bytes_max: int) -> RequestParser | None:
+    """Give a connection this parser and return it, unless this version of aiohttp does not allow that."""
+    needed = (http_parser, "HttpRequestParserPy"), (web_protocol, "MAX_MSG_QUEUE_SIZE"), (handler, "_parser")
+    if not all(has_private(owner, name) for owner, name in needed):
+        return None
+    parser = RequestParser(handler, read_bytes, line_bytes_max)
+    if not (has_private(parser, "_upgraded") and has_private(handler, "_request_count")):
+        return None
+    handler._parser = parser
+    return parser

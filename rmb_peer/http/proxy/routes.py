@@ -11,6 +11,7 @@ A host name cannot contain `@`, so the host form writes `warehouse@acme` as `war
 import re
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from urllib.parse import quote, unquote, urljoin, urlsplit
 
 from rmb_peer.http.messages import Headers, is_host, request_headers, response_headers
@@ -31,6 +32,9 @@ _TWIN = re.compile(r"[1-9][0-9]{0,9}")
 _DOT_SEGMENT = re.compile(r"/(\.|%2e){1,2}(/|$)", re.I)
 _SCHEME_OR_HOST = re.compile(r"[a-z][a-z0-9+.-]*:|//", re.I)
 _NOT_ASCII = re.compile(r"[^\x00-\x7f]+")
+
+_LOOSE_DOMAIN, _LOOSE_SCOPE = (re.compile(rf'([\s,"]\$?(?:{names})\s*)=', re.I) for names in ("domain", "domain|path"))
+"""Text within a cookie that lenient clients take for an attribute, although no semicolon precedes it."""
 
 _HOST_COOKIE = "__host-"
 _ALIAS = "__Secure-rmb-"
@@ -139,19 +143,20 @@ class Route:
                 result.append((name, self._location(value)))
             elif lower == "link" and self.prefix:
                 result.append((name, with_urls(name, value, self._link) or value))
-            elif lower not in removed:
+            elif lower not in removed and lower != "set-cookie2":
                 result.append((name, value))
         return [*result, *_PASSIVE] if self.prefix else result
 
     def _cookie(self, value: str) -> str:
         pair, *attributes = value.split(";")
-        kept, path = [pair], None
+        loose = partial((_LOOSE_SCOPE if self.prefix else _LOOSE_DOMAIN).sub, r"\1%3D")
+        kept, path = [loose(pair)], None
         for attribute in attributes:
             name, _, text = (word.strip() for word in attribute.partition("="))
             if self.prefix and name.lower() == "path":
-                path = text if text.startswith("/") else None
+                path = loose(text).replace('"', "%22") if text.startswith("/") else None
             elif name.lower() != "domain":
-                kept.append(attribute)
+                kept.append(loose(f" {attribute}")[1:])
         if path is not None or self.bare:  # otherwise the client takes the directory of its request
             kept.append(f" Path={self.prefix}{'' if path in (None, '/') else path}")
         return ";".join(kept)

@@ -55,3 +55,10 @@ def test_an_error_after_the_run_invites_no_retry(code, text):
 def test_a_request_that_has_not_run_may_be_repeated(cause):
     error = failed_call(cause)
     assert "X-Should-Retry" not in error.headers() and "may have run" not in error.text
+
+
+@pytest.mark.parametrize("source", ["", "0", "7"])
+@pytest.mark.parametrize("seconds", [0.1, 59])
+def test_a_request_that_expires_at_once_points_to_the_clocks(source, seconds):
+    error = failed_call(call_error(source, 0, "message has expired", 7, seconds), 60)
+    assert ("check the clocks" in error.text) is (seconds < 1)

@@ -1,5 +1,7 @@
 """The two forms of a proxy URL, and what each does to cookies and redirects."""
 
+import re
+
 import pytest
 
 from rmb_peer.http.proxy.errors import ProxyError
@@ -141,3 +143,18 @@ def test_a_host_cookie_gets_a_second_name_that_is_valid_with_a_path():
     for sent in ("a=2; __Secure-rmb-__Host-id=1", "a=2; __Secure-rmb-__Host-id=1; __Host-id=1"):
         assert PATH_FORM.request_headers((("Cookie", sent),), False) == (("Cookie", "a=2; __Host-id=1"),)
         assert HOST_FORM.request_headers((("Cookie", sent),), False) == (("Cookie", sent),)
+
+
+@pytest.mark.parametrize(
+    "cookie",
+    ["a=1; SameSite=Lax Path=/", "a=1 path =/", "a=1; Secure,Path=/", "a=1; Path=/x\tPath=/", "a=1; $Path=/"],
+)
+def test_no_lenient_client_finds_another_path_in_a_cookie(cookie):
+    headers = PATH_FORM.response_headers((("Set-Cookie", cookie), ("Set-Cookie2", "b=1; Path=/")), False)
+    (value,) = (value for name, value in headers if name.startswith("Set-Cookie"))
+    assert value.startswith("a=1") and not re.search(r"path\s*=(?!/lisbon/stock)", value, re.I)
+
+
+def test_no_lenient_client_finds_a_domain_in_a_cookie():
+    cookies = (("Set-Cookie", "a=x?domain=1; Secure Domain=localhost"), ("Set-Cookie2", "b=1; Domain=localhost"))
+    assert HOST_FORM.response_headers(cookies, True) == [("Set-Cookie", "a=x?domain=1; Secure Domain%3Dlocalhost")]

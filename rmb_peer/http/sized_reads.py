@@ -1,0 +1,99 @@
+"""Limits the bytes that wait in memory for slow readers. The event loop and aiohttp would keep 1 MB for each."""
+
+import asyncio
+from collections.abc import Callable
+
+from aiohttp import StreamReader
+
+from rmb_peer.connections.core.limits import PART_BYTES_MAX
+
+SHARED_BYTES, SHARES = 8 * 2**20, 16
+"""A socket is read in steps of one share of what the paused sockets leave of these bytes."""
+
+READ_BYTES_MIN = 8 * 1024
+
+UNWRITTEN_BYTES = 4096
+"""Bytes that may wait for a socket before its writer is paused."""
+
+
+class ReadBudget:
+    """What the sockets of one event loop share.
+
+    Attributes:
+        held_bytes: the sum of the last steps of the paused sockets.
+    """
+
+    def __init__(self) -> None:
+        self.buffer = memoryview(bytearray(PART_BYTES_MAX))
+        self.held_bytes = 0
+
+    @property
+    def step_bytes(self) -> int:
+        """How much a socket may deliver before it is paused."""
+        return max(READ_BYTES_MIN, min(PART_BYTES_MAX, (SHARED_BYTES - self.held_bytes) // SHARES))
+
+
+class SizedReads(asyncio.BufferedProtocol):
+    """Stands between a transport and its protocol, and pauses it after each step of a body.
+
+    aiohttp resumes the transport whenever that body is read.
+
+    Attributes:
+        protocol: gets all events of the transport.
+    """
+
+    def __init__(
+        self, transport: asyncio.Transport, budget: ReadBudget, body: Callable[[], StreamReader | None]
+    ) -> None:
+        """Take over `transport`. `body` returns the latest body that the protocol has begun to receive."""
+        protocol = transport.get_protocol()
+        assert isinstance(protocol, asyncio.Protocol)
+        self.protocol = protocol
+        self._transport, self._budget, self._body = transport, budget, body
+        self._step_bytes = self._held_bytes = 0
+        transport.set_protocol(self)
+        transport.set_write_buffer_limits(UNWRITTEN_BYTES)
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        self._hold(0)
+        return self._budget.buffer[: self._budget.step_bytes]
+
+    def buffer_updated(self, nbytes: int) -> None:
+        before = self._body()
+        before_bytes = 0 if before is None else before.total_bytes
+        self.protocol.data_received(bytes(self._budget.buffer[:nbytes]))
+        if self._transport.is_closing():
+            return
+        self._step_bytes += nbytes
+        if self._step_bytes >= self._budget.step_bytes and (body := self._body()) is not None:
+            has_unread = body.total_bytes > (before_bytes if body is before else 0)
+            if has_unread and not body.is_eof():
+                self._transport.pause_reading()
+        if not self._transport.is_reading():
+            self._hold(min(self._step_bytes, 2 * PART_BYTES_MAX))
+            self._step_bytes = 0
+
+    def eof_received(self) -> bool | None:
+        return self.protocol.eof_received()
+
+    def pause_writing(self) -> None:
+        self.protocol.pause_writing()
+
+    def resume_writing(self) -> None:
+        self.protocol.resume_writing()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._hold(0)
+        self.protocol.connection_lost(exc)
+
+    def _hold(self, size_bytes: int) -> None:
+        self._budget.held_bytes += size_bytes - self._held_bytes
+        self._held_bytes = size_bytes
+
+
+def set_protocol(transport: asyncio.Transport, protocol: asyncio.Protocol) -> None:
+    """Replace the protocol of a transport, and keep its `SizedReads` if it has one."""
+    if isinstance(sized := transport.get_protocol(), SizedReads):
+        sized.protocol = protocol
+    else:
+        transport.set_protocol(protocol)
