@@ -8,7 +8,7 @@ from aiohttp import StreamReader
 from rmb_peer.connections.core.limits import PART_BYTES_MAX
 
 SHARED_BYTES, SHARES = 8 * 2**20, 16
-"""A socket is read in steps of one share of what the paused sockets leave of these bytes."""
+"""A socket is read in steps of one share of what the sockets with unfinished bodies leave of these bytes."""
 
 READ_BYTES_MIN = 8 * 1024
 
@@ -20,7 +20,7 @@ class ReadBudget:
     """What the sockets of one event loop share.
 
     Attributes:
-        held_bytes: the sum of the last steps of the paused sockets.
+        held_bytes: an estimate of the bytes that they have delivered, and that are not yet passed on.
     """
 
     def __init__(self) -> None:
@@ -50,12 +50,11 @@ class SizedReads(asyncio.BufferedProtocol):
         assert isinstance(protocol, asyncio.Protocol)
         self.protocol = protocol
         self._transport, self._budget, self._body = transport, budget, body
-        self._step_bytes = self._held_bytes = 0
+        self._step_bytes = self._last_step_bytes = self._held_bytes = 0
         transport.set_protocol(self)
         transport.set_write_buffer_limits(UNWRITTEN_BYTES)
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        self._hold(0)
         return self._budget.buffer[: self._budget.step_bytes]
 
     def buffer_updated(self, nbytes: int) -> None:
@@ -65,13 +64,21 @@ class SizedReads(asyncio.BufferedProtocol):
         if self._transport.is_closing():
             return
         self._step_bytes += nbytes
-        if self._step_bytes >= self._budget.step_bytes and (body := self._body()) is not None:
-            has_unread = body.total_bytes > (before_bytes if body is before else 0)
-            if has_unread and not body.is_eof():
-                self._transport.pause_reading()
+        body = self._body()
+        has_unread = (
+            body is not None and not body.is_eof() and body.total_bytes > (before_bytes if body is before else 0)
+        )
+        if has_unread and self._step_bytes >= self._budget.step_bytes:
+            self._transport.pause_reading()
         if not self._transport.is_reading():
-            self._hold(min(self._step_bytes, 2 * PART_BYTES_MAX))
-            self._step_bytes = 0
+            self._hold(self._last_step_bytes + self._step_bytes)  # the reader may still have the previous step
+            self._last_step_bytes, self._step_bytes = self._step_bytes, 0
+        elif has_unread and nbytes >= READ_BYTES_MIN:
+            self._hold(self._last_step_bytes + self._step_bytes)
+        else:  # a trickle, or no body; the next step of a body still counts it
+            self._hold(0)
+            if body is None or body.is_eof():
+                self._last_step_bytes = self._step_bytes = 0
 
     def eof_received(self) -> bool | None:
         return self.protocol.eof_received()
