@@ -56,9 +56,10 @@ Every client calls with this site's identity. On an address other than loopback 
 as a bearer token, as the password of any user, or in X-Rmb-Token, which clients also send to other hosts when they
 follow a redirect. The proxy has no TLS.
 
-A response with the header X-Rmb-Error is not the service's own: 403 denied, 404 unknown site or command, 413 too
-large, 429 busy, 502 unreachable, 504 timeout. Its body says what to do. With X-Should-Retry: false, the request may
-have run. WebSocket (501) and bodies above 8 MiB (413) fail if serve or a gateway is of an earlier release.
+A response with the header X-Rmb-Error is not the service's own: 403 denied, 404 unknown site or command, 408 slow
+client, 413 too large, 429 busy, 502 unreachable, 504 timeout. Its body says what to do. With X-Should-Retry: false,
+the request may have run. WebSocket (501) and bodies above 8 MiB (413) fail if serve or a gateway is of an earlier
+release.
 
 exit codes:
   0  stopped by a signal
@@ -96,8 +97,8 @@ def build_parser() -> argparse.ArgumentParser:
         metavar="SECONDS",
         type=timeout,
         default=TIMEOUT_S_DEFAULT,
-        help=f"time limit for a client to send a request, and for a pause in an upload or in reading "
-        f"(default {TIMEOUT_S_DEFAULT:g})",
+        help=f"time limit for a client to send a request head, and for a pause in an upload or in reading; without a "
+        f"connection to the service, for the whole body (default {TIMEOUT_S_DEFAULT:g})",
     )
     parser.add_argument(
         "--body-max",

@@ -126,8 +126,10 @@ class Connections:
                 return End(Side.SERVICE, id_, request.twin, request.uid, request.command)
         return None
 
-    async def check(self, request: Request, protocol: str) -> End:
+    async def check(self, request: Request, protocol: str, *, also: str | None = None) -> End:
         """Return the end that a request asks for. Pass it to `accept` once the service is ready.
+
+        `also` is another name of the protocol.
 
         Raises:
             ServiceError: the request opens no connection of this protocol, or the gateway cannot carry one.
@@ -136,7 +138,7 @@ class Connections:
             id_, wanted = frames.decode_opening(request.payload if request.schema == frames.SCHEMA else b"")
         except ValueError:
             id_, wanted = b"", ""
-        if wanted != protocol or (end := self.offered(request, id_.hex())) is None:
+        if wanted not in (protocol, also) or (end := self.offered(request, id_.hex())) is None:
             text = f"this command offers {protocol.upper()}: use `rmb-peer {_PROGRAMS[protocol]}`"
             raise ServiceError(BAD_REQUEST, text)
         if not await self._link.is_available():

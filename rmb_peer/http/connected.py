@@ -10,10 +10,10 @@ from functools import partial
 
 from rmb_peer.connections.admission import Admission
 from rmb_peer.connections.connection import Connection, Reset
-from rmb_peer.connections.connections import Connections
-from rmb_peer.connections.core.frames import End
+from rmb_peer.connections.connections import NOT_SUPPORTED, Connections
+from rmb_peer.connections.core.frames import End, decode_opening
 from rmb_peer.connections.pipes import LOCAL_RESET
-from rmb_peer.http.messages import PROTOCOL, UPGRADE, BadHttpMessage, decode_request, encode_response
+from rmb_peer.http.messages import OPTIONAL_PROTOCOL, PROTOCOL, UPGRADE, BadHttpMessage, decode_request, encode_response
 from rmb_peer.http.raw_io import read_head, tunnel, write_all
 from rmb_peer.http.upstream import Upstream
 from rmb_peer.runtime.logs import event, get_logger
@@ -45,10 +45,19 @@ class ConnectedExchanges:
         """Whether to use connections also for what fits into messages. With a load limit, workers share it fairly."""
         return self._connections.is_linked and not self._upstream.has_load_limit
 
+    @property
+    def prefers_uploads(self) -> bool:
+        """Whether that holds for request bodies too. Only a request in a message can be retried."""
+        return self.is_preferred and not self._upstream.has_retries
+
     async def open(self, request: Request) -> Payload:
         """Accept a connection for a whole exchange, or raise `ServiceError`."""
         with self._upstream.errors(request):
-            connection, response = self._accept(await self._connections.check(request, PROTOCOL))
+            end = await self._connections.check(request, PROTOCOL, also=OPTIONAL_PROTOCOL)
+        if not self.prefers_uploads and decode_opening(request.payload)[1] == OPTIONAL_PROTOCOL:
+            raise ServiceError(NOT_SUPPORTED, "with --workers or --retries, serve prefers a request in one message")
+        with self._upstream.errors(request):
+            connection, response = self._accept(end)
         self._start(connection, self._exchange(connection, request))
         return response
 
@@ -119,7 +128,7 @@ class ConnectedExchanges:
             async with upload.limit():
                 body = upload.parts() if has_body else None
                 response = await stack.enter_async_context(await service.send(session, upstream, body))
-            head = replace(service.head_of(response, upstream), connections=self.is_preferred)
+            head = replace(service.head_of(response, upstream), connections=self.prefers_uploads)
             write_head = partial(self._write, connection, encode_response(head))
             if head.status == 101 and response.connection is not None and response.connection.protocol is not None:
                 await load.aclose()
@@ -167,6 +176,8 @@ class _Upload:
     async def parts(self) -> AsyncIterator[bytes]:
         """Yield the body. It ends without an exception only if it is complete."""
         data, size = self._first, 0
+        if not data:
+            yield b""  # aiohttp holds the head back until the first part
         try:
             while data or (data := await self._read()):
                 size += len(data)

@@ -20,6 +20,9 @@ SCHEMA = HTTP_SCHEMA
 PROTOCOL = "http"
 """The protocol in the request that opens a connection."""
 
+OPTIONAL_PROTOCOL = "http-optional"
+"""The same for a request that could also be sent as one message. A service that prefers this rejects it."""
+
 UPGRADE = (("Connection", "Upgrade"), ("Upgrade", "websocket"))
 SOURCE_HEADER = "X-Rmb-Source"
 SOURCE_NAME_HEADER = "X-Rmb-Source-Name"
@@ -82,7 +85,7 @@ class HttpResponse:
 
     Attributes:
         reason: the phrase after the status.
-        connections: the service prefers a connection for large request bodies.
+        connections: the service prefers a connection for large or slow request bodies.
         accepted: the request's uid, if the rest of the body follows on the offered connection.
     """
 

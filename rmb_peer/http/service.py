@@ -41,7 +41,7 @@ PART_BYTES = 256 * 1024
 """Maximum body bytes in one part of a streamed response."""
 
 GATHER_S = 0.05
-"""How long a body of unknown length may take to end before it is streamed instead of sent as one part."""
+"""How long a body may take to end before it is streamed instead of sent as one part."""
 
 IDLE_CONNECTION_S = 1.0
 """How long an idle connection is reused.
@@ -118,7 +118,7 @@ class HttpService(Service):
         self._spare_workers = spare_workers
         load = Load(workers, spare_workers) if workers_limit_load else None
         counts = counts or RequestCounts()
-        self._upstream = Upstream(base, pools, counts, timeout_s, load, limits_pauses=limits_pauses)
+        self._upstream = Upstream(base, pools, counts, timeout_s, load, limits_pauses=limits_pauses, retries=retries)
         self._connections = Connections(self._url)
         self._connected = ConnectedExchanges(self._connections, self._upstream, connections_max)
         self.add(command, self._respond, concurrency=workers, description=description)
@@ -151,7 +151,7 @@ class HttpService(Service):
         exchange = self._exchange(request, taken_over)
         first = await anext(exchange)
         assert isinstance(first, _First)
-        response = replace(first.response, connections=self._connected.is_preferred)
+        response = replace(first.response, connections=self._connected.prefers_uploads)
         rest = cast(AsyncGenerator[bytes, None], exchange)
         if not first.more:
             await exchange.aclose()
@@ -201,12 +201,13 @@ class HttpService(Service):
                     yield body
 
     async def _first_bytes(self, response: aiohttp.ClientResponse, has_offer: bool) -> bytes:
-        """Return a small body completely, and otherwise what is available soon: less, if many readers stall."""
+        """Return what is available soon. Of a large body it is less, if many readers stall."""
         content, body = response.content, bytearray()
-        if response.content_length is not None and response.content_length <= PART_BYTES:
-            return await content.read()
+        is_small = response.content_length is not None and response.content_length <= PART_BYTES
+        if is_small and content.is_eof():
+            return content.read_nowait()
         bytes_max = PART_BYTES
-        if has_offer and self._connected.is_preferred:
+        if has_offer and self._connected.is_preferred and not is_small:
             bytes_max = min(bytes_max, 2 * self._upstream.pools.reads.step_bytes)
         with suppress(TimeoutError):
             async with asyncio.timeout(GATHER_S):

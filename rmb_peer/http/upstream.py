@@ -36,6 +36,8 @@ from rmb_peer.sdk.handling import Request
 BAD_GATEWAY = 502
 DROPPED = "the request has run, but its response was dropped: {}"
 
+_NOT_SENT = "the request was not sent"
+
 _ADDED_BYTES = 2048
 """Room in a response's head for the fields about connections."""
 
@@ -49,11 +51,12 @@ class Upstream:
 
     def __init__(
         self, base: BaseUrl, pools: ConnectionPools, counts: RequestCounts, timeout_s: float, load: Load | None,
-        *, limits_pauses: bool = True,
+        *, limits_pauses: bool = True, retries: int = 0,
     ) -> None:  # fmt: skip
         """`load` limits the requests that run at the server at the same time, apart from WebSockets."""
         self.base, self.pools, self.counts, self.timeout_s = base, pools, counts, timeout_s
         self.has_load_limit = load is not None
+        self.has_retries = retries > 0
         self._limits_pauses = limits_pauses or self.has_load_limit
         self._load = load
         self._origin = URL(base.origin)
@@ -81,6 +84,21 @@ class Upstream:
         self, session: aiohttp.ClientSession, upstream: HttpRequest, body: AsyncIterator[bytes] | None = None
     ) -> aiohttp.ClientResponse:
         """Send the request. If the connection breaks, aiohttp repeats an idempotent one once, unless it has `body`."""
+        was_sent = False
+
+        async def attempt(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
+            nonlocal was_sent
+            try:
+                return await send(request)
+            except aiohttp.ClientConnectorError:
+                if was_sent:
+                    raise aiohttp.ClientConnectionError from None
+                raise
+            except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError):
+                if body is not None:  # some versions of aiohttp would send the rest of it as a new request
+                    raise _UploadEnded from None
+                was_sent = True
+                raise
 
         async def send(request: HttpRequest) -> aiohttp.ClientResponse:
             return await session.request(
@@ -90,7 +108,7 @@ class Upstream:
                 data=body or request.body or None,
                 allow_redirects=False,
                 server_hostname=self._tls_name,
-                middlewares=() if body is None else (_never_repeat,),
+                middlewares=(attempt,),
             )
 
         response = await send(upstream)
@@ -143,6 +161,9 @@ class Upstream:
                 yield
             except BadHttpMessage as error:
                 raise ServiceError(BAD_REQUEST, f"invalid HTTP request: {error}") from None
+            except aiohttp.ClientConnectorError as error:
+                outcome = "with --retries, an earlier attempt may have run" if self.has_retries else _NOT_SENT
+                raise ServiceError(BAD_GATEWAY, f"{_describe(error)}; {outcome}") from None
             except (aiohttp.ClientError, HttpProcessingError, ConnectionError) as error:
                 raise ServiceError(BAD_GATEWAY, _describe(error)) from None
             except TimeoutError:
@@ -161,16 +182,6 @@ class _UploadEnded(aiohttp.ClientConnectionError):
     """The connection of an upload has ended without a response."""
 
 
-async def _never_repeat(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
-    """Some versions of aiohttp would send the rest of a body as a new request after these errors."""
-    try:
-        return await send(request)
-    except aiohttp.ClientConnectorError:
-        raise
-    except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError):
-        raise _UploadEnded from None
-
-
 def _is_websocket(response: aiohttp.ClientResponse) -> bool:
     protocol = None if response.connection is None else response.connection.protocol
     is_named = response.headers.get("Upgrade", "").lower() == "websocket"
@@ -186,7 +197,7 @@ def _one_spelling(headers: Headers) -> list[tuple[str, str]]:
 def _describe(error: Exception) -> str:
     match error:
         case aiohttp.ClientConnectorCertificateError(certificate_error=PinMismatch(found=found)):
-            return f"the TLS key of the HTTP service is not the one in --pin (it has {found}); the request was not sent"
+            return f"the TLS key of the HTTP service is not the one in --pin (it has {found})"
         case aiohttp.ClientConnectorCertificateError():
             reason = getattr(error.certificate_error, "verify_code", None)
             if reason in _WRONG_NAME:
@@ -198,7 +209,7 @@ def _describe(error: Exception) -> str:
         case aiohttp.ClientSSLError():
             return "the TLS handshake with the HTTP service failed; check the scheme and port of --http"
         case aiohttp.ClientConnectorDNSError():
-            return "the host name of the HTTP service cannot be resolved; the request was not sent"
+            return "the host name of the HTTP service cannot be resolved"
         case aiohttp.ClientConnectorError():
             cause = os.strerror(error.errno) if error.errno else "no connection"
             return f"the HTTP service is not reachable ({cause}); check that it is running"

@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 from rmb_peer.connections.connection import Connection, Reset
 from rmb_peer.connections.connections import NOT_SUPPORTED, Connections
 from rmb_peer.connections.core.limits import SILENCE_S
-from rmb_peer.http.messages import PROTOCOL
+from rmb_peer.http.messages import OPTIONAL_PROTOCOL, PROTOCOL
 from rmb_peer.http.proxy.errors import ProxyError, failed_call, failed_connection, redis_failed
 from rmb_peer.http.proxy.limits import Limits
 from rmb_peer.http.proxy.routes import Route
@@ -19,7 +19,7 @@ from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.errors import BAD_REQUEST, CallError, RemoteError, StoreUnavailable
 
 SERVICES_MAX = 4096
-"""Number of services for which the proxy remembers that they accept connections."""
+"""Number of services for which the proxy remembers whether they accept connections."""
 
 LINGER_S = 10.0
 """Seconds for which a finished exchange waits for its last acknowledgement, so that it is not counted as reset."""
@@ -49,10 +49,7 @@ class ServiceConnections:
 
     def note(self, route: Route, is_supported: bool) -> None:
         """Remember what a response has announced."""
-        if is_supported:
-            self._supporting.put((route.site, route.command), True)
-        else:
-            self._supporting.drop((route.site, route.command))
+        self._supporting.put((route.site, route.command), is_supported)
 
     @contextmanager
     def counted(self) -> Iterator[None]:
@@ -63,7 +60,24 @@ class ServiceConnections:
         finally:
             self.count -= 1
 
-    async def open(self, client: Client, route: Route) -> Connection:
+    async def open_optional(self, client: Client, route: Route) -> Connection | None:
+        """Open a connection for a request that also fits into a message, if the service wants one and has room.
+
+        Raises:
+            ProxyError: the service has not responded.
+        """
+        if self._supporting.get((route.site, route.command)) is False:
+            return None
+        try:
+            return await self.open(client, route, protocol=OPTIONAL_PROTOCOL)
+        except Unsupported:
+            return None
+        except ProxyError as error:
+            if error.status == 504:
+                raise
+            return None
+
+    async def open(self, client: Client, route: Route, *, protocol: str = PROTOCOL) -> Connection:
         """Open a connection for a whole exchange.
 
         Raises:
@@ -73,14 +87,14 @@ class ServiceConnections:
             raise ProxyError(429, f"{self.count} connections are open. Try again later, or raise --connections-max.")
         try:
             with self.counted():
-                return await self.connections.open(client, route.site, route.command, PROTOCOL, self._limits.timeout_s)
+                return await self.connections.open(client, route.site, route.command, protocol, self._limits.timeout_s)
         except StoreUnavailable as error:
-            raise redis_failed(error) from None
+            raise redis_failed(error, not_sent=True) from None
         except (CallError, Reset) as error:
             if isinstance(error, CallError) and not (
                 isinstance(error, RemoteError) and error.code in (BAD_REQUEST, NOT_SUPPORTED)
             ):
-                raise failed_call(error, self._limits.timeout_s) from None
+                raise failed_call(error, self._limits.timeout_s, not_sent=True) from None
             self.note(route, False)
             if error.code == BAD_REQUEST:
                 raise Unsupported("the service accepts no HTTP connections: upgrade `rmb-peer serve --http`") from None

@@ -69,8 +69,11 @@ class ProxyError(Exception):
         return headers
 
 
-def failed_call(error: CallError, timeout_s: float = 0) -> ProxyError:
-    """Return the error response for a call that a gateway, a relay or the service's worker ended."""
+def failed_call(error: CallError, timeout_s: float = 0, *, not_sent: bool = False) -> ProxyError:
+    """Return the error response for a call that a gateway, a relay or the service's worker ended.
+
+    `not_sent` means that the call did not carry the client's request.
+    """
     text = without_wire_prefix(str(error)).rstrip(".")
     if isinstance(error, NotTaken):
         status, advice = 504, "Start this site's gateway. The request was not sent."
@@ -86,7 +89,7 @@ def failed_call(error: CallError, timeout_s: float = 0) -> ProxyError:
         status, advice = 502, _ASK_OPERATOR
     else:
         status, advice = 502, "Run `rmb-peer doctor`."
-    not_sent = status < 500 or isinstance(error, NotTaken) or _NOT_SENT.search(text) is not None
+    not_sent |= status < 500 or isinstance(error, NotTaken) or _NOT_SENT.search(text) is not None
     cause = text if not_sent else _RETRY_ADVICE.sub("", text)
     hint = clock_hint(text, error.seconds, timeout_s)
     return ProxyError(status, f"{cause}{hint}." if hint else f"{cause}. {advice}", error.code, not_sent=not_sent)
@@ -95,9 +98,9 @@ def failed_call(error: CallError, timeout_s: float = 0) -> ProxyError:
 def failed_connection(code: int, text: str) -> ProxyError:
     """Return the error response for a connection that was reset."""
     status, advice = _BY_CODE[code] if code in (400, 403, 429, 504) else (502, _ASK_OPERATOR)
-    return ProxyError(status, f"{text.rstrip('.')}. {advice}", code)
+    return ProxyError(status, f"{text.rstrip('.')}. {advice}", code, not_sent=_NOT_SENT.search(text) is not None)
 
 
-def redis_failed(error: StoreUnavailable) -> ProxyError:
+def redis_failed(error: StoreUnavailable, *, not_sent: bool = False) -> ProxyError:
     """Return the error response for an unreachable Redis."""
-    return ProxyError(502, f"{error}. Start this site's gateway, or correct --redis.")
+    return ProxyError(502, f"{error}. Start this site's gateway, or correct --redis.", not_sent=not_sent)

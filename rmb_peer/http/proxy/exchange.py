@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, nullcontext
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 
@@ -48,7 +48,10 @@ from rmb_peer.sdk.errors import CallError, StoreUnavailable
 from rmb_peer.sdk.payloads import Payload
 
 SMALL_BODY_BYTES = 256 * 1024
-"""A request body up to this size is always sent as one message, which saves a round trip."""
+"""A request body up to this size is sent as one message, which saves a round trip, unless it is slow."""
+
+COLLECT_S = 1.0
+"""Seconds that a request body may take before it travels on a connection. Until then, a chunked one gets a length."""
 
 _ADDED_BYTES = 128
 """Room in a request's head for the fields about connections."""
@@ -84,24 +87,41 @@ class Exchange:
         """
         message, length, limit = self._message(token), self.request.content_length, self.limits.body_bytes
         self._check_size(length or 0)
-        if self.request.body_exists and length is None:  # collected, because many services need a Content-Length
-            await self._collect_body()
-        size = length or len(self._body)
         is_repeatable = message.target.partition("?")[0] == "/"  # `serve` may have to follow a redirect with the body
         is_better = (length or 0) > SMALL_BODY_BYTES and self.services.is_supported(self.route) and not is_repeatable
-        if message.upgrade or size > limit or is_better:
-            try:
-                connection = await self.services.open(client, self.route)
-            except Unsupported as error:
-                if message.upgrade:
-                    raise ProxyError(501, f"WebSocket is not available, because {error}.") from None
-                if size > limit:
-                    raise ProxyError(413, f"The body is larger than {limit} bytes, and {error}.") from None
-            else:
-                return await self._on_connection(connection, replace(message, length=length if size else 0))
-        if length:
-            await self._collect_body()
-        return await self._in_messages(client, message)
+        connection = None
+        if message.upgrade or (length or 0) > limit or is_better:
+            connection = await self._open(client, message, length or 0)
+        if connection is None and self.request.body_exists:
+            connection = await self._collect_or_open(client, is_repeatable)
+        if connection is None and len(self._body) > limit:
+            connection = await self._open(client, message, len(self._body))
+        if connection is None:
+            return await self._in_messages(client, message)
+        return await self._on_connection(connection, replace(message, length=length if self.request.body_exists else 0))
+
+    async def _open(self, client: Client, message: HttpRequest, size: int) -> Connection | None:
+        """Return a connection, or `None` if the service has none and the request fits into a message."""
+        try:
+            return await self.services.open(client, self.route)
+        except Unsupported as error:
+            if message.upgrade:
+                raise ProxyError(501, f"WebSocket is not available, because {error}.") from None
+            if size > (limit := self.limits.body_bytes):
+                raise ProxyError(413, f"The body is larger than {limit} bytes, and {error}.") from None
+            return None
+
+    async def _collect_or_open(self, client: Client, is_repeatable: bool) -> Connection | None:
+        """Collect the body, or return a connection if it is slow. Without one, all of it must arrive in time."""
+        timeout_s = self.limits.client_timeout_s
+        first_s = timeout_s if is_repeatable else min(COLLECT_S, timeout_s)
+        if await self._collect_body(first_s):
+            return None
+        is_paused = first_s == timeout_s and not self._body
+        connection = None if is_paused else await self.services.open_optional(client, self.route)
+        if connection is None and not await self._collect_body(timeout_s - first_s):
+            raise ProxyError(408, _TOO_SLOW)
+        return connection
 
     async def _in_messages(self, client: Client, message: HttpRequest) -> web.StreamResponse:
         route, connections = self.route, self.services.connections
@@ -226,14 +246,17 @@ class Exchange:
             )
         return message
 
-    async def _collect_body(self) -> None:
-        """Read the body until it ends, or is too large for a message."""
-        async with self._reading_body():
-            while len(self._body) <= self.limits.body_bytes and (chunk := await self.request.content.readany()):
-                self._body += chunk
-                self._check_size(len(self._body))
-                if not self.memory.add(len(chunk)):
-                    raise ProxyError(429, "Too many large bodies are in transit. Try again later.")
+    async def _collect_body(self, timeout_s: float) -> bool:
+        """Read the body until it ends, or is too large for a message. Return false if the time is up before."""
+        with suppress(TimeoutError):
+            async with self._reading_body(timeout_s):
+                while len(self._body) <= self.limits.body_bytes and (chunk := await self.request.content.readany()):
+                    self._body += chunk
+                    self._check_size(len(self._body))
+                    if not self.memory.add(len(chunk)):
+                        raise ProxyError(429, "Too many large bodies are in transit. Try again later.")
+            return True
+        return False
 
     async def _upload(self, head: bytes) -> AsyncIterator[bytes]:
         size = len(self._body)
@@ -244,8 +267,11 @@ class Exchange:
             self.memory.add(-len(chunk))
             yield chunk
         while True:
-            async with self._reading_body():
-                chunk = await self.request.content.readany()
+            try:
+                async with self._reading_body(self.limits.client_timeout_s):
+                    chunk = await self.request.content.readany()
+            except TimeoutError:
+                raise ProxyError(408, _TOO_SLOW) from None
             if not chunk:
                 return
             size += len(chunk)
@@ -253,19 +279,15 @@ class Exchange:
             yield chunk
 
     @asynccontextmanager
-    async def _reading_body(self) -> AsyncIterator[None]:
+    async def _reading_body(self, timeout_s: float) -> AsyncIterator[None]:
         request = self.request
         try:
-            async with asyncio.timeout(self.limits.client_timeout_s):
+            async with asyncio.timeout(timeout_s):
                 if not self._is_continued:
                     self._is_continued = True
                     if request.version >= (1, 1) and request.headers.get("Expect", "").lower() == "100-continue":
                         await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
                 yield
-        except TimeoutError:
-            raise ProxyError(
-                408, "The body did not arrive in time. Send it faster, or raise --client-timeout."
-            ) from None
         except (web.RequestPayloadError, HttpProcessingError, ConnectionError):
             raise ProxyError(400, "The body is incomplete, or its chunks are malformed.") from None
 
@@ -320,6 +342,7 @@ class Exchange:
             raise ProxyError(502, "The response was dropped, because too many large bodies are in transit.")
 
 
+_TOO_SLOW = "The body did not arrive in time. Send it faster, or raise --client-timeout."
 _WRONG_LENGTH = "The service's body does not match its Content-Length. Tell the service's operator."
 
 

@@ -41,10 +41,10 @@ SWITCH = b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: w
 
 async def start(setup, url=None, *, proxy=None, **options):
     """Offer a server as `app` with one worker, and start the proxy."""
-    options = {"timeout_s": NEVER_S, "workers_limit_load": False} | options
+    options = {"timeout_s": NEVER_S, "workers_limit_load": False, "retries": 0} | options
     setup.service = service = HttpService(
         setup.network.sites[1].store.url, "app", BaseUrl.parse(url or setup.server.url), workers=1,
-        whole_bytes_max=1000, lease_s=30, retries=0, **options,
+        whole_bytes_max=1000, lease_s=30, **options,
     )  # fmt: skip
     await setup.stack.enter_async_context(background(service.serve(), service.stop))
     await setup.start(**{"upload_bytes": math.inf} | (proxy or {}))
