@@ -12,8 +12,8 @@ SHARED_BYTES, SHARES = 8 * 2**20, 16
 
 READ_BYTES_MIN = 8 * 1024
 
-UNWRITTEN_BYTES = 4096
-"""Bytes that may wait for a socket before its writer is paused."""
+UNWRITTEN_BYTES = 1
+"""Bytes that may wait for a socket before its writer is paused. Even a few keep their whole part in memory."""
 
 
 class ReadBudget:

@@ -6,9 +6,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from typing import cast
 
 from aiohttp import web
-from aiohttp.http import HttpProcessingError
+from aiohttp.http import HttpProcessingError, StreamWriter
 
 from rmb_peer.connections.connection import Connection, Reset
 from rmb_peer.http.header_bytes import as_received
@@ -320,13 +321,16 @@ class Exchange:
         await response.prepare(self.request)
         if more is not None and length != 0:
             sent = held = 0
+            writer = cast(StreamWriter, self.request.writer)
+            part: bytes | None
             while True:
                 sent += len(body)
                 if length is not None and sent > length:
                     raise ProxyError(502, _WRONG_LENGTH)
                 async with while_reading(self.request, self.limits.client_timeout_s):
-                    await response.write(body)
-                    await self.request.writer.drain()
+                    await writer.write(body, drain=False)
+                    body = part = b""  # the transport has a copy, for as long as the client does not read
+                    await writer.drain()
                 if (part := await more()) is None:
                     break
                 body = part
