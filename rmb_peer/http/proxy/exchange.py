@@ -52,7 +52,7 @@ SMALL_BODY_BYTES = 256 * 1024
 """A request body up to this size is sent as one message, which saves a round trip, unless it is slow."""
 
 COLLECT_S = 1.0
-"""Seconds that a request body may take before it travels on a connection. Until then, a chunked one gets a length."""
+"""Seconds that a request body with a length may take before it travels on a connection."""
 
 _ADDED_BYTES = 128
 """Room in a request's head for the fields about connections."""
@@ -94,7 +94,8 @@ class Exchange:
         if message.upgrade or (length or 0) > limit or is_better:
             connection = await self._open(client, message, length or 0)
         if connection is None and self.request.body_exists:
-            connection = await self._collect_or_open(client, is_repeatable)
+            # Collecting gives a chunked body a Content-Length, which many services need.
+            connection = await self._collect_or_open(client, prefers_whole=is_repeatable or length is None)
         if connection is None and len(self._body) > limit:
             connection = await self._open(client, message, len(self._body))
         if connection is None:
@@ -112,10 +113,10 @@ class Exchange:
                 raise ProxyError(413, f"The body is larger than {limit} bytes, and {error}.") from None
             return None
 
-    async def _collect_or_open(self, client: Client, is_repeatable: bool) -> Connection | None:
+    async def _collect_or_open(self, client: Client, *, prefers_whole: bool) -> Connection | None:
         """Collect the body, or return a connection if it is slow. Without one, all of it must arrive in time."""
         timeout_s = self.limits.client_timeout_s
-        first_s = timeout_s if is_repeatable else min(COLLECT_S, timeout_s)
+        first_s = timeout_s if prefers_whole else min(COLLECT_S, timeout_s)
         if await self._collect_body(first_s):
             return None
         is_paused = first_s == timeout_s and not self._body

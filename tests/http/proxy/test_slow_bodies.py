@@ -58,12 +58,13 @@ async def test_a_small_response_is_passed_on_before_it_is_complete(setup, in_mes
 
 @pytest.mark.parametrize(
     ("head", "parts"),
-    [(TWO_BYTES + "<", [b">"]), (CHUNKED, [b"1\r\n<\r\n", b"1\r\n>\r\n", b"0\r\n\r\n"])],
+    [(TWO_BYTES + "<", [b">"]), (CHUNKED + "1\r\n<\r\n", [b"1\r\n>\r\n", b"0\r\n\r\n"])],
     ids=["length", "chunked"],
 )
 async def test_a_slow_upload_and_its_response_flow_together(setup, head, parts):
     url, accepted = await accepting(setup)
-    await start(setup, url)
+    await start(setup, url, proxy={"client_timeout_s": 2 if head.startswith(CHUNKED) else PATIENCE_S})
+    setup.connections._idle_s = PATIENCE_S
     response, client = await raw(setup, "POST", head)
     request, service = await asyncio.wait_for(accepted.get(), PATIENCE_S)
     await arrives(request, head.encode()[-4:])
@@ -73,6 +74,17 @@ async def test_a_slow_upload_and_its_response_flow_together(setup, head, parts):
         await arrives(response, b"next")
         client.write(part)
         await arrives(request, part)
+
+
+async def test_a_chunked_upload_within_the_timeout_gets_a_length(setup):
+    """WSGI servers take a chunked body for an empty one."""
+    await start(setup)
+    response, client = await raw(setup, "PUT", CHUNKED + "1\r\na\r\n")
+    await asyncio.sleep(0.5)  # the client's pace
+    client.write(b"1\r\nb\r\n0\r\n\r\n")
+    await arrives(response, b" 200 ")
+    (request,) = setup.server.requests
+    assert b"Content-Length: 2\r\n" in request and request.endswith(b"\r\n\r\nab")
 
 
 @pytest.mark.parametrize("path", ["/x", "/"])
@@ -97,12 +109,13 @@ async def test_only_the_pauses_of_an_upload_are_limited(setup, path):
 async def test_a_slow_upload_is_collected_if_it_gets_no_connection(setup, options):
     await start(setup, **options | {"proxy": {"client_timeout_s": 2} | options.get("proxy", {})})
     setup.connections._idle_s = 60
-    (slow, writer), (trickling, other) = [await raw(setup, "PUT", CHUNKED) for _ in range(2)]
+    heads = (TWO_BYTES, "Content-Length: 9999\r\n\r\n")
+    (slow, writer), (trickling, other) = [await raw(setup, "PUT", head) for head in heads]
     status = asyncio.create_task(arrives(trickling, b"\r\n"))
     await asyncio.sleep(0.3)  # the client's pace
-    writer.write(b"2\r\nab\r\n0\r\n\r\n")
+    writer.write(b"ab")
     while not (await asyncio.wait([status], timeout=0.1))[0]:
-        other.write(b"1\r\nx\r\n")
+        other.write(b"x")
     assert [(await arrives(slow, b"\r\n")).split()[1], status.result().split()[1]] == [b"200", b"408"]
     assert [request[-6:] for request in setup.server.requests] == [b"\r\n\r\nab"] and not carried(setup, "received")
 
@@ -124,7 +137,8 @@ async def test_an_earlier_service_is_asked_once_and_gets_slow_uploads_whole(setu
         yield b"b"
 
     url = await setup.offer_raw(earlier) + "/x"
-    assert [(await setup.fetch("PUT", url, data=slowly()))[0] for _ in range(2)] == [200, 200]
+    headers = {"Content-Length": "2"}
+    assert [(await setup.fetch("PUT", url, data=slowly(), headers=headers))[0] for _ in range(2)] == [200, 200]
     assert bodies == [None, b"ab", b"ab"]
 
 
