@@ -1,4 +1,4 @@
-"""TCP through `rmb-peer forward` and `rmb-peer serve --tcp`.
+"""Connections between sites, through `rmb-peer forward` or `proxy`, and `rmb-peer serve`.
 
     python -m tests.benchmarks.tcp_connections cost [--rounds 3] [--mib 256]
     python -m tests.benchmarks.tcp_connections memory [--connections 1000] [--mib 5120]
@@ -7,7 +7,8 @@
 cost    processor time per GiB of a download, in alternating rounds: through three nginx hops with TLS between them,
         `ssh -L`, and rmb-peer as TCP, as HTTP, and as TCP through a relay with TLS. Payloads are always encrypted end
         to end. The client and the server are not counted.
-memory  each process's peak (VmHWM) after an upload, and after many connections have each echoed 64 KiB at once.
+memory  each process's peak (VmHWM) after an upload and many connections. As TCP, these each echo 64 KiB at once; as
+        HTTP, they are downloads whose clients do not read.
 link    over an emulated link (needs root), with plain TCP, rmb-peer and `ssh -L`: a download including the opening of
         its connection, and the echo of one byte, alone and beside a download.
 """
@@ -32,12 +33,14 @@ from tests.benchmarks.wan.profiles import parse_profile
 from tests.benchmarks.wan.sites import two_sites
 
 BLOCK = os.urandom(2**18)
+GET = b"GET /%d HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
+STALL_S = 10
 DOWNLOAD_S = 15
 """The size of a download over a link, in seconds at its bandwidth."""
 
 
 def respond(client):
-    """`GET /N` gets N bytes by HTTP, `U` discards all input and then responds, and anything else is echoed."""
+    """`GET /N` gets N bytes by HTTP, `PUT /N` discards as many, and anything else is echoed."""
     with client, suppress(OSError):
         client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         data = client.recv(2**16)
@@ -45,8 +48,11 @@ def respond(client):
             client.sendall(b"HTTP/1.0 200 OK\r\nContent-Length: %s\r\n\r\n" % found[1])
             for start in range(0, int(found[1]), len(BLOCK)):
                 client.sendall(BLOCK[: int(found[1]) - start])
-        elif data[:1] == b"U":
-            client.sendall(b"%d" % (len(data) + drain(client)))
+        elif found := re.match(rb"PUT /(\d+)", data):
+            left = int(found[1]) - len(data.partition(b"\r\n\r\n")[2])
+            while left and (data := client.recv(min(left, 2**20))):
+                left -= len(data)
+            client.sendall(b"HTTP/1.0 %d -\r\n\r\n" % (400 if left else 204))
         else:
             while data:
                 client.sendall(data)
@@ -73,7 +79,7 @@ def server(host):
 def download_s(address, size):
     began_s = time.monotonic()
     with socket.create_connection(address, 120) as client:
-        client.sendall(b"GET /%d HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n" % size)
+        client.sendall(GET % size)
         assert drain(client) > size
     return time.monotonic() - began_s
 
@@ -104,29 +110,45 @@ async def cost(folder, flags):
     return {name: summary(name) for name in ways}
 
 
-async def memory(folder, flags):
-    def upload():
-        with socket.create_connection(("127.0.0.1", own_port), 120) as client:
-            client.sendall(b"U")
-            for _ in range(4 * flags.mib):
-                client.sendall(BLOCK)
-            client.shutdown(socket.SHUT_WR)
-            assert int(client.recv(99)) == 1 + flags.mib * 2**20
+def upload(port, mib):
+    with socket.create_connection(("127.0.0.1", port), 120) as client:
+        client.sendall(b"PUT /%d HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % ((mib * 2**20,) * 2))
+        for _ in range(4 * mib):
+            client.sendall(BLOCK)
+        assert b" 204 " in client.recv(99)
 
+
+async def echo_on_many(stack, port, count):
     async def echo(reader, writer, data):
         writer.write(data)
         assert await reader.readexactly(len(data)) == data
 
+    ends = [await asyncio.open_connection("127.0.0.1", port) for _ in range(count)]
+    for _, writer in ends:
+        stack.callback(writer.close)
+    for data in (b"x", BLOCK[: 2**16]):
+        await asyncio.gather(*(echo(*end, data) for end in ends))
+
+
+async def stall_many_downloads(stack, port, count):
+    for _ in range(count):
+        client = stack.enter_context(socket.create_connection(("127.0.0.1", port), 120))
+        client.sendall(GET % 2**30)
+        assert b" 200 " in await asyncio.to_thread(client.recv, 99)
+    await asyncio.sleep(STALL_S)
+
+
+async def memory(folder, flags):
     raise_open_files()
-    with server("127.0.0.1") as port:
-        async with rmb_peer(folder / "tcp", port) as (own_port, pids):
-            await asyncio.to_thread(upload)
-            ends = [await asyncio.open_connection("127.0.0.1", own_port) for _ in range(flags.connections)]
-            for data in (b"x", BLOCK[: 2**16]):
-                await asyncio.gather(*(echo(*end, data) for end in ends))
-            for _, writer in ends:
-                writer.close()
-            return {"peak_mib": {name: round(peak_resident_bytes(pid) / 2**20) for name, pid in pids.items()}}
+    peaks = {}
+    for name, open_many in (("tcp", echo_on_many), ("http", stall_many_downloads)):
+        async with AsyncExitStack() as stack:
+            port = stack.enter_context(server("127.0.0.1"))
+            own_port, pids = await stack.enter_async_context(rmb_peer(folder / name, port, http=name == "http"))
+            await asyncio.to_thread(upload, own_port, flags.mib)
+            await open_many(stack, own_port, flags.connections)
+            peaks[name] = {part: round(peak_resident_bytes(pid) / 2**20) for part, pid in pids.items()}
+    return {"peak_mib": peaks}
 
 
 def echo_ms(session, count):
