@@ -72,6 +72,8 @@ def cut(data: bytes | memoryview, numbers: Collection[int]) -> Cut | None:
     if found is None:
         return None
     number, begin, content, end = found
+    if data[begin:content] != head_of(number, end - content):
+        return None
     return Cut(b"".join((data[:begin], data[end:])), number, memoryview(data)[content:end])
 
 

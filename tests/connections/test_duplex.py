@@ -126,6 +126,17 @@ def test_peers_that_ignore_their_windows_leave_another_its_share(greedy):
     assert [one.is_overrun for one in (honest, *others)] == [False, *[greedy > 1] * greedy]
 
 
+def test_an_end_that_sends_frames_but_no_acknowledgement_is_reset():
+    usage = Usage()
+    end = Duplex(PeerBudget(usage), 1, 0)
+    end.on_frame(ConnectionFrame(parts={"round": 1, "parts": [{}]}), 1, 0)
+    end.write(b"x", 0)
+    for now_s in range(0, 600, 30):
+        end.on_frame(ConnectionFrame(window_number=1), 1, now_s)
+        end.frames(now_s)
+    assert (end.is_complete, end.error and end.error[0], usage.unacknowledged) == (False, 504, 0)
+
+
 def test_reports_of_gaps_cause_one_retransmission_at_a_time():
     end = Duplex(PeerBudget(Usage()), 1, 0)
     end.write(b"x", 0)

@@ -40,6 +40,12 @@ def test_what_has_no_payload_or_two_is_left_alone() -> None:
     assert cut(one + other, PAYLOADS) is None
 
 
+def test_a_padded_tag_or_length_is_left_to_protobuf() -> None:
+    """The library rejects some, and a message must not be valid only if it is cut."""
+    assert cut(b"\x0a\x01x", (1,)) is not None
+    assert [cut(head + b"x", (1,)) for head in (b"\x8a\x80\x80\x80\x80\x00\x01", b"\x0a\x81\x00")] == [None, None]
+
+
 def test_no_more_fields_than_the_limit_are_walked_over() -> None:
     """A frame full of tiny fields does not cost a microsecond for each of its bytes."""
     payload = Envelope(plain=b"a").SerializeToString()

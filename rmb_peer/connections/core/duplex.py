@@ -12,6 +12,7 @@ from rmb_peer.streaming.core.receiving import Receiving
 from rmb_peer.streaming.core.sending import Saved, Sending
 
 SILENT = 504, f"nothing has arrived from the other site for {limits.SILENCE_S} s"
+UNACKNOWLEDGED = 504, "the other end has stopped acknowledging"
 OVERRUN = 429, "the receiving program has too many unread bytes"
 BROKEN = 502, "the other end has violated the protocol of connections"
 
@@ -62,7 +63,7 @@ class Duplex:
     @property
     def is_complete(self) -> bool:
         """Whether both ends have half-closed, and all bytes have arrived in both directions."""
-        return self.error is None and self._has_end and self._sending.ended
+        return self.error is None and self._has_end and self._sending.ended and self._sending.credit.error is None
 
     @property
     def at_end(self) -> bool:
@@ -221,6 +222,9 @@ class Duplex:
         if self._transfers and now_s >= self._transfers[0][1]:
             self._abandon_transfers()
         frames = [self._with_payloads(frame.parts) for frame in self._sending.frames(now_s, 2 * WINDOW_BYTES)]
+        if self._sending.credit.error is not None:
+            self.fail(*UNACKNOWLEDGED)
+            return []
         has_small_frame = bool(frames) and self.unacknowledged_bytes <= limits.SMALL_BYTES
         if now_s >= self._ack_at_s or has_small_frame or self.is_complete:
             if (report := self._report(now_s)) is not None and has_small_frame:
