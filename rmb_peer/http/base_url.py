@@ -47,7 +47,7 @@ _SECOND_BYTE_BACKSLASH = re.compile(rb"(?<=[\x81-\xfe])\\")  # half of a charact
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 _ESCAPE_ROUTE = re.compile(r"^//|\\|/ *\.\.[. ]*(?:$|[/;?#])")
 _ABOVE_ROOT = re.compile(rb"^/[/\\]|[/\\]\.\.(?:$|[/\\])|[\x00\r\n]")
-_COOKIE_PATH = re.compile(r"(;\s*path\s*=\s*)([^;\s]*)", re.I)
+_COOKIE_PATH = re.compile(r"(;[^!-~]*path[^!-~]*=\s*)([^;\s]*)", re.I)
 
 
 @dataclass(frozen=True, slots=True)

@@ -109,6 +109,7 @@ LOCAL = BaseUrl.parse("http://localhost:8000/api")
          '</a?p=2,3>; title="</x>, y", <//o.test/>'),
         ("Set-Cookie", "a=/api; Path=/api/x; Secure", "a=/api; Path=/x; Secure"),
         ("Set-Cookie", "a=1; Path=/", "a=1; Path=/"),
+        ("Set-Cookie", "a=1;\udca0Path\udc85=/api/x", "a=1;\udca0Path\udc85=/x"),
     ],
 )  # fmt: skip
 def test_the_urls_of_a_response_lead_to_the_same_resource_or_are_removed(name, value, expected):

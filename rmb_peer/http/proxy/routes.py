@@ -33,7 +33,12 @@ _DOT_SEGMENT = re.compile(r"/(\.|%2e){1,2}(/|$)", re.I)
 _SCHEME_OR_HOST = re.compile(r"[a-z][a-z0-9+.-]*:|//", re.I)
 _NOT_ASCII = re.compile(r"[^\x00-\x7f]+")
 
-_LOOSE_DOMAIN, _LOOSE_SCOPE = (re.compile(rf'([\s,"]\$?(?:{names})\s*)=', re.I) for names in ("domain", "domain|path"))
+_BLANK = "[^!-~]"
+"""What a client may take for white space. That depends on its language and encoding, so only visible ASCII is safe."""
+
+_LOOSE_DOMAIN, _LOOSE_SCOPE = (
+    re.compile(rf'((?:{_BLANK}|[,"])\$?(?:{names}){_BLANK}*)=', re.I) for names in ("domain", "domain|path")
+)
 """Text within a cookie that lenient clients take for an attribute, although no semicolon precedes it."""
 
 _HOST_COOKIE = "__host-"
@@ -152,10 +157,11 @@ class Route:
         loose = partial((_LOOSE_SCOPE if self.prefix else _LOOSE_DOMAIN).sub, r"\1%3D")
         kept, path = [loose(pair)], None
         for attribute in attributes:
-            name, _, text = (word.strip() for word in attribute.partition("="))
-            if self.prefix and name.lower() == "path":
+            name, _, text = attribute.partition("=")
+            name, text = re.sub(_BLANK, "", name).lower(), text.strip()
+            if self.prefix and name == "path":
                 path = loose(text).replace('"', "%22") if text.startswith("/") else None
-            elif name.lower() != "domain":
+            elif name != "domain":
                 kept.append(loose(f" {attribute}")[1:])
         if path is not None or self.bare:  # otherwise the client takes the directory of its request
             kept.append(f" Path={self.prefix}{'' if path in (None, '/') else path}")

@@ -158,3 +158,11 @@ def test_no_lenient_client_finds_another_path_in_a_cookie(cookie):
 def test_no_lenient_client_finds_a_domain_in_a_cookie():
     cookies = (("Set-Cookie", "a=x?domain=1; Secure Domain=localhost"), ("Set-Cookie2", "b=1; Domain=localhost"))
     assert HOST_FORM.response_headers(cookies, True) == [("Set-Cookie", "a=x?domain=1; Secure Domain%3Dlocalhost")]
+
+
+@pytest.mark.parametrize("blank", ["\udca0", "\udc85", "\xa0", "\x85", "\u3000", "\ufeff", "\u180e", "\x01", "\xe0"])
+@pytest.mark.parametrize("form", ["; {0}{1}", "; {1}{0}", "; Secure{0}{1}", "; Secure {1}{0}"])
+def test_nothing_that_a_client_may_strip_hides_a_path_or_domain(blank, form):
+    for route, name in ((PATH_FORM, "Path"), (PATH_FORM, "Domain"), (HOST_FORM, "Domain")):
+        _, value = route.response_headers((("Set-Cookie", f"a=1{form.format(blank, name)}=/"),), False)[0]
+        assert value.replace("=/lisbon/stock", "").count("=") == 1
