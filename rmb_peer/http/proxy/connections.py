@@ -120,6 +120,8 @@ class _Connection(web.RequestHandler):
 
     async def finish_response(self, request: web.BaseRequest, resp: web.StreamResponse, start_time: Any) -> Any:
         self.is_responding = True
+        if request.content.exception() is not None:
+            resp.force_close()
         result = await super().finish_response(request, resp, start_time)
         self.is_responding = False
         self._responses += 1
@@ -130,6 +132,11 @@ class _Connection(web.RequestHandler):
     @cached_property
     def client_id(self) -> str:
         return secrets.token_urlsafe(12)
+
+    def log_exception(self, *args: Any, **options: Any) -> None:
+        """Omit a bad chunk that aiohttp finds after the response, when it closes. The traceback would quote it."""
+        if not isinstance(options.get("exc_info"), web.RequestPayloadError | http_exceptions.HttpProcessingError):
+            super().log_exception(*args, **options)
 
     def handle_error(
         self, request: web.BaseRequest, status: int = 500, exc: BaseException | None = None, message: str | None = None

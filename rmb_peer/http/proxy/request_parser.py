@@ -7,7 +7,7 @@ import asyncio
 from typing import TYPE_CHECKING, Any
 
 from aiohttp import StreamReader, http_parser, web, web_protocol
-from aiohttp.http_exceptions import BadHttpMethod
+from aiohttp.http_exceptions import BadHttpMessage, BadHttpMethod
 
 from rmb_peer.http.internals import has_private
 
@@ -44,7 +44,12 @@ class RequestParser(HttpRequestParserPy):
         if not self._is_started and data.startswith(_TLS_HANDSHAKE):  # it need not contain a line end
             raise BadHttpMethod
         self._is_started = True
-        messages, is_upgraded, rest = super().feed_data(data, *args, **options)
+        try:
+            messages, is_upgraded, rest = super().feed_data(data, *args, **options)
+            for message, _ in messages:
+                _ = message.url.host  # aiohttp decodes it later, where nothing handles an error
+        except ValueError:  # also for a length with thousands of digits
+            raise BadHttpMessage("Invalid host or length") from None
         if messages:
             self.last_body = messages[-1][1]
         return messages, is_upgraded, rest
@@ -53,7 +58,9 @@ class RequestParser(HttpRequestParserPy):
         """Accept a repeated `User-Agent`. The further ones are only in the raw headers, which the service gets."""
         further = [number for number, line in enumerate(lines) if line[:11].lower() == b"user-agent:"][1:]
         headers, raw, *rest = super().parse_headers([line for n, line in enumerate(lines) if n not in further])
-        return headers, (*raw, *((lines[n][:10], lines[n][11:].strip(b" \t")) for n in further)), *rest
+        for number in further:
+            raw += super().parse_headers([lines[number], b""])[1]
+        return headers, raw, *rest
 
 
 def replace_parser(handler: web.RequestHandler, read_bytes: int, line_bytes_max: int) -> RequestParser | None:
