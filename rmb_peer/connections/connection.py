@@ -1,6 +1,7 @@
 """One connection as its program uses it: reading, writing, half-close and reset."""
 
 import asyncio
+import logging
 import math
 import secrets
 import time
@@ -17,7 +18,10 @@ from rmb_peer.connections.core.frames import End, Kind, message_head, parse_fram
 from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
-CLOSED = 499, "the other end has closed the connection"
+LOCAL_RESET = 499
+"""The code with which a client or server has ended its own connection."""
+
+CLOSED = LOCAL_RESET, "the other end has closed the connection"
 
 Send = Callable[[bytes, bytes], None]
 """Passes a message, as its head and its frame, to the gateway."""
@@ -33,6 +37,11 @@ class Reset(Exception):
     def __init__(self, code: int, text: str) -> None:
         super().__init__(printable(text))
         self.code = code
+
+    @property
+    def log_level(self) -> int:
+        """A warning, unless a client or server has ended its own connection."""
+        return logging.INFO if self.code == LOCAL_RESET else logging.WARNING
 
 
 class Peer:

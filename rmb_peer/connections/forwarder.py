@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from rmb_peer.connections.connection import Reset
+from rmb_peer.connections.connection import LOCAL_RESET, Reset
 from rmb_peer.connections.connections import Connections
-from rmb_peer.connections.pipes import LOCAL_RESET, Pipe, StandardPipe, TcpPipe, join, reset_on_close
+from rmb_peer.connections.pipes import Pipe, StandardPipe, TcpPipe, join, reset_on_close
 from rmb_peer.connections.tcp_service import PROTOCOL
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.error_text import clock_hint, without_wire_prefix
@@ -156,7 +156,6 @@ class Forwarder:
             await _forward(pipe, self._connections, self._client, self._target)
             cleanly = True
         except Reset as error:
-            level = logging.INFO if error.code == LOCAL_RESET else logging.WARNING
-            event(_LOG, level, "connection failed", client=client, code=error.code, reason=str(error))
+            event(_LOG, error.log_level, "connection failed", client=client, code=error.code, reason=str(error))
         finally:
             pipe.close(cleanly=cleanly)

@@ -15,14 +15,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
-from rmb_peer.connections.connection import Connection, Reset
+from rmb_peer.connections.connection import LOCAL_RESET, Connection, Reset
 from rmb_peer.connections.core.limits import PART_BYTES_MIN
 from rmb_peer.runtime.tasks import end_tasks
 
 LAST_BYTES_S = 5.0
 """Seconds for which the bytes that preceded a reset are still delivered, such as a server's error message."""
-
-LOCAL_RESET = 499
 
 T = TypeVar("T")
 

@@ -11,7 +11,7 @@ from aiohappyeyeballs import start_connection
 from rmb_peer.connections.admission import Admission
 from rmb_peer.connections.connection import Connection, Reset
 from rmb_peer.connections.connections import Connections
-from rmb_peer.connections.pipes import LOCAL_RESET, TcpPipe, join, reset_on_close
+from rmb_peer.connections.pipes import TcpPipe, join, reset_on_close
 from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.server import run_tuned
@@ -119,7 +119,7 @@ class TcpService(Service):
             await join(pipe, connection, "the TCP service")
             cleanly = True
         except Reset as error:
-            level = logging.INFO if error.code == LOCAL_RESET else logging.WARNING
+            level = error.log_level
             event(_LOG, level, "connection reset", uid=end.uid, source=end.twin, code=error.code, reason=str(error))
         finally:
             self._leave(end.twin, pipe, cleanly=cleanly)

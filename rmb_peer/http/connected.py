@@ -1,7 +1,6 @@
 """The exchanges of `serve --http` that run on a connection, and so need no worker: uploads, downloads, WebSocket."""
 
 import asyncio
-import logging
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Coroutine
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
@@ -12,7 +11,6 @@ from rmb_peer.connections.admission import Admission
 from rmb_peer.connections.connection import Connection, Reset
 from rmb_peer.connections.connections import NOT_SUPPORTED, Connections
 from rmb_peer.connections.core.frames import End, decode_opening
-from rmb_peer.connections.pipes import LOCAL_RESET
 from rmb_peer.http.messages import OPTIONAL_PROTOCOL, PROTOCOL, UPGRADE, BadHttpMessage, decode_request, encode_response
 from rmb_peer.http.raw_io import read_head, tunnel, write_all
 from rmb_peer.http.upstream import Upstream
@@ -94,7 +92,7 @@ class ConnectedExchanges:
         except ServiceError as error:
             connection.close(error.code, error.text)
         except Reset as error:
-            end, level = connection.end, logging.INFO if error.code == LOCAL_RESET else logging.WARNING
+            end, level = connection.end, error.log_level
             event(_LOG, level, "connection reset", uid=end.uid, source=end.twin, code=error.code, reason=str(error))
         finally:
             connection.close()
