@@ -44,6 +44,8 @@ class Callers:
                 self._limits.not_identified(request)
             else:
                 self._known.put(account, caller)
+        if caller is not None and caller.is_relay and await self._directory.get([Retirement(account).place]):
+            self._known.put(account, caller := caller._replace(is_retired=True))
         return caller
 
     async def _find(self, account: bytes) -> Caller | None:

@@ -34,6 +34,16 @@ class Caller(NamedTuple):
 
     key: bytes
     twin_id: int | None
+    is_retired: bool = False
+
+    @property
+    def is_relay(self) -> bool:
+        """Whether this is a relay that is still in the network. A removed one has the limits of its IP address."""
+        return self.twin_id is None and not self.is_retired
+
+
+def _site_of(caller: Caller | None) -> int | None:
+    return None if caller is None else caller.twin_id
 
 
 class RegistryRates:
@@ -91,7 +101,7 @@ class RegistryRates:
     ) -> None:
         """Charge the client's rate limit for a read of up to `records_max` records; raise a 429 if it is exceeded."""
         if (client := self._client(request, caller)) is not None:
-            rates = self._reads if caller is None else self._members[urgent]
+            rates = self._members[urgent] if _site_of(caller) else self._reads
             self._spend(rates, client, _REQUEST_COST + records_max, "requests", caller)
 
     def read_more(
@@ -109,8 +119,8 @@ class RegistryRates:
         urgent read, a record costs as little as an entry, so that this wait is about a second at most.
         """
         if (records or entries) and (client := self._client(request, caller)) is not None:
-            rates = self._reads if caller is None else self._members[urgent]
-            record_cost = _ENTRY_COST if caller and urgent else 1
+            rates = self._members[urgent] if _site_of(caller) else self._reads
+            record_cost = _ENTRY_COST if _site_of(caller) and urgent else 1
             rates.charge(client, records * record_cost + entries * _ENTRY_COST, self._clock())
 
     def post(self, request: web.Request, caller: Caller | None) -> None:
@@ -136,12 +146,12 @@ class RegistryRates:
         address = self._client_address(request)
         if within(read_address(address), self._uncounted):
             return None
-        if caller is None:
+        if caller is None or caller.is_retired:
             return address
         return None if caller.twin_id is None else f"twin {caller.twin_id}"
 
     def _spend(self, rates: AddressRates, client: str, cost: int, what: str, caller: Caller | None = None) -> None:
         if wait_s := rates.spend(client, cost, self._clock()):
             seconds = math.ceil(wait_s)
-            text = f"too many {what} from your {'address' if caller is None else 'site'}: try again in {seconds} s"
+            text = f"too many {what} from your {'site' if _site_of(caller) else 'address'}: try again in {seconds} s"
             raise Rejected(429, text, {"Retry-After": str(seconds)})

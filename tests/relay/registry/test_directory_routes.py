@@ -67,8 +67,9 @@ class Served:
         async with self.session.get(self.url.base + path, headers=headers) as response:
             return response.status, await response.json()
 
-    async def post(self, entries):
-        async with self.session.post(self.url.base + "/network/entries", json={"entries": entries}) as response:
+    async def post(self, entries, by=None):
+        body, headers = {"entries": entries}, Credentials(by and signer(by)).headers(self.url, int(time.time()))
+        async with self.session.post(self.url.base + "/network/entries", json=body, headers=headers) as response:
             return response.status, await response.json()
 
     async def held(self, query, by="lisbon"):
@@ -210,6 +211,17 @@ async def test_a_forged_entry_ends_the_verification_and_is_counted_and_limited(s
 @pytest.mark.filterwarnings("ignore:Sending a large body")
 async def test_the_form_and_size_of_posted_entries_are_checked(s, entries, status):
     assert (await s.post(entries))[0] == status
+
+
+async def test_a_removed_relay_shares_the_rate_limits_of_strangers(s):
+    key, forged = signer("relay").account, [entry(Suspension(7)).to_json() | {"epoch": 2}]
+    await s.add(Relay(key, "wss://b.example.org"))
+    assert {(await s.post(forged, "relay"))[0] for _ in range(11)} == {403}
+    await s.add(Retirement(key))
+    assert [(await s.post(forged, "relay"))[0] for _ in range(11)] == [403] * 10 + [429]
+    for _ in range(6):
+        await s.get("/twins?limit=1000", None)
+    assert (await s.get("/twins?limit=1000", "relay"))[0] == 429
 
 
 async def test_no_other_read_delays_a_removal(s):
