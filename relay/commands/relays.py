@@ -2,8 +2,9 @@
 
 import argparse
 import json
+import re
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any
 
 from relay.commands.common import EXIT_OK, complain, make_parser, print_table, printable
@@ -17,10 +18,14 @@ from rmb_peer.runtime.durations import span_text
 from rmb_peer.runtime.relay_values import relay_name
 from rmb_peer.runtime.settings import flag_type
 
+_ID_BYTES = 8
+_ID_OR_KEY = re.compile(r"[0-9a-f]{16}|[0-9a-f]{64}")
+
 _EXAMPLES = f"""\
 examples:
   rmb-relay relays
   rmb-relay relays remove 203.0.113.8:8443        at the primary; cannot be undone
+  rmb-relay relays remove 9f2c41d07be3a856        by its id, which stays when the relay moves
 
 `copy` says whether this relay has all changes of the other one. To add a relay, use `rmb-relay invite --relay`.
 {EXIT_CODES}
@@ -39,11 +44,21 @@ def build_parser() -> argparse.ArgumentParser:
     remove = parser.add_subparsers(dest="action", metavar="[remove]").add_parser(
         "remove", help="remove a relay for good", description="Remove a relay for good.", allow_abbrev=False
     )
-    remove.add_argument("name", metavar="NAME", type=flag_type(relay_name), help="its name in `rmb-relay relays`")
+    remove.add_argument(
+        "name", metavar="NAME", type=flag_type(_read_relay), help="its name or id in `rmb-relay relays`"
+    )
     add_network_flags(remove)
     for action in remove._actions:  # or a default would replace a flag that was given before `remove`
         action.default = argparse.SUPPRESS
     return parser
+
+
+def _read_relay(text: str) -> str:
+    return text if _ID_OR_KEY.fullmatch(text) else relay_name(text)
+
+
+def _id_of(relay: Relay) -> str:
+    return relay.key[:_ID_BYTES].hex()
 
 
 async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
@@ -60,13 +75,14 @@ async def _list(flags: argparse.Namespace, network: OpenNetwork) -> None:
         is_primary = directory.is_primary(relay.key)
         row = {"name": relay.name, "url": relay.url, "aliases": relay.aliases, "has_key": relay.has_key}
         row |= {"role": "primary" if is_primary else "relay", "this": is_own, "contact_s": state.contact_s or None}
+        row |= {"id": _id_of(relay), "key": relay.key.hex()}
         copy = "see `rmb-peer px status`" if directory.is_shared else state.text(now_s)
         rows.append(row | {"copy": None if is_own else copy, "rejected": state.rejected})
     if flags.json:
         print(json.dumps({"relays": rows, "problem": report.problem or None, "dropped": report.dropped}))
         return
     print_table(
-        ("name", "role", "key", "last contact", "copy"), [_cells(row, now_s, directory.is_shared) for row in rows]
+        ("name", "role", "key", "id", "last contact", "copy"), [_cells(row, now_s, directory.is_shared) for row in rows]
     )
     if report.problem:
         complain("relays", printable(report.problem))
@@ -78,7 +94,22 @@ def _cells(row: dict[str, Any], now_s: float, is_shared: bool) -> tuple[str, ...
     unknown = "-" if is_shared else "never"
     contact = f"{span_text(max(0.0, now_s - row['contact_s']))} ago" if row["contact_s"] else unknown
     copy = (row["copy"] or "") + (f"; {row['rejected']} invalid items, see the log" if row["rejected"] else "")
-    return row["name"], row["role"], "yes" if row["has_key"] else "no", "this relay" if row["this"] else contact, copy
+    has_key = "yes" if row["has_key"] else "no"
+    return row["name"], row["role"], has_key, row["id"], "this relay" if row["this"] else contact, copy
+
+
+def _meant(relays: Collection[Relay], word: str) -> list[Relay]:
+    """Return the relays with this key, id, name or alias, or raise `RegistryRefused`. A relay chooses its names."""
+    if by_key := [one for one in relays if one.key.hex() == word]:
+        return by_key
+    by_id = [one for one in relays if _id_of(one) == word]
+    named = [one for one in relays if one.name == word] or [one for one in relays if word in one.aliases]
+    if by_id and len(both := {*by_id, *named}) > 1:
+        listed = ", ".join(sorted(f"{one.key.hex()} ({one.name})" for one in both))
+        raise RegistryRefused(f"{word} matches several relays; give one of these keys: {listed}")
+    if not (by_id or named):
+        raise RegistryRefused(f"no relay of this network is named {word}: give its id from `rmb-relay relays`")
+    return by_id or named
 
 
 async def _remove(flags: argparse.Namespace, network: OpenNetwork) -> None:
@@ -87,17 +118,15 @@ async def _remove(flags: argparse.Namespace, network: OpenNetwork) -> None:
 
     async def plan() -> Sequence[Fact]:
         await writer.store.catch_up(directory := Directory(), COMMON)
-        found[:] = (relay for relay in directory.relays.values() if relay.name == flags.name)
-        if not found:
-            raise RegistryRefused(f"no relay of this network is named {flags.name}: see `rmb-relay relays`")
-        found[:] = (relay for relay in found if relay.key != writer.relay_key)
+        found[:] = (relay for relay in _meant(directory.relays.values(), flags.name) if relay.key != writer.relay_key)
         if not found:
             raise RegistryRefused("this is the primary: first run `rmb-relay promote --force` at another relay")
         return [Retirement(relay.key) for relay in found]
 
     await writer.change(plan)
     had_key = any(relay.has_key for relay in found)
-    print(json.dumps({"removed": flags.name, "had_key": had_key}) if flags.json else f"{flags.name} is removed")
+    name = found[0].name
+    print(json.dumps({"removed": name, "had_key": had_key}) if flags.json else f"{name} is removed")
     complain("relays", "requests and responses that still wait there are dropped: their callers get a timeout")
     if had_key:
         complain(
