@@ -77,6 +77,7 @@ class Metrics:
         partners: returns the metrics about its partners.
         registry_copy_rejected: forged or malformed entries that were not copied.
         directory_forged: requests with a forged entry of the directory; `None` outside a named network.
+        directory_foreign: signed entries that the primary did not write, or whose version is impossible.
         written: latency from an envelope's arrival until it is written to its receiver, including mailbox time.
         confirmed: latency from an envelope's arrival until its receiver acknowledges it.
         passed: envelopes that were passed to another process and got their outcome from it.
@@ -131,6 +132,7 @@ class Metrics:
     registry_copy: Callable[[], Iterable[tuple[str, str, float]]] | None = None
     registry_copy_rejected: int = 0
     directory_forged: int | None = field(default=None, kw_only=True)
+    directory_foreign: int = field(default=0, kw_only=True)
     network: Callable[[], Iterable[tuple[str, str, float]]] = field(default=tuple, kw_only=True)
     partners: Callable[[], Iterable[Family]] = field(default=tuple, kw_only=True)
 
@@ -195,6 +197,8 @@ class Metrics:
             yield _counter("relay_registry_copy_rejected_total", "Registry entries that were not copied.", rejected)
         if (forged := self.directory_forged) is not None:
             yield _counter("relay_directory_forged_total", "Requests with a forged entry of the directory.", forged)
+            foreign = self.directory_foreign
+            yield _counter("relay_directory_foreign_total", "Signed entries that the primary did not write.", foreign)
 
     def _chain_families(self) -> Iterator[Family]:
         name = "events_listener_"

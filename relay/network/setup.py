@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 from typing import TYPE_CHECKING
 
 from aiohttp import web
@@ -11,6 +12,7 @@ from relay.federation.identity import RelayIdentity
 from relay.mailboxes.expiry import Expiry
 from relay.monitoring.metrics import Metrics
 from relay.network.application import ALIASES_MAX, names_of
+from relay.network.foreign_entries import report_foreign
 from relay.network.founding import found_network
 from relay.network.identity import read_network
 from relay.network.live import LiveDirectory
@@ -184,6 +186,7 @@ async def open_network(
             raise StartFailed("the network has disappeared from Redis: start the relay again")
         own = own._replace(has_key=network.seed is not None)
         live = LiveDirectory(redis, network, own.key, shared=None if shared is None else shared.directory)
+        live.store.after_receive.append(partial(report_foreign, live, metrics))
         await live.sync()
         if not config.domains:
             own = without_domain(live, own)

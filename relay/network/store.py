@@ -5,6 +5,7 @@ A merge also applies them to the registry: a site gets its id, and loses its rec
 """
 
 import heapq
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
 from itertools import groupby, islice
 from typing import Any, NamedTuple
@@ -24,9 +25,12 @@ from rmb_peer.protocol.directory.facts import (
     Site,
     Suspension,
     fact_of,
+    is_final,
+    is_void,
     labels_of,
     removal_place,
     site_place,
+    wins,
 )
 from rmb_peer.protocol.directory.state import Directory
 
@@ -131,6 +135,7 @@ class DirectoryStore:
         self._redis: Any = redis
         self._on_change = on_change
         self.after_merge: list[Callable[[list[Merged]], Awaitable[None]]] = []
+        self.after_receive: list[Callable[[list[Merged], list[Entry]], None]] = []
         self._merge = merge_script or self._redis.register_script(MERGE_SCRIPT)
         self._labelled = self._redis.register_script(read_lua("relay.network", "labelled"))
 
@@ -139,11 +144,12 @@ class DirectoryStore:
 
         With `seen`, return `None` and add nothing if the copy has changed since that position was read.
         """
-        arguments: list[str | bytes] = ["" if seen is None else str(seen.merges)]
+        held = await self.get({entry.place for entry in entries if is_final(entry.place)})
+        void = " ".join(_order_of(entry) for entry in (*held, *entries) if is_void(entry))
+        arguments: list[str | bytes] = ["" if seen is None else str(seen.merges), void]
         for entry in entries:
-            order = f"{entry.version.epoch:08x}{entry.version.sequence:016x}{entry.signature.hex()}"
             fact, text = fact_of(entry), orjson.dumps(entry.to_json())
-            arguments += [*entry.place, order, " ".join(labels_of(fact)), text, _effect_of(fact)]
+            arguments += [*entry.place, _order_of(entry), " ".join(labels_of(fact)), text, _effect_of(fact)]
         if (added := await answer_of(self._merge(keys=MERGE_KEYS, args=arguments))) is None:
             return None
         if added:
@@ -151,6 +157,17 @@ class DirectoryStore:
         merged = [Merged(entries[at - 1], Entry.from_json(orjson.loads(old)) if old else None) for at, old in added]
         for listener in self.after_merge:
             await listener(merged)
+        return merged
+
+    async def receive(self, entries: Sequence[Entry]) -> list[Merged]:
+        """Like `merge`, for entries from another party. Those with an impossible version are left out.
+
+        `after_receive` gets the added entries and those left out.
+        """
+        now_s = time.time()
+        merged = await self.merge([one for one in entries if one.version.is_possible(now_s)]) or []
+        for listener in self.after_receive:
+            listener(merged, [one for one in entries if not one.version.is_possible(now_s)])
         return merged
 
     async def position(self) -> Position:
@@ -165,7 +182,7 @@ class DirectoryStore:
     async def not_held(self, entries: Sequence[Entry]) -> list[Entry]:
         """Return those of the entries that a merge would add."""
         held = {entry.place: entry for entry in await self.get({entry.place for entry in entries})}
-        return [entry for entry in dict.fromkeys(entries) if entry.replaces(held.get(entry.place))]
+        return [entry for entry in dict.fromkeys(entries) if wins(entry, held.get(entry.place))]
 
     async def _numbered(self, places: list[str]) -> list[tuple[int, Entry]]:
         return [(one.number, Entry.from_json(orjson.loads(one.json))) for one in await self._stored(places)]
@@ -271,6 +288,10 @@ class DirectoryStore:
         """Return the ids of those of the sites that have no name, or whose name a later site has."""
         await self._add_claims(part := Directory(), [site.name for site in sites if site.name])
         return [site.twin_id for site in sites if not site.name or part.holder(site.name) != site.twin_id]
+
+
+def _order_of(entry: Entry) -> str:
+    return f"{entry.version.epoch:08x}{entry.version.sequence:016x}{entry.signature.hex()}"
 
 
 def _effect_of(fact: Fact | None) -> str:

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from relay.network.identity import NetworkIdentity
 from relay.network.store import DirectoryStore
-from rmb_peer.protocol.directory.entry import Entry
+from rmb_peer.protocol.directory.entry import EPOCH_MAX, SEQUENCE_MAX, Entry
 from rmb_peer.protocol.directory.facts import PRIMARY_PLACE, Fact, Primary, Relay, sign_fact
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
@@ -70,7 +70,10 @@ class DirectoryWriter:
         """Raise `NotPrimary`, with the name of the relay to use, unless this relay may write."""
         part = Directory(await self.store.get([PRIMARY_PLACE]))
         if part.latest.epoch < (await self.store.position()).latest.epoch:
-            part = Directory()  # a promotion has happened, and its entry has not arrived yet
+            raise NotPrimary(
+                f"the network {self.network.name} can be changed only at its primary relay, and the entry that names "
+                "the new one has not arrived. If no relay was promoted, run `rmb-relay promote --force`"
+            )
         if part.is_primary(self.relay_key):
             return
         where = "its primary relay"
@@ -91,6 +94,8 @@ class DirectoryWriter:
             version, entries = seen.latest.promoted(self._now_s()) if new_epoch else seen.latest, []
             for fact in facts:
                 version = version.next(self._now_s())
+                if version.epoch > EPOCH_MAX or version.sequence > SEQUENCE_MAX:
+                    raise NotPrimary("a holder of the network key has used up the versions: create a new network")
                 entries.append(sign_fact(signer, fact, version))
             if not entries or await self.store.merge(entries, seen=seen) is not None:
                 return entries

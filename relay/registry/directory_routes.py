@@ -170,7 +170,7 @@ class DirectoryRoutes:
             async with self._verifying:
                 genuine = await asyncio.to_thread(self._genuine, new)
             is_genuine = len(genuine) == len(new)
-            if genuine and (added := len(await self._directory.merge(genuine) or ())):
+            if genuine and (added := len(await self._directory.receive(genuine))):
                 self._records.stir()
         if not is_genuine:
             self._limits.forged(request, caller)

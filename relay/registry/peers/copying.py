@@ -39,7 +39,7 @@ async def merge_verified(
         except InvalidSignature as error:
             reject(error)
     for start in range(0, len(entries), PAGE):
-        await directory.merge(entries[start : start + PAGE])
+        await directory.receive(entries[start : start + PAGE])
     return [*held.intersection(parsed), *entries]
 
 

@@ -75,7 +75,7 @@ async def _join(redis: Any, invitation: Invitation, identity: RelayIdentity, run
     if part.primary is None or (listed := part.relays.get(running.key)) is None:
         raise BadRequest(f"the directory from {peer.relay.name} does not list this relay")
     seed = _unseal(identity, reply.body.get("sealed_key"), key) if listed.has_key else None
-    await DirectoryStore(redis).merge(entries)
+    await DirectoryStore(redis).receive(entries)
     event(_LOG, logging.INFO, "joined a network", network=part.primary.network, has_key=listed.has_key)
     await keep_network(redis, NetworkIdentity(part.primary.network, key, seed))
 

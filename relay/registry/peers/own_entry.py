@@ -98,4 +98,4 @@ class OwnEntry:
             raise RegistryUnavailable(f"{peer.relay.name} answered {reply.status}: {reply.error}")
         for entry in (entries := list(map(Entry.from_json, list_in(reply.body, "entries", peer)))):
             entry.verify(live.network.key)
-        await live.store.merge(entries)
+        await live.store.receive(entries)

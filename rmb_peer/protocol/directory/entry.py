@@ -47,6 +47,13 @@ class Version(NamedTuple):
         """Return the first version of the next epoch."""
         return Version(self.epoch + 1, self.next(now_s).sequence)
 
+    def is_possible(self, now_s: float) -> bool:
+        """Return whether a relay accepts this version from others yet. A primary stays far below these limits.
+
+        They grow with time, so there is always room for the next change, and do not depend on other entries.
+        """
+        return self.epoch <= 2**16 + now_s and self.sequence <= 2**52 + now_s * 1e6
+
 
 BEFORE_ALL = Version(1, 0)
 """The version of an empty directory."""
@@ -92,7 +99,7 @@ class Entry(NamedTuple):
         verify(self.signature, _text(network_key, self.place, self.version, self.value), network_key)
 
     def replaces(self, other: "Entry | None") -> bool:
-        """Return whether this entry wins over another one for the same place. All copies decide alike."""
+        """Return whether this entry is later than another one for the same place. Copies merge by `facts.wins`."""
         return other is None or (self.version, self.signature) > (other.version, other.signature)
 
     @property

@@ -191,6 +191,23 @@ def fact_of(entry: Entry) -> Fact | None:
     return None
 
 
+def is_final(place: Place) -> bool:
+    """Return whether a place is that of a `Removal` or a `Retirement`."""
+    return place.channel == COMMON and place.key.startswith(("removed/", "retired/"))
+
+
+def is_void(entry: Entry) -> bool:
+    """Return whether an entry has the place of a `Removal` or a `Retirement`, but does not state it."""
+    return is_final(entry.place) and fact_of(entry) is None
+
+
+def wins(entry: Entry, other: Entry | None) -> bool:
+    """Return whether `entry` takes the place of `other`. This is a total order, so all copies decide alike."""
+    if other is not None and is_void(entry) != is_void(other):
+        return is_void(other)
+    return entry.replaces(other)
+
+
 def labels_of(fact: Fact | None) -> list[str]:
     """Return the terms under which a relay finds a fact, apart from its place."""
     match fact:

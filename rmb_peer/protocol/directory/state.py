@@ -19,7 +19,9 @@ from rmb_peer.protocol.directory.facts import (
     Site,
     Suspension,
     fact_of,
+    is_void,
     site_place,
+    wins,
 )
 from rmb_peer.protocol.directory.partner_facts import Export, Guest, Partner, PartnerRelay, Share
 from rmb_peer.protocol.directory.partners import Partners
@@ -29,7 +31,7 @@ class Directory:
     """The entries that one party holds, with indexes. Only this class changes its attributes.
 
     Attributes:
-        latest: the greatest version among the entries.
+        latest: the greatest version among the entries that are not void.
         relays: the relays that have not been retired, by key.
         removed: the removed sites, by twin id.
         suspended: the ids of the suspended sites.
@@ -53,14 +55,15 @@ class Directory:
             self.merge(entry)
 
     def merge(self, entry: Entry) -> bool:
-        """Add a verified entry, unless this copy has the same or a later one for its place; return whether it did."""
+        """Add a verified entry if it wins over the one that this copy has for its place; return whether it did."""
         channel, key = entry.place
-        if not entry.replaces(before := self.get(entry.place)):
+        if not wins(entry, before := self.get(entry.place)):
             return False
         self._channels[channel][key] = entry
         change = entry.checksum - (0 if before is None else before.checksum)
         self._digests[channel] = (self._digests[channel] + change) % DIGEST_MODULUS
-        self.latest = max(self.latest, entry.version)
+        if not is_void(entry):
+            self.latest = max(self.latest, entry.version)
         if before is not None and isinstance(old := fact_of(before), Site) and old.name:
             self._named[old.name].discard(old.twin_id)
         self._index(fact_of(entry))

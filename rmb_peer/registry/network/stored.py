@@ -13,10 +13,11 @@ import json
 import logging
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from itertools import islice
+from itertools import filterfalse, islice
 from typing import NamedTuple
 
 from rmb_peer.protocol.directory.entry import Entry
+from rmb_peer.protocol.directory.facts import is_void
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.pin_tables import PinTable, storage
@@ -83,8 +84,8 @@ class StoredDirectory:
         self._unsaved |= {f"{self._prefix} {_PIN} {pin}": "1" for pin in pins}
 
     def note(self, entries: Iterable[Entry], part_prefix: str = "") -> None:
-        """Add entries to what `save` writes."""
-        for entry in entries:
+        """Add entries to what `save` writes. A void one could overwrite a removal that another program has stored."""
+        for entry in filterfalse(is_void, entries):
             self._unsaved[f"{self._prefix} {part_prefix}{entry.place}"] = json.dumps(entry.to_json())
 
     def note_loaded(self, positions: Mapping[str, Position]) -> None:

@@ -2,14 +2,18 @@
 
 import asyncio
 import random
+from itertools import permutations
 
 import pytest
 
 from relay.network.identity import NetworkIdentity, keep_network, read_network
 from relay.network.store import EVERY_CHANNEL, DirectoryStore
 from relay.network.writer import DirectoryWriter, NotPrimary
-from rmb_peer.protocol.directory.facts import Relay, Site
+from rmb_peer.protocol.directory.entry import Entry, Version
+from rmb_peer.protocol.directory.facts import COMMON, Relay, Removal, Retirement, Site
 from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.registry.network.stored import StoredDirectory
+from rmb_peer.registry.pin_tables import MemoryPinTable
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url
 from tests.protocol.directory.test_merging import CHANNELS, shown
@@ -41,6 +45,25 @@ async def test_redis_merges_like_the_pure_copy(redis, seed):
             found += (one for _, one in page.numbered)
             page = await store.page(channel, page.next, 2)
         assert sorted(found) == sorted(pure.entries(channel))
+
+
+@pytest.mark.parametrize("fact", [Removal(1, (key_of(1),)), Retirement(key_of(1))], ids=["site", "relay"])
+async def test_only_a_removal_replaces_a_removal_in_any_order(redis, fact):
+    final, store = entry(fact, 5), DirectoryStore(redis)
+    values = '{"type":"later"}', final.value.replace(key_of(1).hex(), "")
+    others = [Entry.make(NETWORK, fact.place, Version(epoch, 9), value) for epoch, value in enumerate(values, 1)]
+    for order in permutations([entry(fact, 4), final, *others]):
+        assert shown(Directory(order)) == shown(Directory([final]))
+        for batches in ([order], [[one] for one in order]):
+            await redis.flushall()
+            for batch in batches:
+                assert bool(await store.not_held(batch)) == bool(await store.merge(batch))
+            assert (await store.get([fact.place]), await store.digests()) == ([final], {COMMON: final.checksum})
+            assert (await store.position()).latest == final.version
+    at_site = StoredDirectory(MemoryPinTable(), NETWORK.account)
+    at_site.note([final, *others])
+    await at_site.save()
+    assert (await at_site.read(COMMON))[0] == [final]
 
 
 async def test_concurrent_writers_do_not_give_one_name_twice(redis):
