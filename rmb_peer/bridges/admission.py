@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 from collections.abc import Set as AbstractSet
 from contextlib import contextmanager
 
+from rmb_peer.bridges.closed_rules import ClosedRules
 from rmb_peer.bridges.core.object_requests import OBJECTS
 from rmb_peer.bridges.core.requests import MESSAGES
 from rmb_peer.bridges.errors import RequestTooLarge, TooManyRequests
@@ -29,6 +30,7 @@ class Admission:
     """Checks of each incoming bridge request: its size, the access rules, and the sender's quota of open requests.
 
     Attributes:
+        closed: what earlier rules have closed. The caller updates and stores it.
         counts: rejected requests, by reason.
         on_regrouped: called with the twins that have joined or left a network's group.
         guest_problems: returns a text and advice for each recently rejected request of a partner's site (a guest).
@@ -40,6 +42,7 @@ class Admission:
         `settings` is called for each request, so that reloaded access rules apply.
         """
         self._settings = settings
+        self.closed = ClosedRules(settings().rules)
         self._open = Quota(OPEN_MAX, OPEN_BYTES_MAX, SHARES)
         self.counts: Counter[str] = Counter()
         self.on_regrouped: Callable[[AbstractSet[int]], None] = lambda twins: None
@@ -55,7 +58,7 @@ class Admission:
         if size_bytes > QUESTION_BYTES_MAX:
             text = f"a request to a bridge has at most {QUESTION_BYTES_MAX} bytes, not {size_bytes}"
             raise self._counted(RequestTooLarge(text))
-        if not self._settings().permits(peer, command):
+        if not self._permits(peer, command):
             raise self._counted(NotAllowed(peer, command[:80]))
 
     def admit_guests_at(self, gate: Gate) -> None:
@@ -79,8 +82,7 @@ class Admission:
 
     def excludes(self, peer: int) -> bool:
         """Return whether a peer may read nothing from this bridge."""
-        settings = self._settings()
-        return not (settings.may_know(peer) and (settings.permits(peer, MESSAGES) or settings.permits(peer, OBJECTS)))
+        return not (self._settings().may_know(peer) and (self._permits(peer, MESSAGES) or self._permits(peer, OBJECTS)))
 
     @contextmanager
     def held(self, peer: int, size_bytes: int) -> Iterator[None]:
@@ -127,6 +129,9 @@ class Admission:
                 return await handler(peer, command, payload)
 
         return handle
+
+    def _permits(self, peer: int, command: str) -> bool:
+        return self._settings().permits(peer, command) and not self.closed.denies(peer, command)
 
     def _counted(self, error: PeerError) -> PeerError:
         self.counts[f"refused: {type(error).__name__}"] += 1

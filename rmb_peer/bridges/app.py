@@ -130,6 +130,7 @@ class Bridge:
         self.settings = self.settings.with_entries_of(settings)
         self._groups.use(settings.rules.groups)
         self._rules_digest = rules_digest(self.settings.canonical_access())
+        self._admission.closed.update(settings.rules)
         self._admission.recheck_guests()
         self._changed.set()
 
@@ -185,7 +186,7 @@ class Bridge:
             self._nats = nats = NatsConnection(self.settings.nats, None if term is None else term.is_held)
             async with until_stopped() as tasks:
                 endings = {tasks.create_task(self._stop.wait()), *([] if term is None else [term.lost])}
-                connecting = tasks.create_task(carrier.connect(tasks))
+                connecting = tasks.create_task(self._connect(carrier, positions, tasks))
                 status_task = tasks.create_task(self._save_status_periodically(positions))
                 with waiting_for_registry():
                     await asyncio.wait({*endings, connecting}, return_when=asyncio.FIRST_COMPLETED)
@@ -207,6 +208,10 @@ class Bridge:
                     await self._mark_stopped(positions, status_task)
                     await self._close_entries()
                 raise Stopped
+
+    async def _connect(self, carrier: BridgeTransport, positions: Positions, tasks: asyncio.TaskGroup) -> None:
+        await self._admission.closed.decided(positions)
+        await carrier.connect(tasks)
 
     async def _close_entries(self) -> None:
         """Stop the publications and subscriptions, unless that is already done."""
@@ -330,6 +335,7 @@ class Bridge:
     async def _save_status_periodically(self, positions: Positions) -> None:
         while True:
             try:
+                await self._admission.closed.sync(positions)
                 await positions.save(STATUS, json.dumps(self.status() | {"positions_error": ""}))
                 self._positions_error = ""
             except (*AWAY, OtherError) as error:
@@ -354,6 +360,7 @@ class Bridge:
         members = [] if standby is None else standby.candidate.members
         path_to = self._carrier.paths.in_use if self._carrier and self._carrier.paths else None
         streams = {"published": [], "subscribed": []} if self._streams is None else self._streams.status(clock())
+        doubts = self._groups.problems() + self._admission.guest_problems() + self._admission.closed.problems()
         return {
             "time_s": clock(),
             "pid": os.getpid(),
@@ -367,9 +374,7 @@ class Bridge:
             "handovers": 0 if standby is None else standby.candidate.handovers,
             "rules_differ": differing_rules(members) is not None,
             "role_problems": [f"{text}; {advice}" for text, advice in member_problems(members, "bridge")],
-            "group_problems": []
-            if is_waiting
-            else [*map(": ".join, self._groups.problems() + self._admission.guest_problems())],
+            "group_problems": [] if is_waiting else [*map(": ".join, doubts)],
             "twin": None if self.twin is None else self.twin.id,
             "author": self.author.hex(),
             "relay": None if is_waiting else self._carrier is not None and self._carrier.has_relay,

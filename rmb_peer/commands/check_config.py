@@ -21,7 +21,7 @@ PROG = "rmb-peer check-config"
 _EPILOG = """\
 Accepts the flags of rmb-peer and reads the variables and files that a gateway would read: mnemonic, tickets, registry,
 and the table [bridge] with its files. Prints the settings as a configuration file; secrets are masked. A line that
-begins with # is a setting that has no value.
+begins with # is a setting that has no value, except the last, which says who may call what.
 
 examples:
   rmb-peer check-config --config gateway.toml
@@ -50,6 +50,7 @@ def main(argv: list[str]) -> int:
     flags = read_flags(parser, argv)
     mnemonic, _ = flags.pop("mnemonic", None), flags.pop("uploads", None)
 
+    from rmb_peer.commands.diagnostics.access import access_line, examine_rules
     from rmb_peer.commands.diagnostics.names import examine_names
     from rmb_peer.gateway.config import settled
     from rmb_peer.protocol.errors import LocalError
@@ -60,7 +61,7 @@ def main(argv: list[str]) -> int:
         run.select_config(flags, mnemonic)
         config, origins = settled(run.layers_of(flags))
         in_bridge = () if flags.get("config") is None else check_bridge(flags["config"])
-        for finding in examine_names(config, in_bridge):
+        for finding in (*examine_names(config, in_bridge), *examine_rules(config)):
             if finding.result == "warning":
                 complain(PROG, f"warning: {finding.text}: {finding.advice}")
         check_files(config, mnemonic)
@@ -70,6 +71,7 @@ def main(argv: list[str]) -> int:
     values = argparse.Namespace(**{name: getattr(config, name) for name in origins})
     for line in lines_of(parser, Settings(values, origins)):
         print(line)
+    print(f"# access: {access_line(config)}")
     return EXIT_OK
 
 

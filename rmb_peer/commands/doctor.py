@@ -114,12 +114,20 @@ async def _findings(config: "GatewayConfig", identity: "Identity", twins: list[i
     `twins` are the other twins to which test requests are sent.
     """
     from rmb_peer.commands.diagnostics import network
+    from rmb_peer.commands.diagnostics.access import access_line, examine_rules
+    from rmb_peer.commands.diagnostics.findings import good
     from rmb_peer.commands.diagnostics.messages import ask_twins, find_record, greet_by
     from rmb_peer.commands.diagnostics.relay import examine_relay
     from rmb_peer.commands.diagnostics.store import examine_store, gateway_runs, store_url
     from rmb_peer.commands.shared.site_registry import site_registry, with_pins_of
 
+    reported = set()
     for finding in examine_store(config):
+        reported.add(finding.what)
+        yield finding
+    if "access" not in reported:  # by a running gateway
+        yield good("access", f"by the settings, {access_line(config)}")
+    for finding in examine_rules(config):
         yield finding
     async with site_registry(config, identity) as registry, AsyncExitStack() as stack:
         reached: list[str] = []

@@ -322,6 +322,7 @@ def _program_service(arguments: argparse.Namespace, program: list[str], counts: 
 def _serve(arguments: argparse.Namespace, program: list[str]) -> int:
     import asyncio
 
+    from rmb_peer.commands.serving.open_access import warn_while_open
     from rmb_peer.monitoring.request_counts import RequestCounts
     from rmb_peer.queues.keys import command_list
     from rmb_peer.runtime.logs import event, get_logger
@@ -347,6 +348,8 @@ def _serve(arguments: argparse.Namespace, program: list[str]) -> int:
 
     def begun() -> None:
         tasks.append(asyncio.create_task(send_keepalives()))
+        if server is not None:
+            tasks.append(asyncio.create_task(warn_while_open(arguments.redis, arguments.command)))
         if arguments.metrics is not None:
             tasks.append(asyncio.create_task(export_metrics()))
         tell(READY)  # also without Redis, in which the requests wait

@@ -32,7 +32,7 @@ service or an offline destination, so such problems change the exit code only wi
 For an end-to-end delivery check, see /readyz of --http.
 
 --json: healthy, problems (what, text, advice, stops_delivery), running, connected, stale, seen_s_ago, identity, live
-(relays, in_flight, counts, last_error, ...), depths, oldest_s, store_problem, durable (as in `rmb-peer queues --json`),
+(relays, access, counts, last_error, ...), depths, oldest_s, store_problem, durable (as in `rmb-peer queues --json`),
 gateways (those with --standby: active, heard_s, details).
 
 exit codes:
@@ -104,6 +104,7 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
         "twin": identity.get("twin", "unknown"),
         **_name(live.get("name"), live.get("name_problem")),
         **_network(live.get("network")),
+        **({"access": str(access.get("text"))} if isinstance(access := live.get("access"), dict) else {}),
         "account": identity.get("account", "unknown"),
         "key type": identity.get("key_type", "unknown"),
         "version": str(live.get("version") or identity.get("version", "unknown")),

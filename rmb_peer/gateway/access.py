@@ -8,15 +8,15 @@ rule, a name matches every twin that is known to have or have had it, and all tw
 Likewise, a network's group that is not loaded matches no twin in an allow rule, and all twins in a deny rule.
 
 A partner's site (a guest) may call only what an allow rule grants to `warehouse@acme` or `*@acme`, and such a grant
-changes nothing for the own sites. In a deny rule, a full name that no site has matches all sites of that partner.
+changes nothing for the own sites (but see `endpoint/closed_commands.py`). In a deny rule, a full name that no site has
+matches all sites of that partner.
 """
 
 import re
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
 
-from rmb_peer.endpoint.checks import Arrival
-from rmb_peer.endpoint.gate import Gate
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND
 from rmb_peer.protocol.discovery import COMMANDS_COMMAND
 from rmb_peer.protocol.errors import BadRequest, NotAllowed
@@ -24,6 +24,10 @@ from rmb_peer.protocol.groups import ALL_GUESTS, LIVE_SETS_MAX, MARK, Groups, Me
 from rmb_peer.protocol.live_sets import LiveSet, TwinSet
 from rmb_peer.protocol.names import COMMAND_CHARS_MAX, DURABLE_COMMAND, TOPIC_COMMAND, check_command, check_topic
 from rmb_peer.protocol.site_names import HoldersOf, IdOf
+
+if TYPE_CHECKING:  # `serve` imports this module, and needs no endpoint
+    from rmb_peer.endpoint.checks import Arrival
+    from rmb_peer.endpoint.gate import Gate
 
 EVERYBODY = EVERYTHING = "*"
 
@@ -33,6 +37,12 @@ _NO_GUESTS = LiveSet(ALL_GUESTS)
 
 Sites = frozenset[int | str]
 """A set of twin ids and site names."""
+
+Listed = tuple[Sequence[str], Sequence[str]]
+"""The sites and the command patterns of a rule, as words."""
+
+OWN_SITES = ("allow", "deny")
+"""The values of the setting `own-sites`."""
 
 
 def _unresolved(_name: str) -> None:
@@ -125,6 +135,35 @@ class Access:
             _guests=members.guests_of(),
         )
 
+    @property
+    def is_closed(self) -> bool:
+        """Whether there are allow rules for own sites, one of which their calls must match."""
+        return bool(self._allow)
+
+    def with_own_sites(self, default: str | None) -> "Access":
+        """Return these rules with `default`, one of `OWN_SITES`, for own sites' calls that no rule matches."""
+        if default is None:
+            return self
+        # A bridge applies `allow` only to the commands that it names, so the partners' commands are named too.
+        named = (_Rule(frozenset(), rule.commands, patterns=rule.patterns) for rule in self._grants)
+        return replace(self, _allow=(_Rule(None if default == "allow" else frozenset(), None), *self._allow, *named))
+
+    def listed(self) -> tuple[list[Listed], list[Listed], list[Listed]]:
+        """Return what is allowed to own sites, what is allowed to guests, and what is denied."""
+
+        def words(rules: Iterable[_Rule]) -> list[Listed]:
+            return [
+                ([EVERYBODY] if rule.twins is None else sorted(map(str, rule.twins)), rule.patterns)
+                for rule in map(_with_guests, rules)
+            ]
+
+        return words(self._allow or (_Rule(None, None),)), words(self._grants), words(self._deny)
+
+    @property
+    def denied_groups(self) -> frozenset[LiveSet]:
+        """The network's groups that the deny rules use."""
+        return frozenset(one for rule in self._deny for one in rule.live)
+
     def with_topics(self, lists: Iterable[str], groups: Groups) -> "Access":
         """Return these rules with the commands of topics allowed to the guests that a list of members names."""
         words = {str(one) for members in topic_lists(lists, groups).values() for one in members if _is_guests(one)}
@@ -198,7 +237,7 @@ class Access:
             return True
         return any(rule.commands is None and self._is_denied_by(rule, twin) for rule in self._deny)
 
-    def enforce_at(self, gate: Gate, own_twin: int) -> None:
+    def enforce_at(self, gate: "Gate", own_twin: int) -> None:
         """Make these rules those of an endpoint. The gateway's own twin, `own_twin`, may always call."""
         has_rules = bool(self._allow or self._deny)
         gate.rules = self.check_for(own_twin) if has_rules else None
@@ -220,13 +259,13 @@ class Access:
             return f"to let it take part in a topic, add {name} to `topic-members`"
         return f'to allow it, add "{name}:{"COMMAND" if command == DURABLE_COMMAND else command}" to `allow`'
 
-    def check_for(self, own_twin: int) -> Callable[[Arrival], None]:
+    def check_for(self, own_twin: int) -> Callable[["Arrival"], None]:
         """Return a function that raises `CommandRefused` for an incoming request that these rules forbid.
 
         Requests from the gateway's own twin, `own_twin`, are always allowed. Pass the function to `Endpoint.admit_by`.
         """
 
-        def check(request: Arrival) -> None:
+        def check(request: "Arrival") -> None:
             twin, command = request.source.twin, request.envelope.request.command
             if twin != own_twin and command != DURABLE_COMMAND:  # its handler checks each message in the batch
                 check_command(command)  # limits the length before pattern matching
@@ -353,8 +392,7 @@ def _pairs(rules: Iterable[_Rule], id_of: IdOf) -> list[tuple[str, str]]:
         for site, patterns in by_site.items()
         for pattern in patterns
         if not any(
-            (wider, other) != (site, pattern)
-            and (re.fullmatch(_expression(other), pattern, re.DOTALL) if "*" in other else other == pattern)
+            (wider, other) != (site, pattern) and (matches(other, pattern) if "*" in other else other == pattern)
             for wider in (site, EVERYBODY)
             for other in by_site.get(wider, ())
         )
@@ -364,6 +402,11 @@ def _pairs(rules: Iterable[_Rule], id_of: IdOf) -> list[tuple[str, str]]:
 def site_label(site: Member, id_of: IdOf) -> str:
     """Return a site's twin id as text, or its name if it is a live set or `id_of` does not resolve it."""
     return str(id_of(site) or site if isinstance(site, str) else site)
+
+
+def matches(pattern: str, command: str) -> bool:
+    """Return whether a rule's command pattern matches a command."""
+    return _pattern_of([pattern]).fullmatch(command) is not None
 
 
 def _pattern_of(patterns: Sequence[str]) -> re.Pattern[str]:

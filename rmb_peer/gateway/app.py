@@ -225,7 +225,7 @@ class Gateway:
             registry = await stack.enter_async_context(self._registry(self._config.relay))
             registry.remember(KnownTwins.in_redis(queues.call))
             self._rules.groups.attach(registry.network())
-            collector.group_problems = self._rules.problems
+            collector.group_problems, collector.access = self._rules.problems, self._rules.exposure
             kept = PersistentTwinCache(queues.call, twin_key, self._registry_label, keep_s=STALE_S)
             cache = CachedRegistry(registry, kept=kept)
             stack.push_async_callback(cache.close)
@@ -327,7 +327,9 @@ class Gateway:
         config, queues, address, twin_id = self._config, store.queues, store.address(), endpoint.who.twin_id
         rules = self._rules
         endpoint.gate.outsiders.await_from_all(await self._unless_stopped(longest_wait_s(queues.call)))
+        rules.recall(await self._unless_stopped(queues.closed_commands()))
         rules.enforce_at(endpoint.gate, twin_id)
+        tasks.create_task(rules.remember(queues.keep_closed_commands))
         known = KnownCommands(queues, lambda name: rules.access.names(name)) if config.known_commands_only else None
         path = MessagePath(
             config,

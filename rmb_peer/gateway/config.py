@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, get_args
 
 from rmb_peer.endpoint.workers import WORKERS_MAX
-from rmb_peer.gateway.access import Access, topic_lists, topic_twins
-from rmb_peer.gateway.settings import SETTINGS, read_groups, read_rules, read_site_names
+from rmb_peer.gateway.access import OWN_SITES, Access, topic_lists, topic_twins
+from rmb_peer.gateway.settings import SETTINGS, NoRules, read_groups, read_rules, read_site_names
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, MESSAGE_BYTES_MIN
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.groups import Groups, is_in_network
@@ -152,6 +152,7 @@ class GatewayConfig:
     standby: bool = False
     redis_replicas: int | None = None
     configured_relays_only: bool = field(default=False, kw_only=True)
+    own_sites: str | None = field(default=None, kw_only=True)
 
     @property
     def relay_names(self) -> frozenset[str]:
@@ -186,8 +187,13 @@ class GatewayConfig:
 
     @property
     def access(self) -> Access:
-        """The rules on which twins may call which commands, parsed from `allow`, `deny` and `group`."""
-        return Access.read(self.allow, self.deny, self.groups)
+        """The rules on which twins may call which commands, parsed from `allow`, `deny`, `group` and `own_sites`."""
+        return Access.read(self.allow, self.deny, self.groups).with_own_sites(self.own_sites)
+
+    @property
+    def stays_closed(self) -> bool:
+        """Whether a gateway that was closed to own sites stays so, even if no `allow` rule names one any more."""
+        return self.own_sites is None and (bool(self.allow) or isinstance(self.allow, NoRules))
 
     @property
     def groups(self) -> Groups:
@@ -302,6 +308,7 @@ class GatewayConfig:
             raise WrongSetting("redis_fsync", f"redis-fsync must be always or everysec, not {self.redis_fsync!r}")
         if self.compression not in ("auto", "off"):
             raise WrongSetting("compression", f"compression must be auto or off, not {self.compression!r}")
+        _check_own_sites(self.own_sites)
         with _validating("group"):
             groups = self.groups
         with _validating("allow"):
@@ -337,6 +344,11 @@ class GatewayConfig:
             return self
         with _validating("redis_replicas"):
             return replace(self, redis=with_replicas(self.redis, self.redis_replicas))
+
+
+def _check_own_sites(value: str | None) -> None:
+    if value is not None and value not in OWN_SITES:
+        raise WrongSetting("own_sites", f"own-sites must be allow or deny, not {value[:80]!r}")
 
 
 def config_of(layers: Iterable[tuple[str, Mapping[str, Any]]]) -> GatewayConfig:
@@ -400,7 +412,7 @@ def _checked(settings: Mapping[str, Any], origin: str) -> dict[str, Any]:
             known = ", ".join(sorted(key.replace("_", "-") for key in SETTINGS))
             raise BadRequest(f"{origin}: unknown setting {given_name!r}; known are {known}")
         empty = isinstance(value, str) and not plain(value) and name != "data"  # empty `data`: the current directory
-        if value is None or empty:
+        if value is None or (empty and name != "allow"):
             checked[name] = _DEFAULTS[name]
             continue
         kind = SETTINGS[name].kind
@@ -423,7 +435,10 @@ def access_rules(values: Mapping[str, Any], *, parsed: Groups | None = None) -> 
         groups = parsed or read_groups(values.get("group", ()))
     except TypeError:
         raise BadRequest("allow, deny, group: expected lists of rules such as 7:vm.*, and a table of groups") from None
-    return Access.read(allow, (), groups) if allow else None, Access.read((), deny, groups) if deny else None
+    own_sites = SETTINGS["own_sites"].kind.read(values.get("own_sites", "")) or None
+    _check_own_sites(own_sites)
+    allowed = Access.read(allow, (), groups).with_own_sites(own_sites) if allow else None
+    return allowed, Access.read((), deny, groups) if deny else None
 
 
 _DEFAULTS = {name: getattr(GatewayConfig(), name) for name in SETTINGS}

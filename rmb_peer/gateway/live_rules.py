@@ -1,13 +1,18 @@
 """Applies a gateway's access rules and topic settings, and again whenever they, their names or groups change."""
 
+import asyncio
+import logging
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from collections.abc import Set as AbstractSet
 from itertools import chain
+from typing import Any
 
+from rmb_peer.endpoint.closed_commands import ClosedCommands
 from rmb_peer.endpoint.gate import Gate
-from rmb_peer.gateway.access import Access, site_label, topic_lists, topic_twins, twin_ids
+from rmb_peer.gateway.access import EVERYTHING, Access, site_label, topic_lists, topic_twins, twin_ids
 from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.exposure import exposure
 from rmb_peer.gateway.message_path import MessagePath
 from rmb_peer.gateway.name_refresher import NameRefresher
 from rmb_peer.gossip.closed_topics import ClosedTopics
@@ -15,6 +20,7 @@ from rmb_peer.gossip.topics import Topics
 from rmb_peer.protocol.live_sets import LiveSet
 from rmb_peer.registry.live_groups import LiveGroups
 from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.reloads import Reloads
 from rmb_peer.store.handover import rules_digest
@@ -29,6 +35,9 @@ PEERS_PER_GROUP = 8
 """Number of a network's group's members that `topic-peers` contacts."""
 
 _WAITING_MAX, _WAIT_AGAIN_S = 16_384, 600.0
+_HELD = "No `allow` rule names an own site any more, so the gateway stays closed to own sites"
+_ADVICE = 'state it in the settings: own-sites = "deny" keeps this, and "allow" opens every command to own sites'
+_LOG = get_logger("gateway")
 
 
 class LiveRules:
@@ -53,6 +62,10 @@ class LiveRules:
         self.groups.use(config.used_groups())
         self.groups.on_change = self._regrouped
         self.access = config.access
+        self._closed = ClosedCommands()
+        self._update_closed(config)
+        self._applied = asyncio.Event()
+        self._exposure: dict[str, Any] | None = None
         self._path: MessagePath | None = None
         self._denied_at_s: Lru[int, float] = Lru(_WAITING_MAX)
         self._fixed_peers: list[int] = []
@@ -64,7 +77,7 @@ class LiveRules:
         self._names = names
         self._digest: tuple[GatewayConfig, ClosedTopics, str] | None = None
         self._enforced_at: tuple[Gate, int] | None = None
-        reloads.on_changes(("allow", "deny", "group", "topic_members", "topic_peers"), self._apply_access)
+        reloads.on_changes(("allow", "deny", "own_sites", "group", "topic_members", "topic_peers"), self._apply_access)
         reloads.on_changes(("topic_ticket_file",), self._close_topics)
         if config.topic_members or config.topic_ticket_file:
             self._close_topics(config)
@@ -84,6 +97,24 @@ class LiveRules:
             self._digest = config, closed, rules_digest([access, config.known_commands_only, members, tickets])
         return self._digest[2]
 
+    def recall(self, stored: str) -> None:
+        """Apply what `remember` has stored in an earlier run, or at another gateway. Call it before `enforce_at`."""
+        self._closed.recall(stored)
+        self._warn_if_opened(stored)
+
+    async def remember(self, store: Callable[[str], Awaitable[None]]) -> None:
+        """Store whether the gateway is closed to own sites, now and after each reload, until cancelled."""
+        while True:
+            self._applied.clear()
+            await store(self._closed.text)
+            await self._applied.wait()
+
+    def exposure(self) -> dict[str, Any] | None:
+        """Return who may call what, for the status; `None` until the rules are enforced."""
+        if self._exposure is None:
+            return None
+        return {**self._exposure, "unknown_denied": self.groups.unknown(self.access.denied_groups)}
+
     def enforce_at(self, gate: Gate, own_twin: int) -> None:
         """Make `gate` enforce the access rules, including those of later reloads."""
         self._enforced_at, self._path = (gate, own_twin), None
@@ -93,7 +124,8 @@ class LiveRules:
     def problems(self) -> list[tuple[str, str]]:
         """Return a text and advice for each doubtful group or partner in the settings, and for partners' calls."""
         rejected = [] if self._enforced_at is None else self._enforced_at[0].guests.problems()
-        return self.groups.problems() + rejected + ([] if self.topics is None else self.topics.problems())
+        held = [(_HELD, _ADVICE)] if self._closed.held else []
+        return held + self.groups.problems() + rejected + ([] if self.topics is None else self.topics.problems())
 
     def permits(self, twin: int, command: str) -> bool:
         """Return whether the current rules let a twin call a command."""
@@ -145,10 +177,26 @@ class LiveRules:
             self.topics.use_peers(self.topic_peers())
             self.topics.review(twins)
 
+    def _update_closed(self, config: GatewayConfig) -> None:
+        is_closed = config.own_sites != "allow" and config.access.is_closed
+        self._closed.update([EVERYTHING] * is_closed, [EVERYTHING] * config.stays_closed)
+
+    def _warn_if_opened(self, closed_before: str) -> None:
+        if closed_before and not self._closed.text:
+            advice = 'to close it again, set own-sites = "deny"'
+            event(_LOG, logging.WARNING, "the new settings open the gateway to all own sites", advice=advice)
+
     def _apply_access(self, config: GatewayConfig) -> None:
         self.groups.use(config.used_groups())
         groups = config.groups_from(self.groups.set_of)
-        access = Access.read(config.allow, config.deny, groups).with_topics(config.topic_members, groups)
+        access, closed_before = Access.read(config.allow, config.deny, groups), self._closed.text
+        self._update_closed(config)
+        self._warn_if_opened(closed_before)
+        self._applied.set()
+        if self._closed.held:
+            event(_LOG, logging.WARNING, "the gateway stays closed", reason=_HELD, advice=_ADVICE)
+        access = access.with_own_sites("deny" if self._closed.held else config.own_sites)
+        access = access.with_topics(config.topic_members, groups)
         self.access = access.resolved_by(self.id_of, holders_of=self._holders_of)
         if (names := self._names()) is not None:
             self.refresher.use_groups(config, names)
@@ -156,6 +204,7 @@ class LiveRules:
         self.refresher.wake()
         if self._enforced_at is not None and names is not None:
             self.access.enforce_at(*self._enforced_at)
+            self._exposure = exposure(access)
             names.on_change()  # the mirror leaves out denied twins
 
     def _close_topics(self, config: GatewayConfig) -> None:

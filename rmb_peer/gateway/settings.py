@@ -91,6 +91,10 @@ def read_rules(value: Any) -> tuple[str, ...]:
     raise TypeError
 
 
+class NoRules(tuple[str, ...]):
+    """The value of an empty list of rules. Unlike settings without `allow`, `allow = []` does not open a gateway."""
+
+
 def read_groups(value: Any) -> tuple[str, ...]:
     """Normalize named groups of twins, given as a list, a string or a table, to strings such as `friends=7,8`."""
     if not isinstance(value, dict):
@@ -187,7 +191,7 @@ _URLS = _repeatable("a URL or a list of URLs", _urls, "URL")
 _RELAYS = _repeatable("a URL or a list of URLs", _relays, "URL")
 _NAMES = _repeatable("a list of names", _names)
 _SITES = _repeatable("a list of twin ids or site names, or groups", _sites, "TWINS")
-_RULES = _repeatable("a list of rules, such as 7:vm.*", read_rules, "TWINS:COMMANDS")
+_RULES = _repeatable("a list of rules, such as 7:vm.*", lambda value: read_rules(value) or NoRules(), "TWINS:COMMANDS")
 _GROUPS = _repeatable("a table of groups, such as friends = [7, 8]", read_groups)
 _SITE_NAME = Kind("1 to 63 of a-z, 0-9 and -, starting with a letter", _site_name, {})
 _SITE_NAMES = _repeatable("a table of lower-case site names with one twin id each, such as lisbon = 7", _site_names)
@@ -273,6 +277,12 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
             "twins and the commands they may call, such as 7:vm.* or 8,9:* or *:status; repeatable (default: all)",
         ),
         Setting("deny", _RULES, "deny these calls; overrides --allow; repeatable"),
+        Setting(
+            "own_sites",
+            _WORD,
+            "whether sites of your own network may make calls that no rule matches (default: until --allow names one)",
+            metavar="allow|deny",
+        ),
         Setting(
             "group", _GROUPS, "named group of twins, such as friends=7,8; use it as @friends", metavar="NAME=TWINS"
         ),

@@ -119,6 +119,7 @@ class StatusCollector:
         name: the gateway's own site name, if it has one.
         exclusion: returns why the registry has excluded this site, if it has.
         group_problems: returns a text and advice for each doubtful group in the settings.
+        access: returns who may call what; see `LiveRules.exposure`.
         relays_problem: returns why the site cannot follow the relays of its network, if so.
         pins_problem: says that the pinned keys have started again at a new address.
         state: "starting", "running", "stopping" or "stopped".
@@ -158,6 +159,7 @@ class StatusCollector:
         self.name: OwnName | None = None
         self.exclusion: Callable[[], str | None] = lambda: None
         self.group_problems: Callable[[], list[tuple[str, str]]] = list
+        self.access: Callable[[], dict[str, Any] | None] = lambda: None
         self.relays_problem: Callable[[], str | None] = lambda: None
         self.pins_problem: str | None = None
         self.state = "starting"
@@ -265,6 +267,7 @@ class StatusCollector:
             "registry_problem": self._registry_problem,
             "exclusion": self.exclusion(),
             "group_problems": [{"text": text, "advice": advice} for text, advice in self.group_problems()],
+            "access": self.access(),
             "relays_problem": self.relays_problem(),
             "pins_problem": self.pins_problem,
             "bao_engine": chosen_engine_name() or "none yet",  # chosen when a bridge first needs it

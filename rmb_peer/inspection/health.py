@@ -15,6 +15,9 @@ from rmb_peer.store.handover import member_problems
 STUCK_S = 25.0
 """Seconds after which a waiting message is a problem. Ages are rounded, so this reports all that have waited 30 s."""
 
+DENY_RULES = "deny rules"
+"""The component of a problem that `doctor` treats as an error although messages are delivered."""
+
 LISTED_MAX = 10
 """Number of queues with old messages that are reported one by one."""
 
@@ -71,6 +74,11 @@ def gateway_problems(live: Mapping[str, Any], store_problem: str | None) -> Iter
     if problem := live.get("pins_problem"):
         advice = "compare the sites' fingerprints, then run `rmb-peer twin accept --all` and restart the gateway"
         yield Problem("pinned keys", f"The pins have started again: {problem}", advice)
+    for word in (live.get("access") or {}).get("unknown_denied", ()):
+        text = f"A `deny` rule names {word}, but the network has no such group, so it denies nobody"
+        yield Problem(
+            DENY_RULES, text, "correct the name, and reload the gateway: `rmb-relay group list` has the groups"
+        )
     for group in _objects(live.get("group_problems")):
         yield Problem("groups", str(group.get("text")), str(group.get("advice")))
     if problem := live.get("name_problem"):

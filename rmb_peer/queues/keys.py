@@ -205,6 +205,9 @@ State that changes at runtime is in `STATUS_LIVE`.
 KEEP_OVERDUE_FIELD = "keep_overdue"
 """The field of `STATUS` that is 1 if the gateway runs with `--keep-overdue`. The janitors of services read it too."""
 
+CLOSED = "rmb:closed"
+"""String. Exists while own sites need an `allow` rule, so that shorter rules do not open the gateway at a restart."""
+
 FORMAT = "rmb:format"
 """Hash. The version of the stored data format, for upgrades and downgrades (`rmb_peer/store/data_format.py`)."""
 

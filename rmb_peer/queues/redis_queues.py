@@ -386,6 +386,14 @@ class RedisQueues(LocalQueues):
             await self._retrying.call(("HDEL", keys.STATUS, REPLICAS_FIELD))
         await self._write_lasting("HSET", keys.STATUS, *(part for pair in status.items() for part in pair))
 
+    async def closed_commands(self) -> str:
+        """Return what `keep_closed_commands` has stored."""
+        return cast(bytes, await self._retrying.call(("GET", keys.CLOSED)) or b"").decode(errors="replace")
+
+    async def keep_closed_commands(self, text: str) -> None:
+        """Store which commands are closed to own sites."""
+        await (self._write_lasting("SET", keys.CLOSED, text) if text else self._write_lasting("DEL", keys.CLOSED))
+
     async def publish(self, live: bytes) -> None:
         await self.rollbacks.publish(live)
 

@@ -80,6 +80,15 @@ class LiveGroups:
         waiting = [name for name in sorted(self._used) if self._members(name) is None]
         return [(f"The group {MARK}{name} {effect}", "check the relays") for name in waiting] + self._warnings
 
+    def unknown(self, groups: Iterable[LiveSet]) -> list[str]:
+        """Return the words of those `groups` that the network does not have, because no site has ever joined them."""
+        from rmb_peer.protocol.directory.facts import group_channel
+
+        if (view := self._view) is None:
+            return []
+        loaded = self._known.intersection(one.word.removeprefix(MARK) for one in groups)
+        return sorted(MARK + name for name in loaded if not view.directory.entries(group_channel(name)))
+
     def _members(self, name: str) -> AbstractSet[int] | None:
         view = self._view
         return view.directory.members(name) if view is not None and view.knows_group(name) else None

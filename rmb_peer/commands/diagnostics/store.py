@@ -12,7 +12,7 @@ from rmb_peer.commands.diagnostics.findings import Finding, doubtful, good, wron
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.embedded.valkey import checked_url_in
 from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.inspection.health import is_locked_out, site_problems
+from rmb_peer.inspection.health import DENY_RULES, is_locked_out, site_problems
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.store.advice import advice_if_full
@@ -147,13 +147,16 @@ def _gateway(store: StoreReader) -> Iterator[Finding]:
     status = store.status()
     if status["running"]:
         yield good("gateway", f"twin {status['identity'].get('twin', 'unknown')} runs on this Redis")
+        if isinstance(access := status["live"].get("access"), dict):
+            yield good("access", printable(str(access.get("text"))))
     elif is_locked_out(status):
         yield doubtful("gateway", "none can work on this Redis now", "repair the replicas; a running one then resumes")
     else:
         yield doubtful("gateway", "none runs on this Redis", START)
     for problem in site_problems(status, store.waiting_queues()):
         if problem.what != "store" and (status["running"] or problem.what != "gateway"):  # those are reported above
-            yield (wrong if problem.stops_delivery else doubtful)(problem.what, printable(problem.text), problem.advice)
+            is_error = problem.stops_delivery or problem.what == DENY_RULES
+            yield (wrong if is_error else doubtful)(problem.what, printable(problem.text), problem.advice)
     if not is_locked_out(status) and (gateways := store.gateways()):
         text = printable(members_text(gateways))
         if not any(gateway.active for gateway in gateways):
