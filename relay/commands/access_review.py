@@ -4,7 +4,7 @@ A restore undoes the revocations made since the backup. The report helps the ope
 """
 
 import shlex
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -74,7 +74,7 @@ def read_access(redis: "Redis", now_s: int) -> Access:
     def add_invitation(item: tuple[bytes, bytes]) -> None:
         ticket = read_ticket(item[1])
         if ticket is not None and (item[0] in used or not ticket.is_over(now_s)):
-            access.invitations[item[0]] = str(ticket.name)[:_NAME_CHARS_MAX]
+            access.invitations[item[0]] = str(ticket.name)
 
     def add_record(item: tuple[bytes, bytes]) -> None:
         twin = SignedTwin.from_json(orjson.loads(item[1])).twin
@@ -169,7 +169,12 @@ def _difference(restored: Access, replaced: Access) -> list[str]:
 
 def _invitations(names: list[str]) -> list[str]:
     commands = "rmb-relay invite --revoke NAME; all: rmb-relay invite --list"
-    return _section("invitations", commands, sorted(map(shlex.quote, set(names))))
+    return invitation_lines("invitations", commands, names)
+
+
+def invitation_lines(title: str, commands: str, names: Iterable[str]) -> list[str]:
+    """Return a section of the report that lists invitations by name."""
+    return _section(title, commands, sorted({shlex.quote(name[:_NAME_CHARS_MAX]) for name in names}))
 
 
 def _keys(title: str, signers: list[tuple[int, bytes]]) -> list[str]:

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import orjson
+from redis.exceptions import ResponseError
 
 from relay.commands.store import opened_store
 from relay.network.identity import NetworkIdentity, parse_network
@@ -21,9 +22,11 @@ from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.store.archive import entries_of
 from rmb_peer.store.backup import BackupFailed
+from rmb_peer.store.data_format import RESTORING
 from rmb_peer.store.dump_payload import string_of
 
 _MALFORMED = (ValueError, KeyError, TypeError, BadRequest, InvalidSignature)
+_INVITATIONS = b"invitations"
 
 
 def stored_network(redis: Any) -> NetworkIdentity | None:
@@ -34,7 +37,7 @@ def stored_network(redis: Any) -> NetworkIdentity | None:
 
 
 def keep_directory(redis: Any, network: NetworkIdentity, file: Path) -> None:
-    """Set the directory of `network` aside before a restore from `file` replaces it.
+    """Set the directory of `network` and the hashes of its invitations aside before a restore from `file` replaces it.
 
     Raises:
         BackupFailed: the backup is not one of this network.
@@ -51,6 +54,15 @@ def keep_directory(redis: Any, network: NetworkIdentity, file: Path) -> None:
         )
     for page in _pages(redis, keys.DIRECTORY_ENTRIES):
         redis.hset(keys.DIRECTORY_REPLACED, mapping={value.partition(b" ")[0]: value for value in page.values()})
+    if not redis.hexists(keys.FORMAT, RESTORING):  # otherwise these are the backup's already
+        with suppress(ResponseError):  # a damaged key must not block the restore
+            redis.hset(keys.DIRECTORY_REPLACED, _INVITATIONS, b" ".join(redis.hkeys(keys.INVITATIONS)))
+
+
+def kept_invitations(redis: Any) -> set[bytes] | None:
+    """Return the hashes of the invitations in the replaced data, if known. `merge_kept` deletes them."""
+    kept = redis.hget(keys.DIRECTORY_REPLACED, _INVITATIONS)
+    return None if kept is None else set(kept.split())
 
 
 def merge_kept(redis: Any, flags: argparse.Namespace) -> list[str]:
@@ -77,6 +89,7 @@ async def _merge(redis: Any, flags: argparse.Namespace, network: NetworkIdentity
     async with opened_store(flags) as store:
         directory = DirectoryStore(store)
         for page in _pages(redis, keys.DIRECTORY_REPLACED):
+            page.pop(_INVITATIONS, None)
             entries: list[Entry] = []
             for value in page.values():
                 try:

@@ -28,7 +28,7 @@ class RelayInvitations:
     async def add(self, ticket: str, name: str, now_s: int, until_s: int | None, *, with_key: bool) -> None:
         """Store an invitation; `with_key` gives the relay the network's secret key."""
         await answer_of(self._redis.set(keys.REGISTRY_FEED, secrets.token_hex(8), nx=True))
-        value = orjson.dumps({"for": name, "made": now_s, "until": until_s, "once": True})
+        value = orjson.dumps({"for": name, "made": now_s, "until": until_s, "once": True, "relay": True})
         await answer_of(self._redis.hset(keys.INVITATIONS, await self._field(ticket, with_key), value))
 
     async def reserve(self, ticket: str, relay_key: bytes, now_s: float) -> bool:

@@ -69,6 +69,38 @@ async def test_a_restore_undoes_no_change_and_destroys_no_network(tmp_path, monk
                 await relay.client(porto)
 
 
+@pytest.mark.parametrize("how", ["replace", "interrupted", "keep", "empty"])
+async def test_a_restore_deletes_and_names_void_and_revoked_invitations(tmp_path, monkeypatch, how):
+    backup = str(tmp_path / "backup")
+    async with valkey(tmp_path / "data") as (server, redis):
+        async with relay_on(redis, server.url, tmp_path, *NETWORK) as relay:
+            leaked, still_open = await relay.invite("--for", "leaked", "--group=admins"), await relay.invite("--once")
+            await relay.invite("--for", "faro", "--once")
+            await relay.invite("--relay", "--for", "東京")
+            await redis.hset(keys.INVITATIONS, "00", '{"for":"relay-of-0.4.0","made":1,"until":null,"once":true}')
+            for words in (("partner", "invite", "globex"), ("backup", backup), ("invite", "--revoke", "leaked")):
+                assert (await relay.command(*words))[0] == 0
+        await (redis.flushall() if how == "empty" else redis.delete(keys.PROCESSES))
+        if how == "interrupted":
+            with monkeypatch.context() as patched:
+                patched.setattr("rmb_peer.store.backup._finish", lambda *_: None)
+                await relay.command("restore", backup, "--replace")
+            assert await redis.hexists(keys.FORMAT, "restoring")
+        code, out, errors = await relay.command(
+            "restore", backup, "--replace", *["--keep-invitations"] * (how == "keep")
+        )
+        dropped, _, valid = out.partition("These are valid")
+        is_back = how in ("keep", "empty")
+        assert code == 0 and "invalid" not in out, errors
+        assert all(name in dropped and name not in valid for name in ("globex", "relay-of-0.4.0"))
+        assert ("leaked" in dropped, "leaked" in valid) == (not is_back, is_back)
+        async with relay_on(redis, server.url, tmp_path, *NETWORK) as relay:
+            listed = {one["for"] for one in json.loads((await relay.command("invite", "--list", "--json"))[1])}
+            assert listed == {"faro", "guests", *["leaked"] * is_back}
+            assert (await relay.claim(signer("thief"), leaked.ticket))[0] == (201 if is_back else 401)
+            assert (await relay.claim(signer("porto"), still_open.ticket))[0] == 201
+
+
 async def test_a_backup_restores_into_a_new_directory_at_another_address(tmp_path):
     async with valkey(tmp_path / "a") as (server, redis), relay_on(redis, server.url, tmp_path, *NETWORK) as old:
         lisbon = await old.join("lisbon", "shops")
