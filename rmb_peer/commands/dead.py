@@ -68,6 +68,9 @@ retry atomically moves a dead letter back to its source or target list. A reques
 sender has to send it again. Durable messages are retried in their original order. With --all, retry waits for room in
 lists and quotas; letters that get none stay.
 
+When a site is removed or no longer shared, its unfinished requests become dead letters. retry leaves them, unless you
+add --any-sender.
+
 exit codes:
   0  done
   1  a dead letter or site is unknown, a letter could not be requeued, or too few Redis replicas confirmed the change
@@ -105,6 +108,7 @@ def build_parser() -> argparse.ArgumentParser:
                     help="dead letters older than this",
                 )
         if name == "retry":
+            action.add_argument("--any-sender", action="store_true", help="also requests of removed or unshared sites")
             action.add_argument(
                 "--timeout",
                 metavar="SECONDS",
@@ -201,7 +205,7 @@ def _retry(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
     retry = Retry(store, arguments.timeout if arguments.all else 0.0, on_stay)
     for letter in _chosen(store, arguments, missing, "reading"):
-        retry.add(letter)
+        retry.add(letter, any_sender=arguments.any_sender)
     code = _report(store, arguments, "retried", retry.ids() if arguments.dry_run else retry.run(), len(retry))
     if stayed > COMPLAINTS_MAX:
         complain(PROG, f"{stayed} letters were not retried, and remain dead letters")

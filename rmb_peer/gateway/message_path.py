@@ -11,6 +11,7 @@ from rmb_peer.gateway.cancel_marks import CancelMarks
 from rmb_peer.gateway.cancellations import Cancellations
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.dead_letter_quota import DeadLetterQuota
+from rmb_peer.gateway.departed_sites import DepartedSites
 from rmb_peer.gateway.durable_setup import DurableMessages
 from rmb_peer.gateway.inbound import Inbound
 from rmb_peer.gateway.known_commands import KnownCommands
@@ -92,6 +93,10 @@ class MessagePath:
         )
         endpoint.on_request(CANCEL_COMMAND, self.cancel_command.answer)
         self.inbound.is_cancelled = self.cancel_command.drops  # each of the two needs the other
+        departed = DepartedSites(
+            endpoint, queues, self.inbound.wait_for_earlier_messages, durable.receiver.wait_for_earlier_batches
+        )
+        tasks.create_task(departed.run())  # before the rest, because services may be taking requests already
         self.cancellations = Cancellations(
             address, queues.store, queues, pending, journal, lambda: outbound.last_handled, durable=durable
         )

@@ -1,5 +1,6 @@
 """An operator's steps on the stream of dead letters. Each is short, and works while Redis is full."""
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -20,6 +21,8 @@ while #rows < 500 and bytes < 4 * 1024 * 1024 do
 end
 return rows
 """
+
+_SENDER = re.compile(rb'\{"ver":1,"ref":"(?:[^"\\]|\\.)*+","src":"(\d+)')
 
 _SET = 'redis.call("DEL", KEYS[2]) redis.call("HSET", KEYS[1], unpack(ARGV))'
 
@@ -53,6 +56,13 @@ class DeadStream:
             for entry, flat in rows:
                 yield entry.decode(), dict(zip(flat[::2], flat[1::2], strict=True))
             first = "(" + rows[-1][0].decode()
+
+    def departure(self, target: str, raw: bytes) -> str | None:
+        """Return why a letter should not go to the list `target`, if it is the request of a departed site."""
+        sender = None if target.startswith(keys.SYSTEM_PREFIX) else _SENDER.match(raw)
+        if sender is None or (reason := self._redis.hget(keys.DEPARTED, sender[1])) is None:
+            return None
+        return f"{reason.decode(errors='replace')}; if you trust the request, use `dead retry --any-sender`"
 
     def retry(self, target: str, ids: Sequence[str]) -> Moved:
         """Atomically move the first of these letters to the list `target`."""

@@ -312,6 +312,8 @@ class StoreReader:
         """
         if (target := letter.goes_back_to) is None:
             return NO_TARGET
+        if reason := self.dead.departure(target, letter.raw):
+            return reason
         moved = self.dead.retry(target, [letter.id])
         return None if moved.ids else moved.obstacle or "it is no longer there"
 

@@ -101,6 +101,9 @@ TAKING_CANCELLATIONS = "rmb:taking:cancel"
 CANCELLED = "rmb:cancelled"
 """Sorted set. Received requests that their callers have cancelled, as `<src> <uid>`, scored by Unix time of expiry."""
 
+DEPARTED = "rmb:departed"
+"""Hash. The twins whose received requests become dead letters, each with the reason; see `departed.py`."""
+
 DEAD = "rmb:dead"
 """Stream. Dead letters: undeliverable messages, each with the reason. Writers only add; see `dead_letters.py`."""
 

@@ -51,10 +51,13 @@ class Retry:
     def __len__(self) -> int:
         return len(self._steps)
 
-    def add(self, letter: Letter) -> None:
-        """Choose a letter."""
+    def add(self, letter: Letter, *, any_sender: bool = False) -> None:
+        """Choose a letter. Without `any_sender`, the request of a removed or unshared site stays."""
         if (target := letter.goes_back_to) is None:
             self._on_stay(letter.id, NO_TARGET)
+            return
+        if not any_sender and (reason := self._store.dead.departure(target, letter.raw)):
+            self._on_stay(letter.id, reason)
             return
         sites, size_bytes = self._quota_use(letter) if target == keys.LOCAL_REQUESTS else ((), 0)
         route = self._routes.setdefault(_Route(target, sites), len(self._routes))

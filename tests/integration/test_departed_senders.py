@@ -1,0 +1,52 @@
+"""What a site has sent before it lost access does not reach a service that starts afterwards."""
+
+from contextlib import AsyncExitStack
+
+import pytest
+
+from rmb_peer.queues.keys import DEAD
+from tests.integration.test_network_groups import Network
+from tests.integration.test_partner_names import run
+from tests.support.partners import partner_networks
+from tests.support.processes import run_peer
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+LIST = "msgbus.stock.set"
+
+
+async def test_waiting_requests_become_dead_letters(tmp_path):
+    async def has(waiting, dead):
+        await until(lambda: hub.redis.llen(LIST), equals=waiting)
+        assert await hub.redis.xlen(DEAD) == dead
+
+    async def retry():
+        return (await run_peer("dead", "retry", "--all", "--redis", hub.store.url)).code
+
+    async with partner_networks(tmp_path) as (acme, globex), AsyncExitStack() as stack:
+        ours, theirs = Network(acme, tmp_path, stack), Network(globex, tmp_path, stack)
+        hub = await ours.site("hub", "--allow", "*:*", "--allow", "*@globex:*")
+        faro, guest = await ours.site("faro"), await theirs.site("guest")
+        await run(ours, "partner", "share", "globex", "hub")
+        await run(theirs, "partner", "share", "acme", "guest")
+        await until(lambda: all(relay.live.directory.partners.guests for relay in (acme, globex)))
+        await guest.push("hub@acme", cmd="stock.set", keep=600, exp=600)
+        await faro.push(hub.twin, cmd="stock.set", exp=600)
+        await has(waiting=2, dead=0)
+
+        await run(ours, "twins", "suspend", "faro")
+        await run(ours, "partner", "unshare", "globex", "hub")
+        await has(waiting=1, dead=1)
+        assert await retry() == 1
+        await run(ours, "partner", "share", "globex", "hub")
+        await until(retry, equals=0)
+        await has(waiting=2, dead=0)
+
+        await run(ours, "partner", "end", "globex")
+        await has(waiting=1, dead=1)
+
+        await hub.gateway.stop()
+        await run(ours, "remove", "faro")
+        await hub.gateway.start()
+        await has(waiting=0, dead=2)
