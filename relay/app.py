@@ -369,6 +369,7 @@ class RelayApp:
         up.run(invitations.watch(server.guests, server.send_away))
         enforcement.on_change = server.check_twin
         if self.network is not None:
+            server.on_pong = self.network.announcer.on_pong
             self.network.on_retirement(lambda: server.admit(admission.now))
         up.run(enforcement.run(), server.end_revoked())
         if isinstance(lookup, CachedRegistry):

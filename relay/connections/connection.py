@@ -64,6 +64,7 @@ class Connection:
         peer: the connected client or relay.
         heartbeat: tracks pings, and the mailbox entries that a pong acknowledges.
         reading_paused: whether backpressure has paused reading; a missing pong then does not count as a timeout.
+        on_pong: also gets the connection and the payload of each pong.
     """
 
     def __init__(
@@ -87,6 +88,7 @@ class Connection:
         self.socket = socket
         self.peer = peer
         self.reading_paused = False
+        self.on_pong: Callable[[Connection, bytes], None] | None = None
         self._loop = asyncio.get_running_loop()
         self.heartbeat: Heartbeat[EntryId] = Heartbeat(self._loop.time(), rhythm)
         self._metrics = metrics
@@ -247,6 +249,8 @@ class Connection:
                 await protocol.on_ping(data)
             elif first == PONG:
                 protocol.on_pong(data)
+                if self.on_pong is not None:
+                    self.on_pong(self, data)
             elif first == TEXT:
                 self.end(TEXT_END)
                 return

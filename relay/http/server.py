@@ -124,6 +124,8 @@ class Server:
                 `admits` returns such twins.
             contacts: is told when a site of a named network connects or leaves.
         """
+        self.on_pong: Callable[[Connection, bytes], None] | None = None
+        """Gets the pongs of admitted clients."""
         self._contacts = contacts
         self._confirm = confirm
         self._exchange = exchange
@@ -261,6 +263,7 @@ class Server:
         if self._stopping:
             return _stopping()
         connection = await self._accept(request, owner, acknowledged)
+        connection.on_pong = self.on_pong
         self._admitted[connection] = owner.twin, admitted
         self._of_twin.setdefault(owner.twin, []).append(connection)
         if self._contacts is not None and not probes:

@@ -11,6 +11,7 @@ from aiohttp import web
 from relay.federation.identity import RelayIdentity
 from relay.mailboxes.expiry import Expiry
 from relay.monitoring.metrics import Metrics
+from relay.network.announcer import Announcer
 from relay.network.application import ALIASES_MAX, names_of
 from relay.network.foreign_entries import report_foreign
 from relay.network.founding import found_network
@@ -70,6 +71,7 @@ class NetworkRelay:
     ) -> None:
         """Collect the components; see `open_network`."""
         self.live = live
+        self.announcer = Announcer(live.store)
         self.members = members
         self.own = own
         self.peers = peers
@@ -97,6 +99,7 @@ class NetworkRelay:
     def start(self, run: Callable[..., None]) -> None:
         """Pass the network's long-lived coroutines to `run`, once the registry has opened."""
         run(self.live.run(), self.peers.run(), self.links.run(), Returns(self.live).run(), self.border.sent.run())
+        run(self.announcer.run())
 
     def start_monitor(
         self, redis: Store, run: Callable[..., None], metrics: Metrics, now_s: Callable[[], float]

@@ -78,7 +78,8 @@ class LiveGroups:
         """Return a text and advice for each group that does not work as the settings suggest."""
         effect = "has not been loaded: it allows nobody, and a deny rule with it applies to every site"
         waiting = [name for name in sorted(self._used) if self._members(name) is None]
-        return [(f"The group {MARK}{name} {effect}", "check the relays") for name in waiting] + self._warnings
+        polls = [] if self._view is None else self._view.problems
+        return [(f"The group {MARK}{name} {effect}", "check the relays") for name in waiting] + self._warnings + polls
 
     def unknown(self, groups: Iterable[LiveSet]) -> list[str]:
         """Return the words of those `groups` that the network does not have, because no site has ever joined them."""

@@ -56,6 +56,8 @@ class NetworkView:
         confirmed_at_s: the Unix time at which a relay last confirmed the copy; `None` if none ever has.
         overdue_s: the age at which the copy is a problem.
         source: the registry client that fills this copy.
+        poll_often: on a metered link, turns the long polls of `source` on or off; otherwise `None`.
+        problems: a text and advice for each reason why a metered site has to keep polling.
         gateway_store: for a program beside a gateway, the Redis URL or folder with that one's copy. It is read if none
             of the relays that this program knows responds.
     """
@@ -75,6 +77,8 @@ class NetworkView:
         self.confirmed_at_s: int | None = None
         self.overdue_s = OVERDUE_S
         self.source: DirectorySource | None = None
+        self.poll_often: Callable[[bool], None] | None = None
+        self.problems: list[tuple[str, str]] = []
         self._own = Directory()
         self._own_entries: dict[Place, Entry] = {}
 

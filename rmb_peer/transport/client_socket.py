@@ -6,7 +6,7 @@ the protocol driver must decide when to send it (`protocol/held_pongs.py`).
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from types import TracebackType
 from typing import Self, cast
 
@@ -185,6 +185,13 @@ class ClientSocket(asyncio.Protocol):
             ConnectionClosed: the connection is closed or closing.
         """
         await self._send(self._protocol.send_pong, payload)
+
+    def send_pongs(self, payloads: Iterable[bytes]) -> None:
+        """Send a few unsolicited pongs without waiting. Do nothing if the connection is closed or closing."""
+        if self._protocol.state is State.OPEN:
+            for payload in payloads:
+                self._protocol.send_pong(payload)
+            self._write()
 
     async def close(self, code: int = CloseCode.NORMAL_CLOSURE, reason: str = "") -> None:
         """Close the connection and wait until it is closed.

@@ -9,6 +9,7 @@ from typing import Any, Protocol
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import Block, LinkOutcome
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.transport.client_socket import ClientSocket
 from rmb_peer.transport.inbox import Inbox, ReceivedFrame
 from rmb_peer.transport.keepalive import KeepaliveDriver
 from rmb_peer.transport.outgoing_envelope import DeliveryState, OutgoingEnvelope
@@ -62,6 +63,12 @@ class ProtocolDriver(Protocol):
     understood: bool
     received: int = 0
     _around: DriverContext
+    _socket: ClientSocket
+
+    @property
+    def socket(self) -> ClientSocket:
+        """The connection."""
+        return self._socket
 
     @property
     def is_receiving(self) -> bool:

@@ -51,6 +51,8 @@ class NetworkFeed(FeedClient):
         self._hosts, self._copy, self._exchange, self._view = hosts, copy, exchange, copy.view
         self._metered = metered
         self._view.source = self
+        self._view.poll_often = self._poll_often if metered else None
+        self._poll_is_due = asyncio.Event()
         self._view.overdue_s += 2 * METERED_POLL_S if metered else 0
         self._random = random.random
         self._at: Compared | None = None
@@ -63,6 +65,14 @@ class NetworkFeed(FeedClient):
     def restart(self) -> None:
         """End the long poll, which may be on a dead connection, and go on at the best relay."""
         self._restart.set()
+
+    def _poll_often(self, is_wanted: bool) -> None:
+        if is_wanted and not self.background:
+            self.restart()  # unlike a poll, a comparison soon moves on from a relay that does not respond
+            self._poll_is_due.set()
+            self._responds.set()
+        self.poll_s, self.held_back_s = (POLL_S, HELD_BACK_S) if is_wanted else (METERED_POLL_S, 0)
+        self.background = is_wanted
 
     def doubt(self, url: str) -> None:
         """Restart if the changes come from this relay."""
@@ -121,6 +131,7 @@ class NetworkFeed(FeedClient):
     async def _connect(self) -> Compared:
         """Compare the copy with the best relay, and continue with that relay's changes."""
         self._restart.clear()
+        self._poll_is_due.clear()
         before, now = self._at, await self._exchange.catch_up()
         if self.exclusions is not None:
             await self.exclusions.replace(self._copy.excluded())
@@ -181,6 +192,10 @@ class NetworkFeed(FeedClient):
     async def _back_off(self, pause_s: float) -> None:
         self._responds.clear()
         await is_set_within(self._responds, pause_s)
+
+    async def _pause(self) -> None:
+        with suppress(Stopped):
+            await unless_stopped(super()._pause(), self._poll_is_due)
 
     def _pause_s(self) -> float:
         return HELD_BACK_PAUSE_S if self._had_entries else PAUSE_S

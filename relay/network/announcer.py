@@ -1,0 +1,66 @@
+"""Announces the directory's changes to the connected sites that ask for it, so that they need not poll."""
+
+import asyncio
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from relay.connections.connection import Connection
+from relay.network.live import LOOK_S
+from relay.network.store import DirectoryStore
+from relay.registry.directory_routes import CHANNELS_MAX
+from rmb_peer.protocol.directory.announcements import encode_digest, read_follow
+from rmb_peer.protocol.directory.facts import COMMON
+from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
+
+
+@dataclass(slots=True)
+class _Follower:
+    """`sent` has the last announced digest of each channel that one connection follows."""
+
+    sent: dict[str, int | None] = field(default_factory=dict)
+    is_due: SingleWaiterEvent = field(default_factory=SingleWaiterEvent)
+
+
+class Announcer:
+    """Serves the connections of one process. It reads Redis, because any process or command may write there."""
+
+    def __init__(self, store: DirectoryStore) -> None:
+        self._store = store
+        self._followers: dict[Connection, _Follower] = {}
+        self._digests: dict[str, int] = {}
+
+    def on_pong(self, connection: Connection, payload: bytes) -> None:
+        """Handle a pong of an admitted site, which may be a request to follow a channel."""
+        if (channel := read_follow(payload)) is None or connection.ending:
+            return
+        if (follower := self._followers.get(connection)) is None:
+            follower = self._followers[connection] = _Follower()
+            task = connection.help(self._announce(connection, follower))
+            task.add_done_callback(lambda _: self._followers.pop(connection))
+        if channel == COMMON:
+            follower.sent.clear()
+        if len(follower.sent) < CHANNELS_MAX:
+            follower.sent[channel] = None
+            follower.is_due.set()
+
+    async def run(self) -> None:
+        """Look for changes while any site follows them, until cancelled."""
+        while True:
+            await asyncio.sleep(LOOK_S)
+            with suppress(RegistryUnavailable):  # the registry logs the outage
+                if (digests := await self._store.digests() if self._followers else {}) != self._digests:
+                    self._digests = digests
+                    for follower in self._followers.values():
+                        follower.is_due.set()
+
+    async def _announce(self, connection: Connection, follower: _Follower) -> None:
+        while True:
+            await follower.is_due.wait()
+            follower.is_due.clear()
+            if self._digests:
+                now = {channel: self._digests.get(channel, 0) for channel in follower.sent}
+                changed = {channel: digest for channel, digest in now.items() if follower.sent[channel] != digest}
+                follower.sent.update(changed)
+                for channel, digest in changed.items():
+                    await connection.pong(encode_digest(channel, digest))
