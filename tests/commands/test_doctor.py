@@ -33,10 +33,8 @@ async def test_all_is_well(net: Network) -> None:
     ended = await run_peer("doctor", *settings, "--to", str(b.twin), env=env)
     lines = ended.out.decode().splitlines()
     assert (ended.code, ended.err) == (0, ""), ended
-    assert [line.split()[:2] for line in lines] == [
-        ["ok", what]
-        for what in ("store", "memory", "disk", "gateway", "DNS", "port", "clock", "relay", "registry", "message")
-    ] + [["ok", "twin"]]
+    checks = "store", "memory", "disk", "gateway", "access", "DNS", "port", "clock", "relay", "registry", "message"
+    assert [line.split()[:2] for line in lines] == [["ok", what] for what in (*checks, "twin")]
     assert await a.redis.llen("msgbus.system.local") == 0
 
 
@@ -63,6 +61,7 @@ async def test_settings_that_lead_nowhere(net: Network) -> None:
     assert ended.code == 1
     assert [(one["what"], one["result"]) for one in json.loads(ended.out)] == [
         ("store", "wrong"),
+        ("access", "ok"),
         ("DNS", "ok"),
         ("port", "wrong"),
         ("registry", "wrong"),
