@@ -64,6 +64,7 @@ async def start_runner(stack: AsyncExitStack, app: web.Application) -> web.AppRu
     runner = web.AppRunner(
         app,
         access_log=None,
+        auto_decompress=False,  # it would happen before any handler can apply a limit
         handle_signals=False,
         keepalive_timeout=KEEPALIVE_S,
         shutdown_timeout=REQUESTS_S_MAX,

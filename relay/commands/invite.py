@@ -220,7 +220,7 @@ async def _invite(flags: argparse.Namespace, store: Store, invitations: Invitati
         record = InvitationRecord(name, now_s, until_s, flags.once, site=site if network else None, groups=groups)
         await invitations.add(ticket, record)
     url = flags.relay or about.url
-    pin, key = about.tls_pin if url.startswith("wss:") else None, network.key if network else None
+    pin, key = about.tls_pin if url.lower().startswith("wss:") else None, network.key if network else None
     relay_key = bytes.fromhex(about.key)
     text = Invitation(url, relay_key, about.registry, ticket, site, pin, about.registry_pin, network_key=key).text()
     if flags.json:

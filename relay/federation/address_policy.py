@@ -11,17 +11,15 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from rmb_peer.protocol.errors import LocalError
+from relay.network.addresses import AddressForbidden as AddressForbidden
+from relay.network.addresses import effective_address as effective_address
+from relay.network.addresses import host_of as host_of
 
 if TYPE_CHECKING:
     from relay.network.relays import NetworkRelays
     from relay.partners.border import Border
 
 LOOPBACK_NAMES = ("localhost", "localhost.localdomain")
-
-
-class AddressForbidden(LocalError):
-    """The address policy forbids connecting to a relay. The message is safe to send to a remote requester."""
 
 
 class AddressPolicy:
@@ -148,24 +146,6 @@ def is_at_home(listen_host: str, named: Iterable[str]) -> bool:
     """
     names = tuple(named) or (f"[{listen_host}]" if ":" in listen_host else listen_host,)
     return any(map(_is_loopback, names))
-
-
-def host_of(name: str) -> str:
-    """Return the host part of a relay name, without IPv6 brackets."""
-    return urlsplit(f"//{name}").hostname or ""
-
-
-def effective_address(address: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
-    """Return the IPv4 address embedded in a mapped, NAT64 (RFC 6052) or 6to4 (RFC 3056) address, if any."""
-    if isinstance(address, IPv4Address):
-        return address
-    if address.ipv4_mapped is not None:
-        return address.ipv4_mapped
-    if address.sixtofour is not None:
-        return address.sixtofour
-    if int(address) >> 32 == 0x64FF9B << 64:
-        return IPv4Address(int(address) & 0xFFFFFFFF)
-    return address
 
 
 def _matches(name: str, patterns: Iterable[str]) -> bool:

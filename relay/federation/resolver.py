@@ -38,7 +38,10 @@ class CheckedResolver(AbstractResolver):
             OSError: it has no address.
         """
         ask = partial(socket.getaddrinfo, host, port, family=family, type=socket.SOCK_STREAM)
-        found = await asyncio.get_running_loop().run_in_executor(self._threads, ask)
+        try:
+            found = await asyncio.get_running_loop().run_in_executor(self._threads, ask)
+        except UnicodeError:
+            raise OSError(f"{host} is not a valid host name") from None
         permitted: list[ResolveResult] = []
         refused: AddressForbidden | None = None
         for kind, _, protocol, _, address in found:

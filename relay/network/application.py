@@ -3,15 +3,17 @@
 from collections.abc import Callable
 from typing import Any, NamedTuple, Self
 
+from relay.network.addresses import AddressForbidden, check_partner_host
 from rmb_peer.protocol.delimited import delimited
 from rmb_peer.protocol.directory.facts import Relay
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.protocol.names import normalize_relay, relay_of_url
+from rmb_peer.protocol.names import normalize_relay, plain_relay_url, relay_of_url
 from rmb_peer.protocol.signatures import ACCOUNT_BYTES, SIGNATURE_BYTES, verify
 from rmb_peer.protocol.tls_pins import is_pin
 from rmb_peer.protocol.twin_record import hex_field
 from rmb_peer.registry.errors import RegistryRefused
+from rmb_peer.runtime.error_text import without_wire_prefix
 
 ALIASES_MAX = 8
 
@@ -54,17 +56,22 @@ class Application(NamedTuple):
         match fields:
             case {"url": str(url), "tls_pin": str() | None as pin, "aliases": list(names), "replaces": str(replaces)}:
                 is_plain = len(names) <= ALIASES_MAX and all(isinstance(name, str) for name in names)
-                if (
-                    is_plain
-                    and relay_of_url(url)
-                    and normalize_relay(url.partition("://")[2])
-                    and (pin is None or is_pin(pin))
-                ):
+                if is_plain and (pin is None or is_pin(pin)):
+                    _check_url(url)
                     relay = Relay(hex_field(fields, "key", ACCOUNT_BYTES), url, pin, tuple(map(normalize_relay, names)))
                     signature = hex_field(fields, "signature", SIGNATURE_BYTES)
                     verify(signature, _text(network_key, relay, replaces), relay.key)
                     return cls(relay, replaces, signature)
         raise BadRequest("expected a relay's `key`, `url`, `tls_pin`, `aliases`, `replaces` and `signature`")
+
+
+def _check_url(url: str) -> None:
+    if url != (plain := plain_relay_url(url)):
+        raise BadRequest(f"a relay's `url` must have only a scheme, a host and a port, as in {plain}")
+    try:
+        check_partner_host(relay_of_url(url), is_private=True)
+    except AddressForbidden as error:
+        raise BadRequest(f"{without_wire_prefix(str(error))}: use another --domain") from None
 
 
 def _text(network_key: bytes, relay: Relay, replaces: str) -> bytes:

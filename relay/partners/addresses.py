@@ -1,46 +1,18 @@
 """Which addresses a partner's relays may have. The partner chooses them, so they are untrusted. No I/O."""
 
-import re
 import ssl
 from functools import cached_property
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from urllib.parse import urlsplit
 
 from relay.federation.address_policy import AddressForbidden, AddressPolicy, effective_address, host_of
+from relay.network.addresses import check_partner_address, check_partner_host
 from relay.network.application import names_of, without_default_port
 from rmb_peer.protocol.directory.partner_facts import Partner, PartnerRelay
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.runtime.relay_trust import RelayTrust
 
-_METADATA = frozenset(map(ip_address, ("100.100.100.200", "168.63.129.16", "192.0.0.192", "fd00:ec2::254")))
-"""The addresses of clouds' metadata services that are not link-local."""
-
-_NUMBER = re.compile(r"[0-9]+|0x[0-9a-f]*")
 _PRIVATE_DOMAINS = ("localhost", "localdomain", "local", "internal", "lan")
-
-
-def check_partner_address(name: str, address: IPv4Address | IPv6Address, *, is_private: bool) -> None:
-    """Raise `AddressForbidden` unless a partner's relay may be at an address. See `Partner.is_private`."""
-    address = effective_address(address)
-    if address.is_link_local or address.is_multicast or address.is_unspecified or address in _METADATA:
-        raise AddressForbidden(f"{name} is at an address that no relay may have")
-    if not (address.is_global or is_private):
-        raise AddressForbidden(f"{name} is at an address that is not public, and --private was not given")
-
-
-def check_partner_host(name: str, *, is_private: bool) -> None:
-    """Like `check_partner_address`, for a relay's name. The addresses of a domain are checked when it is resolved."""
-    host = host_of(name)
-    try:
-        address = ip_address(host)
-    except ValueError:
-        last = host.rpartition(".")[2]
-        if _NUMBER.fullmatch(last):  # such as 127.1, which an HTTP client does not pass to its resolver
-            raise AddressForbidden(f"{name} is neither a domain nor an IP address in the usual form") from None
-        if last != "localhost":
-            return
-        address = ip_address("127.0.0.1")
-    check_partner_address(name, address, is_private=is_private)
 
 
 class PartnerAddresses(AddressPolicy):
@@ -61,7 +33,7 @@ class PartnerAddress(PartnerAddresses):
     def __init__(self, relay: PartnerRelay, is_private: bool) -> None:
         super().__init__(is_private)
         self.relay = relay
-        self._is_secure = relay.url.startswith("wss:")
+        self._is_secure = urlsplit(relay.url).scheme == "wss"
 
     @cached_property
     def trust(self) -> RelayTrust:

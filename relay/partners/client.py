@@ -16,6 +16,7 @@ from rmb_peer.protocol.signatures import Signer
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.http import CONNECT_S_MAX, TOTAL_S_MAX, Reply
+from rmb_peer.registry.read_limits import PageBudget, parse_body, read_body
 from rmb_peer.registry.session import new_socket
 from rmb_peer.registry.urls import http_of_relay, parse_registry_url
 from rmb_peer.runtime.error_text import without_wire_prefix
@@ -36,14 +37,23 @@ class PartnerClient:
         self._resolvers: list[CheckedResolver] = []
 
     async def post(
-        self, relay: PartnerRelay, path: str, body: dict[str, Any], *, is_private: bool, wait_s: float = 0
+        self,
+        relay: PartnerRelay,
+        path: str,
+        body: dict[str, Any],
+        *,
+        is_private: bool,
+        wait_s: float = 0,
+        budget: PageBudget | None = None,
     ) -> tuple[Reply, int]:
         """Post to a path under `PARTNERS_PATH`, and return the response and its size. See `Partner.is_private`.
 
         Raises:
             RegistryUnavailable: the address is forbidden, or the response is late or too long.
         """
-        origin, received = http_of_relay(relay.url), bytearray()
+        if budget is not None:
+            await budget.start_request()
+        origin = http_of_relay(relay.url)
         headers = self._credentials.headers(parse_registry_url(origin), int(time.time()))
         try:
             address = _address_of(relay, is_private)
@@ -55,10 +65,7 @@ class PartnerClient:
                 allow_redirects=False,
                 timeout=aiohttp.ClientTimeout(total=TOTAL_S_MAX + wait_s, sock_connect=CONNECT_S_MAX),
             ) as response:
-                while piece := await response.content.readany():
-                    received += piece
-                    if len(received) > PAGE_BYTES_MAX:
-                        raise RegistryUnavailable(f"{relay.name} sent more than {PAGE_BYTES_MAX} bytes")
+                received = await read_body(response, relay.name, PAGE_BYTES_MAX, budget)
         except AddressForbidden as error:
             raise RegistryUnavailable(without_wire_prefix(str(error))) from None
         except TimeoutError:
@@ -66,10 +73,7 @@ class PartnerClient:
         except (aiohttp.ClientError, OSError, UnicodeError) as error:
             reason = "its TLS key is not the pinned one" if mismatch_behind(error) else why_unreachable(error)
             raise RegistryUnavailable(f"{relay.name} cannot be reached: {reason}") from None
-        try:
-            return Reply(response.status, orjson.loads(received)), len(received)
-        except orjson.JSONDecodeError:
-            return Reply(response.status, None), len(received)
+        return Reply(response.status, parse_body(received, relay.name)), len(received)
 
     def _session(self, is_private: bool) -> aiohttp.ClientSession:
         if is_private not in self._sessions:

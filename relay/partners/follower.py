@@ -20,15 +20,18 @@ from rmb_peer.protocol.directory.facts import Relay
 from rmb_peer.protocol.directory.partner_facts import Partner, PartnerRelay
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.registry.read_limits import PageBudget
 from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.failures import unexpected
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import Stopped, is_set_within, unless_stopped
-from rmb_peer.runtime.token_bucket import Bucket, Rate
+from rmb_peer.runtime.token_bucket import Rate
+
+keep_former_names(__name__)
 
 READS = Rate(PAGE_BYTES_MAX / 4, 16 * PAGE_BYTES_MAX)
-"""The bytes per second that a relay reads from one partner. A request counts as at least `REQUEST_BYTES`."""
-
-REQUEST_BYTES = 16 * 1024
+"""The bytes per second that a relay reads from one partner."""
 
 RETRY_S_MIN, RETRY_S_MAX = 0.1, 3.0
 
@@ -62,7 +65,7 @@ class PartnerFollower:
         self._registry = registry
         self._states = states
         self._state = replace(state, not_imported=[], over_limit=[])
-        self._reads = Bucket(READS)
+        self._reads = PageBudget(READS)
         self._interrupted = asyncio.Event()
         self._known = self._circumstances()
         self._cursor = ""
@@ -93,7 +96,6 @@ class PartnerFollower:
         """Follow until cancelled. After an error or no news, ask the next relay: this one may be cut off."""
         pause_s = 0.0
         while True:
-            await asyncio.sleep(self._reads.wait_s(0, time.monotonic()))
             self._interrupted.clear()
             started_s = time.monotonic()
             try:
@@ -103,6 +105,9 @@ class PartnerFollower:
             except (RegistryUnavailable, NotPrimary, BadRequest, InvalidSignature) as error:
                 has_news = False
                 self._failed(without_wire_prefix(str(error)))
+            except Exception as error:  # noqa: BLE001  # the relay and its other links must go on
+                has_news = False
+                self._failed(unexpected(error))
             with suppress(RegistryUnavailable):  # the registry logs the outage
                 await self._states.save(self._partner.key, self._state)
             if has_news or time.monotonic() - started_s > RETRY_S_MAX:
@@ -144,10 +149,8 @@ class PartnerFollower:
         body = {"cursor": self._cursor, "wait": wait_s, "not_imported": self._state.not_imported}
         body["entries"] = [] if own is None else [own.to_json()]
         path, is_private = f"/{live.network.key.hex()}/extract", self._partner.is_private
-        self._reads.spend(REQUEST_BYTES, time.monotonic())
-        posting = self._client.post(relay, path, body, is_private=is_private, wait_s=wait_s)
-        reply, size = await unless_stopped(posting, self._interrupted)
-        self._reads.spend(max(0, size - REQUEST_BYTES), time.monotonic())
+        posting = self._client.post(relay, path, body, is_private=is_private, wait_s=wait_s, budget=self._reads)
+        reply, _ = await unless_stopped(posting, self._interrupted)
         if reply.status != HTTPStatus.OK or not isinstance(reply.body, dict):
             raise RegistryUnavailable(f"{relay.name} answered {reply.status}: {reply.error or 'that is no extract'}")
         return reply.body

@@ -1,12 +1,14 @@
 """Parses the bodies, paths and queries of requests to the registry's REST API."""
 
 import asyncio
+from collections import Counter
 from collections.abc import Collection
 from typing import Any
 
 import orjson
-from aiohttp import web
+from aiohttp import hdrs, web
 
+from relay.limits.client_address import site_of
 from relay.registry.responses import (
     Rejected,
 )
@@ -15,6 +17,7 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.claim import Claim
+from rmb_peer.registry.read_limits import VALUES_MAX, has_too_many_values
 
 BODY_BYTES_MAX = 16 * 1024
 """Maximum size of the body of a registry request.
@@ -28,22 +31,42 @@ BODY_WAIT_S_MAX = 10.0
 IDS_MAX = 100
 """Maximum number of twins in an `ids=` list: a URL of about 1 KiB, which every proxy accepts."""
 
+UNFINISHED_BYTES_MAX, ADDRESS_BYTES_MAX = 32 * 1024 * 1024, 4 * 1024 * 1024
+"""Maximum total size of the bodies that a process is reading, and of those from one address.
+
+A body of up to `BODY_BYTES_MAX` is always read, so that large ones cannot keep sites from joining.
+"""
+
 _NAMES_SHOWN_MAX = 5
+_unfinished_bytes = Counter[str]()
 
 
 async def read_json(request: web.Request, bytes_max: int = BODY_BYTES_MAX) -> Any:
     """Read and parse a JSON request body, enforcing the size limit regardless of the request's headers."""
-    body = bytearray()
+    if request.headers.get(hdrs.CONTENT_ENCODING, "identity").lower() != "identity":
+        raise BadRequest("the body must not be compressed: send it without Content-Encoding")
+    body, address = bytearray(), site_of(request.remote or "")
     try:
         async with asyncio.timeout(BODY_WAIT_S_MAX):
             while piece := await request.content.readany():
                 body += piece
+                _unfinished_bytes[address] += len(piece)
                 if len(body) > bytes_max:
                     raise Rejected(413, f"the body is longer than {bytes_max} bytes")
+                if len(body) > BODY_BYTES_MAX and (
+                    _unfinished_bytes[address] > ADDRESS_BYTES_MAX or _unfinished_bytes.total() > UNFINISHED_BYTES_MAX
+                ):
+                    raise Rejected(429, "too many large requests at once: try again in 1 s", {"Retry-After": "1"})
     except TimeoutError:
         raise Rejected(408, f"the body did not arrive within {BODY_WAIT_S_MAX:g} s") from None
     except OSError:
         raise BadRequest("the connection ended before the body was complete") from None
+    finally:
+        _unfinished_bytes[address] -= len(body)
+        if not _unfinished_bytes[address]:
+            del _unfinished_bytes[address]
+    if has_too_many_values(body):
+        raise Rejected(413, f"the body has more than {VALUES_MAX} values")
     try:
         return orjson.loads(body)
     except orjson.JSONDecodeError as error:

@@ -135,6 +135,16 @@ def relay_of_url(url: str) -> str:
     return normalize_relay(host if port in (None, own_port) else f"{host}:{port}")
 
 
+def plain_relay_url(url: str) -> str:
+    """Rebuild a relay's URL from its checked scheme, host and port, or raise `BadRequest`.
+
+    `relay_of_url` ignores paths, line breaks and leading control characters, so it does not make a URL safe to use.
+    """
+    name, parts = relay_of_url(url), urlsplit(url)
+    port = "" if parts.port is None else f":{parts.port}"
+    return f"{parts.scheme}://{name.removesuffix(port)}{port}"
+
+
 def join_relays(relays: frozenset[str]) -> str:
     """Format relay names for tfchain: sorted and joined by `_` (spec rmb 7.2).
 

@@ -15,6 +15,7 @@ from rmb_peer.registry.errors import NotAdmitted, RateLimited, RegistryUnavailab
 from rmb_peer.registry.exclusions import ACTIVE, Exclusion, Exclusions
 from rmb_peer.registry.hosts import Hosts
 from rmb_peer.registry.http import Reply
+from rmb_peer.registry.read_limits import failing_alone
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import is_set_within
 
@@ -106,7 +107,8 @@ class FeedClient:
             asked_at = clock()
             try:
                 # After an outage there is no long poll, because the registry may have been restored or upgraded.
-                page = await self._page(after, not caught_up or asked_at < routine_until, may_wait=available)
+                with failing_alone(self.hosts.base):
+                    page = await self._page(after, not caught_up or asked_at < routine_until, may_wait=available)
                 await self._update_exclusions(page.excluded, has_gap=page.feed != feed or not available)
             except RegistryUnavailable as error:
                 if available:

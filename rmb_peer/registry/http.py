@@ -8,6 +8,7 @@ import aiohttp
 import orjson
 
 from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.read_limits import PageBudget, parse_body, read_body
 from rmb_peer.registry.session import Session, open_session
 from rmb_peer.runtime.failures import why_unreachable
 from rmb_peer.runtime.former_names import keep_former_names
@@ -86,14 +87,17 @@ class JsonClient:
         answer_bytes_max: int = ANSWER_BYTES_MAX,
         held_back_s: float = 0.0,
         headers: dict[str, str] | None = None,
+        budget: PageBudget | None = None,
     ) -> Reply:
         """Send one request and return its response. Redirects are not followed.
 
-        `held_back_s` is added to the timeout, for long polling.
+        `held_back_s` is added to the timeout, for long polling. The request first waits for its `budget`.
 
         Raises:
             RegistryUnavailable: no response in time, an oversized one, or one from a proxy instead of the relay.
         """
+        if budget is not None:
+            await budget.start_request()
         if self._closed:
             raise RegistryUnavailable("the registry was closed")
         if self._session is None:  # lazily, because a session needs a running loop
@@ -118,11 +122,7 @@ class JsonClient:
                 timeout=timeout,
                 proxy_headers=session.proxy_headers,
             ) as response:
-                answer = bytearray()
-                while piece := await response.content.readany():
-                    answer += piece
-                    if len(answer) > answer_bytes_max:
-                        raise RegistryUnavailable(f"{self.base} sent more than {answer_bytes_max} bytes")
+                answer = await read_body(response, self.base, answer_bytes_max, budget)
         except TimeoutError as error:
             raise RegistryUnavailable(f"{self.base} did not answer in time") from error
         except session.failures as error:
@@ -131,7 +131,7 @@ class JsonClient:
             raise RegistryUnavailable(f"{self.base} did not answer: {why_unreachable(error)}") from error
         event(_LOG, logging.DEBUG, "registry answered", method=method, path=path, status=response.status)
         heard = HttpResponse.read(response.status, response.headers.items(), answer)
-        reply = Reply(response.status, _json(bytes(answer)), heard)
+        reply = Reply(response.status, parse_body(answer, self.base), heard)
         if reply.body is None and answer and not heard.by_relay:
             raise RegistryUnavailable(f"a web server answered in place of {self.base}: {heard.text}")
         return reply
@@ -142,10 +142,3 @@ class JsonClient:
         session, self._session = self._session, None
         if session is not None:
             await session.client.close()
-
-
-def _json(answer: bytes) -> Any:
-    try:
-        return orjson.loads(answer)
-    except orjson.JSONDecodeError:
-        return None

@@ -3,7 +3,9 @@
 import re
 import ssl
 import time
+import traceback
 from datetime import UTC, datetime
+from pathlib import Path
 
 _VALIDITY_ERRORS = {9: "is not valid yet", 10: "has expired"}
 """Descriptions of the OpenSSL codes X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED."""
@@ -13,6 +15,13 @@ _UNKNOWN_AUTHORITY = frozenset({18, 19, 20, 21})
 
 _TLS_CONTEXT = re.compile(r" ssl:<[\w.]+ object at \w+>")
 """The Python object that aiohttp puts into its connection errors."""
+
+
+def unexpected(error: Exception) -> str:
+    """Describe an exception that no handler expects in one printable line, with the place that raised it."""
+    frames = traceback.extract_tb(error.__traceback__, -1)
+    place = "".join(f" at {Path(frame.filename).name}:{frame.lineno}" for frame in frames)
+    return f"unexpected {type(error).__name__}{place}: {str(error)[:200]!r}"
 
 
 def why_unreachable(error: BaseException) -> str:

@@ -62,4 +62,6 @@ async def dial(
             await connection.handshake(headers or {})
     except TimeoutError:
         raise TimeoutError(f"no connection within {dial_s_max:g} s") from None
+    except UnicodeError:
+        raise OSError(f"{uri.host} is not a valid host name") from None
     return connection

@@ -52,7 +52,7 @@ class NetworkRelays:
             if self.is_retired(name := relay_of_url(url)):
                 continue
             relay = self.find(name)
-            if relay is None or (relay.name == name and url.startswith("wss:")):  # never give up TLS at one address
+            if relay is None or (relay.name == name and url.lower().startswith("wss:")):  # an address keeps its TLS
                 present.setdefault(name, url)
             else:
                 present.setdefault(relay.name, relay.url)

@@ -20,7 +20,7 @@ from rmb_peer.protocol.errors import MessageTooLarge
 from rmb_peer.protocol.heartbeat import IDLE_HEADER, KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, Block, LinkBroken, LinkOutcome, OutcomeCode
 from rmb_peer.protocol.user_agent import user_agent
-from rmb_peer.runtime.failures import why_unreachable
+from rmb_peer.runtime.failures import unexpected, why_unreachable
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.http_response import HttpResponse
 from rmb_peer.runtime.logs import event, get_logger
@@ -282,26 +282,13 @@ class RelayLink:
             self._understood = False
             self._held_s = 0.0
             self._retry_after_s = 0.0
-            not_now, away = False, True
             try:
-                await self._one_connection()
-            except InvalidStatus as error:
-                answer = read_response(error.response)
-                if self._sign_in.other_way(answer):
+                if (ending := await self._attempt()) is None:
                     continue
-                away = not self._refused(error, answer)
-            except ConnectionClosed as error:
-                self._failed(error, "relay closed the connection", str(error))
-                self._retry_after_s = self._after_close(error)
-                not_now = error.rcvd is not None and error.rcvd.code in _LONG_BACKOFF_CODES
-                if not_now:
-                    self._retries.refused()
-                away = error.rcvd is None or error.rcvd.code == CloseCode.GOING_AWAY
-            except LinkBroken as error:
-                self._failed(error, "relay violated the link protocol", str(error))
-                away = False
-            except (OSError, TimeoutError, WebSocketException) as error:
-                self._failed(error, "no connection to the relay", why_unreachable(error))
+            except Exception as error:  # noqa: BLE001  # the links to the other relays must go on
+                self._report("no connection to the relay", unexpected(error))
+                ending = False, False
+            not_now, away = ending
             # Add jitter in case the relay gave many gateways the same retry delay.
             retry_after_s = self._retry_after_s * (1.0 + self._random() / 4)
             pause_s = max(self._retries.pause_s(away=away), retry_after_s)
@@ -309,6 +296,30 @@ class RelayLink:
             self._hurried.clear()
             if await is_set_within(self._hurried, pause_s):
                 await asyncio.sleep(HURRIED_S)
+
+    async def _attempt(self) -> tuple[bool, bool] | None:
+        """Connect, and run the connection until it ends.
+
+        Return whether the relay asked for a long pause, and whether it is down; `None` to try again at once.
+        """
+        try:
+            await self._one_connection()
+        except InvalidStatus as error:
+            answer = read_response(error.response)
+            return None if self._sign_in.other_way(answer) else (False, not self._refused(error, answer))
+        except ConnectionClosed as error:
+            self._failed(error, "relay closed the connection", str(error))
+            self._retry_after_s = self._after_close(error)
+            not_now = error.rcvd is not None and error.rcvd.code in _LONG_BACKOFF_CODES
+            if not_now:
+                self._retries.refused()
+            return not_now, error.rcvd is None or error.rcvd.code == CloseCode.GOING_AWAY
+        except LinkBroken as error:
+            self._failed(error, "relay violated the link protocol", str(error))
+            return False, False
+        except (OSError, TimeoutError, WebSocketException) as error:
+            self._failed(error, "no connection to the relay", why_unreachable(error))
+        return False, True
 
     def hurry(self) -> None:
         """End the wait before the next connection attempt, because the reason for a rejection is gone."""

@@ -24,6 +24,7 @@ from rmb_peer.registry.base import NotAdmitted, RegistryRefused, RegistryUnavail
 from rmb_peer.registry.change_feed import EXCLUDED_MAX
 from rmb_peer.registry.exclusions import DELETED, Exclusion
 from rmb_peer.registry.http import JsonClient
+from rmb_peer.registry.read_limits import failing_alone
 from rmb_peer.runtime.logs import event, get_logger
 
 POLL_S = 10
@@ -81,7 +82,8 @@ class Follower:
         """
         state, reason = await self._copy.state(), ""
         try:
-            state = await self._advance(state, wait_s if self._in_contact and state.compared_s else 0)
+            with failing_alone(self._registry.base):
+                state = await self._advance(state, wait_s if self._in_contact and state.compared_s else 0)
         except NotAdmitted as error:
             state, reason = replace(state, condition=Condition.NOT_ALLOWED, public=False), error.detail
         except RegistryUnavailable as error:

@@ -12,7 +12,7 @@ PAGE = 500
 
 RATE_PAUSE_S = 5.0
 
-_PAGE_BYTES_MAX = PAGE * 4 * RECORD_BYTES_MAX  # with names, and exclusions or directory entries
+_PAGE_BYTES_MAX = PAGE * RECORD_BYTES_MAX + 2 * 1024 * 1024  # with names, and exclusions or directory entries
 
 
 async def read_page(registry: JsonClient, path: str, **query: int | str) -> dict[str, Any]:

@@ -11,6 +11,7 @@ from rmb_peer.protocol.signatures import KeyType
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.http import TOTAL_S_MAX, JsonClient, Reply
+from rmb_peer.registry.read_limits import PageBudget
 from rmb_peer.registry.urls import WELL_KNOWN_PATH, http_of_relay, parse_registry_url
 from rmb_peer.runtime.relay_trust import RelayTrust
 
@@ -32,7 +33,10 @@ class RelaySigner:
 class PeerClient(JsonClient):
     """A client of another relay's registry. Each request is signed with this relay's key."""
 
-    def __init__(self, relay: Relay, identity: RelayIdentity, *, total_s: float = TOTAL_S_MAX) -> None:
+    def __init__(
+        self, relay: Relay, identity: RelayIdentity, *, total_s: float = TOTAL_S_MAX, budget: PageBudget | None = None
+    ) -> None:
+        self._budget = budget
         self.relay = relay
         self.own_key = identity.public_key
         self._url = parse_registry_url(http_of_relay(relay.url))
@@ -42,7 +46,7 @@ class PeerClient(JsonClient):
 
     async def request(self, method: str, path: str, *, headers: dict[str, str] | None = None, **options: Any) -> Reply:
         proof = self._credentials.headers(self._url, int(time.time()))
-        reply = await super().request(method, path, headers=proof | (headers or {}), **options)
+        reply = await super().request(method, path, headers=proof | (headers or {}), budget=self._budget, **options)
         if reply.status == HTTPStatus.UNAUTHORIZED and "set the clock" in (reply.error or ""):
             return replace(reply, body={"error": f"its clock and this relay's differ, so {reply.error}"})
         return reply

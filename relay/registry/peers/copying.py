@@ -1,5 +1,6 @@
 """Verifies what another relay of the network sends, and stores what is newer. Nothing is deleted for being absent."""
 
+import asyncio
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -15,6 +16,9 @@ from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.base import RegistryRefused
+
+_SLICE = 50
+"""Number of signatures that are verified before other tasks may run."""
 
 
 class NoSite(RegistryRefused):
@@ -32,7 +36,9 @@ async def merge_verified(
         except BadRequest as error:
             reject(error)
     held = set(await directory.get(entry.place for entry in parsed))  # each entry comes back from every other relay
-    for entry in (one for one in parsed if one not in held):
+    for count, entry in enumerate((one for one in parsed if one not in held), 1):
+        if not count % _SLICE:
+            await asyncio.sleep(0)
         try:
             entry.verify(network.key)
             entries.append(entry)

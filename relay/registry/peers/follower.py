@@ -27,6 +27,7 @@ from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.base import NotAdmitted, RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.read_limits import failing_alone
 from rmb_peer.runtime.logs import event, get_logger
 
 RETRY_S_MAX = 2.0
@@ -97,12 +98,15 @@ class PeerFollower:
                 self._state = (await self._states.read()).peers.get(self._peer.relay.key, self._state)
                 self._repair, self._check_at_s = None, 0.0
             try:
-                await self._advance(0 if self._is_busy() else min(wait_s, int(self._check_at_s - self._clock() + 1)))
+                wait_s = 0 if self._is_busy() else min(wait_s, int(self._check_at_s - self._clock() + 1))
+                with failing_alone(self._peer.relay.name):
+                    await self._advance(wait_s)
                 self._in_contact = True
             except RegistryUnavailable as error:
                 self._in_contact, self._state = False, replace(self._state, error=error.detail)
                 if isinstance(error, NotAdmitted):
-                    await self._introduce()
+                    with failing_alone(self._peer.relay.name):
+                        await self._introduce()
             await self._states.save(self._peer.relay.key, self._state)
         except RegistryUnavailable as error:  # this relay's Redis
             self._in_contact, self._state = False, replace(self._state, error=error.detail)

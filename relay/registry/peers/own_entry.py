@@ -18,6 +18,7 @@ from rmb_peer.protocol.directory.facts import Fact, Relay
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.failures import unexpected
 from rmb_peer.runtime.logs import event, get_logger
 
 LOOK_S = 2.0
@@ -72,6 +73,8 @@ class OwnEntry:
             problem = (
                 f"the directory does not list this relay's address or TLS key yet: {without_wire_prefix(str(error))}"
             )
+        except Exception as error:  # noqa: BLE001  # the primary's response must not end this relay
+            problem = f"this relay's entry in the directory cannot be updated: {unexpected(error)}"
         if problem != self._problem:
             with suppress(RegistryUnavailable):
                 await self._states.set_problem(problem)

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import time
+from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import AsyncExitStack, aclosing, suppress
 from functools import partial
@@ -33,6 +34,7 @@ from rmb_peer.protocol.directory.facts import Relay
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.credentials import proven_account
+from rmb_peer.registry.read_limits import PageBudget
 from rmb_peer.registry.urls import REGISTRY_PATH
 from rmb_peer.runtime.http_response import TICKET_HEADER
 from rmb_peer.runtime.logs import event, get_logger
@@ -67,6 +69,7 @@ class Peers:
         self._states = PeerStates(redis)
         self._records = PeerRecords(redis, live.store, self._stored)
         self._own = OwnEntry(live, identity, running, self._states)
+        self._budgets = defaultdict[bytes, PageBudget](PageBudget)  # by key, so that a move gives no new budget
         self._changed = asyncio.Event()
         live.listeners.append(self._on_entries)
         live.store.after_merge.append(partial(report_dropped, live.store, self._states))
@@ -99,7 +102,7 @@ class Peers:
         try:
             async with asyncio.timeout(CATCH_UP_S_MAX), AsyncExitStack() as stack, TaskGroup() as tasks:
                 for relay in self._others():
-                    peer = await stack.enter_async_context(aclosing(PeerClient(relay, self._identity)))
+                    peer = await stack.enter_async_context(aclosing(self._client(relay)))
                     tasks.create_task(self._follower(peer).catch_up())
         except TimeoutError:
             event(_LOG, logging.WARNING, "starting before the other relays have been copied: see `rmb-relay relays`")
@@ -123,6 +126,9 @@ class Peers:
             return []
         return [one for one in directory.relays.values() if one.key != own_key]
 
+    def _client(self, relay: Relay) -> PeerClient:
+        return PeerClient(relay, self._identity, budget=self._budgets[relay.key])
+
     def _follower(self, peer: PeerClient) -> PeerFollower:
         return PeerFollower(peer, self._live, self._records, self._states)
 
@@ -139,7 +145,7 @@ class Peers:
                 await self._changed.wait()
 
     async def _follow(self, relay: Relay) -> None:
-        async with aclosing(PeerClient(relay, self._identity)) as peer:
+        async with aclosing(self._client(relay)) as peer:
             await self._follower(peer).run()
 
     def is_from_relay(self, request: web.Request) -> bool:

@@ -13,7 +13,7 @@ from rmb_peer.protocol.directory.fields import COMMON as COMMON
 from rmb_peer.protocol.directory.fields import read_hash, read_id, read_key
 from rmb_peer.protocol.directory.partner_facts import PartnerFact, parse_partner_fact
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.protocol.names import normalize_relay, relay_of_url
+from rmb_peer.protocol.names import normalize_relay, plain_relay_url, relay_of_url
 from rmb_peer.protocol.signatures import ACCOUNT_BYTES, Ed25519Signer
 from rmb_peer.protocol.site_names import check_site_name
 from rmb_peer.protocol.tls_pins import is_pin
@@ -229,7 +229,7 @@ def _parse(value: Any) -> Fact | None:
         case {"type": "primary", "network": network, "relay": relay, "after": int(after)}:
             return Primary(check_site_name(network), read_key(relay), after)
         case {"type": "relay", "key": key, "url": str(url), "tls_pin": pin, "aliases": list(names), "has_key": has}:
-            relay_of_url(url)
+            url = plain_relay_url(url)  # 0.4.0 signed URLs with blanks and control characters
             if all(isinstance(name, str) for name in names) and (pin is None or is_pin(pin)):
                 return Relay(read_key(key), url, pin, tuple(map(normalize_relay, names)), has is True)
         case {"type": "retirement", "key": key}:

@@ -14,11 +14,15 @@ from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.http import Reply
 from rmb_peer.registry.network.copy import DirectoryCopy
 from rmb_peer.registry.network.relays import Address, NetworkHosts
+from rmb_peer.registry.read_limits import failing_alone
 from rmb_peer.registry.relay_hosted import unusable
 from rmb_peer.runtime.logs import event, get_logger
 
 PAGE = 500
 """Number of entries in one request or response."""
+
+PAGE_BYTES_MAX = 100 * ENTRY_BYTES_MAX
+"""Maximum size of a page of entries: 900 KiB. A relay ends a page at 512 KiB."""
 
 PAGES_MAX = 4000
 """Maximum number of pages that are read of one channel, so that a relay cannot keep a site reading forever."""
@@ -107,8 +111,9 @@ class Exchange:
             match reply:
                 case Reply(200, {"feed": str(feed), "next": int(following), "digests": dict(digests)}):
                     async with self._comparing[address.url]:
-                        for channel in channels:
-                            await self._compare_channel(address, feed, channel, digests.get(channel, 0))
+                        with failing_alone(address.url):
+                            for channel in channels:
+                                await self._compare_channel(address, feed, channel, digests.get(channel, 0))
                 case _:
                     await self._copy.add_attached(reply, address.url)
                     raise unusable(address.url, reply)
@@ -135,9 +140,7 @@ class Exchange:
         signatures: set[bytes] = set()
         for _ in range(PAGES_MAX):
             query = {"channel": channel, "after": str(after), "limit": str(PAGE)}
-            reply = await self._hosts.request_at(
-                address, "GET", _ENTRIES, query=query, answer_bytes_max=PAGE * ENTRY_BYTES_MAX
-            )
+            reply = await self._hosts.request_at(address, "GET", _ENTRIES, query=query, answer_bytes_max=PAGE_BYTES_MAX)
             match reply:
                 case Reply(200, {"entries": values, "next": int(following), "more": bool(more)}):
                     entries = await self._copy.verified(values, address.url)

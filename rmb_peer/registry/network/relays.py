@@ -2,6 +2,7 @@
 
 import math
 import time
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
@@ -16,12 +17,14 @@ from rmb_peer.registry.discovered import registry_of_relay
 from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.hosts import STRANGER, Host, Hosts, is_failure
 from rmb_peer.registry.http import CONNECT_S_MAX, TOTAL_S_MAX, Reply
+from rmb_peer.registry.read_limits import PageBudget, failing_alone
 from rmb_peer.registry.urls import http_of_relay, parse_registry_url
 
 AVOID_S = 30.0
 """Seconds for which a relay that has failed is asked after all others."""
 
 _TOO_MANY = 429
+_PAGED = ("/changes", "/network/entries")  # the relay decides how many of these requests follow
 _NEEDS_PRIMARY = "changes need the network's primary relay, which `rmb-relay promote` replaces if it is lost"
 
 
@@ -87,6 +90,7 @@ class NetworkHosts(Hosts):
         self._configured, self._directory = tuple(relays), directory
         self._clients: dict[tuple[str, str | None], Host] = {}
         self._failed_at_s: dict[str, float] = {}
+        self._budgets = defaultdict[str, PageBudget](PageBudget)
         self._is_closed = False
         self.addresses = addresses_of(relays, directory)
 
@@ -135,11 +139,14 @@ class NetworkHosts(Hosts):
 
     async def request_at(self, address: Address, method: str, path: str, **options: Any) -> Reply:
         """Send a request to one relay."""
+        if path in _PAGED:
+            options["budget"] = self._budgets[address.url]
         try:
-            host = await self._client(address)
-            reply = await host.request(method, path, **options)
-            if reply.status == STRANGER and method != "POST" and await self.introduce(address):
+            with failing_alone(address.url):
+                host = await self._client(address)
                 reply = await host.request(method, path, **options)
+                if reply.status == STRANGER and method != "POST" and await self.introduce(address):
+                    reply = await host.request(method, path, **options)
         except RegistryUnavailable:
             self.avoid(address)
             raise

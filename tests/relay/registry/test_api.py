@@ -442,13 +442,12 @@ async def test_the_body_is_limited(api: Api, method: str, path: str) -> None:
 
 
 async def test_a_bomb_is_not_unpacked(api: Api) -> None:
-    """The limit holds for what a compressed body becomes."""
     import zlib
 
     bomb = zlib.compress(b" " * 10_000_000)
     assert len(bomb) < BODY_BYTES_MAX
     async with api.session.post(api.url + "/twins", data=bomb, headers={"Content-Encoding": "deflate"}) as response:
-        assert response.status == 413
+        assert response.status == 400 and "without Content-Encoding" in await response.text()
 
 
 async def test_a_body_that_does_not_come(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
