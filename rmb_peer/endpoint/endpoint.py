@@ -227,8 +227,11 @@ class Endpoint:
         async with TaskGroup() as tasks:
             if (view := self._registry.network()) is not None and view.source is not None:
                 from rmb_peer.endpoint.directory_hold import DirectoryHold
+                from rmb_peer.endpoint.directory_watch import DirectoryWatch
 
                 tasks.create_task(DirectoryHold(self.pool, view, view.source).run())
+                if view.poll_often is not None:
+                    tasks.create_task(DirectoryWatch(self.pool, view, view.poll_often).run())
             tasks.create_task(self.pool.run())
             tasks.create_task(self._receiver.run())
             while True:

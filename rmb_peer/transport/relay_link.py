@@ -27,7 +27,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import is_set_within
 from rmb_peer.transport.address_change import watch_address
 from rmb_peer.transport.auth import SignIn
-from rmb_peer.transport.client_socket import read_response
+from rmb_peer.transport.client_socket import ClientSocket, read_response
 from rmb_peer.transport.close_reasons import SUPERSEDED, ReconnectPolicy
 from rmb_peer.transport.dialling import dial
 from rmb_peer.transport.driver import DriverContext, ProtocolDriver, until_one_fails
@@ -201,6 +201,11 @@ class RelayLink:
         self._last_error: tuple[float, str] | None = None
         self._last_response: tuple[float, HttpResponse] | None = None
         """The monotonic time and content of the relay's last handshake response, used to detect clock skew."""
+
+    @property
+    def socket(self) -> ClientSocket | None:
+        """The open connection, if there is one."""
+        return self._driver.socket if self._driver else None
 
     @property
     def unconfirmed(self) -> int:

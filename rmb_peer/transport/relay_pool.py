@@ -23,6 +23,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.tasks import TaskGroup, end_tasks
 from rmb_peer.transport.auth import SignIn, TokenFor, is_exposed
+from rmb_peer.transport.client_socket import ClientSocket
 from rmb_peer.transport.health import STUCK_S, State
 from rmb_peer.transport.inbox import Inbox
 from rmb_peer.transport.outgoing_envelope import DeliveryState, LinkStatus, OutgoingEnvelope
@@ -73,6 +74,7 @@ class RelayPool:
         anyone_connected: set while at least one link is up.
         links_changed: set when a link is added, connects or disconnects; a single consumer task clears it.
         on_link: called with a link's URL and its new state, connected or not, before `anyone_connected` changes.
+        on_socket: called with a link's URL and its new connection, or `None` when that has ended.
         copies: number of envelopes sent to a second relay while still in flight on the first.
     """
 
@@ -116,6 +118,7 @@ class RelayPool:
         self.anyone_connected = asyncio.Event()
         self.links_changed = SingleWaiterEvent()
         self.on_link: Callable[[str, bool], None] = lambda url, is_connected: None
+        self.on_socket: Callable[[str, ClientSocket | None], None] | None = None
         self.copies = 0
         self._numbers = count()
         self._clock = clock
@@ -308,6 +311,8 @@ class RelayPool:
         """
         self.links_changed.set()
         self.on_link(link.url, link.connected)
+        if self.on_socket is not None:
+            self.on_socket(link.url, link.socket)
         lane, now_s = self._lane_of[link], self._clock()
         if link.connected:
             lane.health.connected(now_s)

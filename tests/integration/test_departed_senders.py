@@ -26,7 +26,7 @@ async def test_waiting_requests_become_dead_letters(tmp_path):
 
     async with partner_networks(tmp_path) as (acme, globex), AsyncExitStack() as stack:
         ours, theirs = Network(acme, tmp_path, stack), Network(globex, tmp_path, stack)
-        hub = await ours.site("hub", "--allow", "*:*", "--allow", "*@globex:*")
+        hub = await ours.site("hub", "--metered", "--allow", "*:*", "--allow", "*@globex:*")
         faro, guest = await ours.site("faro"), await theirs.site("guest")
         await run(ours, "partner", "share", "globex", "hub")
         await run(theirs, "partner", "share", "acme", "guest")

@@ -1,4 +1,7 @@
-"""A network's groups at real gateways and bridges: joining and leaving apply without a reload."""
+"""A network's groups at real gateways and bridges: joining and leaving apply without a reload.
+
+The hub is metered, so its relay announces the changes to it. The other sites poll.
+"""
 
 import asyncio
 import base64
@@ -25,7 +28,7 @@ from tests.support.waiting import PATIENCE_S, until, until_slowly
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
-RULES = ("--allow", "@shops:stock.*", "--allow", "@staff:rmb.topic*", "--topic-members", "news=@staff")
+RULES = ("--metered", "--allow", "@shops:stock.*", "--allow", "@staff:rmb.topic*", "--topic-members", "news=@staff")
 
 
 class Network:
@@ -114,6 +117,7 @@ async def test_a_topic_connects_and_disconnects_with_the_group(net):
 async def test_a_bridge_is_read_only_by_the_members_of_a_group(net):
     def bridge(name, side, kind, line):
         (file := side.folder / "bridge.toml").write_text(
+            f"metered = {json.dumps(name == 'hub')}\n"
             f"relay = '{net.relay.url}'\nregistry = '{net.registry}'\n[bridge.nats]\nserver = '{side.nats.url}'\n"
             f"[[bridge.{kind}.subjects]]\nsubject = 'plant.>'\nstream = 'PLANT'\n{line}"
         )
