@@ -3,6 +3,7 @@
 import socket
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from typing import Any
 
 from aiohttp import web
@@ -13,6 +14,7 @@ from relay.entrance.own_certificate import open_own_certificate
 from relay.entrance.request_middleware import RequestMiddleware
 from relay.federation.identity import RelayIdentity
 from relay.http.admin import add_admin_routes
+from relay.http.public_metrics import PublicMetrics
 from relay.http.server import prepare
 from relay.limits.occupancy import Occupancy
 from relay.limits.windows import WINDOW_S
@@ -160,8 +162,13 @@ async def serve_admin(
     """
     host = config.operating.admin_host
     app = public if host is None else web.Application()
-    _add_status_page(config, app, source)
-    add_admin_routes(app, scrape, mailboxes, readiness)
+    try:
+        access = Access.read(config.operating.status_token_file)
+    except BadRequest as error:
+        raise StartFailed(str(error)) from None
+    _add_status_page(config, app, source, access)
+    is_limited = host is None and config.operating.public_metrics != "all"
+    add_admin_routes(app, scrape, mailboxes, readiness, public=PublicMetrics(access) if is_limited else None)
     if host is None:
         return ""
     app.on_response_prepare.append(prepare)
@@ -171,16 +178,13 @@ async def serve_admin(
     return address_of(listener)
 
 
-def _add_status_page(config: RelayConfig, app: web.Application, source: Source) -> None:
+def _add_status_page(config: RelayConfig, app: web.Application, source: Source, access: Access) -> None:
     """Add the operator's status page to `app`.
 
     On the public port of a relay with a domain, access requires the secret in the status token file, even from this
     machine: a local reverse proxy can make remote clients appear local.
     """
     is_public = config.operating.admin_host is None
-    try:
-        access = Access.read(config.operating.status_token_file, at_machine=not (is_public and config.domains))
-    except BadRequest as error:
-        raise StartFailed(str(error)) from None
+    access = replace(access, at_machine=not (is_public and config.domains))
     if access.opens:
         StatusPage(source, access, hidden=is_public).add_to(app)

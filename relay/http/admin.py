@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable
 import orjson
 from aiohttp import hdrs, web
 
+from relay.http.public_metrics import PublicMetrics
 from relay.mailboxes.base import Mailboxes, MailboxFailed
 from relay.monitoring.readiness import Readiness
 from rmb_peer.monitoring.prometheus import CONTENT_TYPE
@@ -12,7 +13,12 @@ from rmb_peer.monitoring.status_page.access import FOREIGN_HOST, may_be_rebound
 
 
 def add_admin_routes(
-    app: web.Application, scrape: Callable[[], Awaitable[bytes]], mailboxes: Mailboxes, readiness: Readiness
+    app: web.Application,
+    scrape: Callable[[], Awaitable[bytes]],
+    mailboxes: Mailboxes,
+    readiness: Readiness,
+    *,
+    public: PublicMetrics | None = None,
 ) -> None:
     """Add the `/metrics`, `/healthz` and `/readyz` routes to `app`.
 
@@ -21,12 +27,14 @@ def add_admin_routes(
         scrape: returns the metrics of this process, or of all processes.
         mailboxes: pinged by `/healthz`; a relay without Redis is unhealthy.
         readiness: reports whether messages flow end to end.
+        public: limits what strangers see of the metrics.
     """
 
     async def show_metrics(request: web.Request) -> web.StreamResponse:
         if may_be_rebound(request.remote, request.headers):
             return web.Response(status=403, text=FOREIGN_HOST)
-        return web.Response(body=await scrape(), headers={hdrs.CONTENT_TYPE: CONTENT_TYPE})
+        body = await scrape() if public is None else public.shown_to(request, await scrape())
+        return web.Response(body=body, headers={hdrs.CONTENT_TYPE: CONTENT_TYPE})
 
     async def show_health(request: web.Request) -> web.StreamResponse:
         try:

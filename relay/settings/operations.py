@@ -35,6 +35,7 @@ class OperationSettings:
         admin_host, admin_port: address of the status page, `/metrics`, `/healthz` and `/readyz`; without a host they
             are on the main port.
         status_token_file: file with the token that gives remote clients access to the status page.
+        public_metrics: `all` if every client of the main port gets the metrics about partners.
     """
 
     drain_s: float = DRAIN_S
@@ -42,6 +43,7 @@ class OperationSettings:
     admin_host: str | None = None
     admin_port: int = 0
     status_token_file: Path | None = None
+    public_metrics: str = "no-partners"
 
 
 def add_operating_flags(parser: argparse.ArgumentParser) -> None:
@@ -75,9 +77,18 @@ def add_operating_flags(parser: argparse.ArgumentParser) -> None:
         metavar="FILE",
         help="token that the status page requires from every client (default: local clients only)",
     )
+    add(
+        "--public-metrics",
+        choices=("no-partners", "all"),
+        default="no-partners",
+        help="what /metrics on --listen shows to clients without the status token; if none is set, local clients "
+        "see all (default: %(default)s)",
+    )
 
 
 def operating_of(flags: argparse.Namespace) -> OperationSettings:
     """Build the shutdown and monitoring settings from parsed flags."""
     host, port = flags.admin_listen or (None, 0)
-    return OperationSettings(flags.drain_s, flags.drain_notice_s, host, port, flags.status_token_file)
+    return OperationSettings(
+        flags.drain_s, flags.drain_notice_s, host, port, flags.status_token_file, flags.public_metrics
+    )
