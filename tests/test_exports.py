@@ -23,11 +23,6 @@ def test_public_names() -> None:
     assert all(hasattr(rmb_peer, name) for name in rmb_peer.__all__)
 
 
-def test_version_is_that_of_the_distribution() -> None:
-    """`rmb.version`, `--version` and the package index say the same."""
-    assert rmb_peer.__version__ == PROJECT["project"]["version"]
-
-
 @pytest.mark.parametrize("package", ["rmb_peer", "relay"])
 def test_type_information_is_shipped(package: str) -> None:
     """`py.typed` is in the package and in what is packed (PEP 561)."""

@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from rmb_peer import __version__
 from rmb_peer.endpoint import endpoint, receiver
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
@@ -71,7 +72,7 @@ async def test_the_longest_prefix_gets_the_request() -> None:
             "clocks": b"all?",
             "": b"all?",
         }
-        assert await answer_of(a, b, "rmb.version") == b'"0.1.0"'
+        assert await answer_of(a, b, "rmb.version") == f'"{__version__}"'.encode()
 
 
 @steady_clock()
@@ -254,7 +255,7 @@ async def test_two_that_ask_each_other_do_not_wait_for_ever() -> None:
         a.on_request("x", ask_back)
         b.on_request("x", ask_back)
         asking = [answer_of(one, other, "x") for one, other in ((a, b), (b, a)) for _ in range(10)]
-        assert await asyncio.gather(*asking) == [b'"0.1.0"'] * 20
+        assert await asyncio.gather(*asking) == [f'"{__version__}"'.encode()] * 20
         await until(lambda: a.idle and b.idle)
 
 
@@ -324,4 +325,4 @@ async def test_a_large_one_does_not_wait_for_its_own_answer() -> None:
 
         b.on_request("x", ask_back)
         answer = await a.ask(b.who.twin_id, "x", bytes(LARGE_BYTES + 1), timeout_s=PATIENCE_S)
-        assert answer.payload == b'"0.1.0"'
+        assert answer.payload == f'"{__version__}"'.encode()

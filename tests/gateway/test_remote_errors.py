@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from rmb_peer import __version__
 from rmb_peer.endpoint import endpoint, receiver
 from rmb_peer.endpoint.checks import CLOCK_SKEW_S_MAX, LIFETIME_S_ACCEPTED
 from rmb_peer.endpoint.workers.pool import Workers
@@ -330,7 +331,7 @@ async def test_rmb_version() -> None:
         answer = await s.peer.receive()
         assert (answer.WhichOneof("message"), answer.schema, answer.expiration) == ("response", "application/json", 300)
         payload = s.peer.identity.encryption.open(answer.cipher, s.node.twin.public_key or b"")
-        assert payload == b'"0.1.0"'
+        assert payload == f'"{__version__}"'.encode()
 
 
 async def test_a_repeated_built_in_request_is_answered_once() -> None:

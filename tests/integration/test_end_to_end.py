@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from rmb_peer import __version__
 from tests.support.gateways import request_json, response_json
 from tests.support.programs import Network, payload, site
 from tests.support.shared_network import shared_network, tidy_network
@@ -40,7 +41,7 @@ async def test_a_message_crosses_and_its_answer_comes_back(net: Network, one: in
     assert (response["ref"], response["src"], response["err"]) == ("my-ref", str(b.twin), None)
     assert payload(response) == b"pong"
     await a.push(b.twin, cmd="rmb.version")
-    assert payload(await a.pop()) == b'"0.1.0"'
+    assert payload(await a.pop()) == f'"{__version__}"'.encode()
     await a.push(4711)
     assert (await a.pop())["err"] == {"code": 103, "message": "unknown twin id '4711'"}
 
