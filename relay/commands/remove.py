@@ -60,7 +60,7 @@ async def after_removal(network: OpenNetwork, twins: list[int]) -> list[str]:
     if earlier := await _earlier_gateways(network):
         deny = ", ".join(f'"{twin}:*"' for twin in twins[:NAMED_MAX]) + (", ..." if len(twins) > NAMED_MAX else "")
         advice.append(
-            f"gateways of an earlier release still accept direct links from a removed site: upgrade {earlier}, or "
+            f"gateways before 0.4.0 still accept direct links from a removed site: upgrade {earlier}, or "
             f"add {deny} to their `deny`"
         )
     advice.append(

@@ -24,7 +24,7 @@ from rmb_peer.sdk.payloads import Payload
 from rmb_peer.streaming.core.limits import UID_CHARS_MAX
 
 NOT_SUPPORTED = 501
-_NO_GATEWAY = "gateway does not carry connections: it is not running, or is of an earlier release. Start or upgrade it"
+_NO_GATEWAY = "gateway does not carry connections: it is not running, or is older than 0.4.0. Start or upgrade it"
 _PROGRAMS = {"tcp": "forward", "http": "proxy"}
 _EARLY_BYTES_MAX = 2 * frames.FRAME_BYTES_MAX
 _COMPLETED_MAX = 1024

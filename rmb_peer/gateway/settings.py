@@ -336,7 +336,7 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
         Setting(
             "least_format",
             _NUMBER,
-            "2: disable the old sealed format, used by other implementations and older gateways (default 1)",
+            "2: disable the old sealed format, used by other implementations and by 0.1.0 (default 1)",
         ),
         Setting("most_format", _NUMBER, "1: use only the old sealed format (default 2)"),
         Setting(

@@ -25,7 +25,7 @@ from rmb_peer.store.url import public_url
 CANCEL_S_DEFAULT = 5.0
 """Default seconds to wait for the sites to confirm a cancellation."""
 
-NOT_TAKEN = "no gateway took the cancellation: none is running, or it is too old to cancel; it stays queued"
+NOT_TAKEN = "no gateway took the cancellation: none is running, or it is older than 0.3.0; it stays queued"
 
 _POP_S_MIN = 0.01  # BRPOP takes a shorter timeout for none
 _LATE_S = LIFETIME_S_MAX + 60

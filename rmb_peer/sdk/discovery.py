@@ -49,7 +49,9 @@ async def list_peers(caller: Caller, own_twin: bytes | None, query: PeersQuery) 
     except RemoteError as error:
         if error.code != NOT_FOUND:
             raise
-        raise GatewayError("the local gateway is too old to list sites: upgrade it", code=NOT_FOUND) from None
+        raise GatewayError(
+            "the local gateway is too old to list sites: upgrade it to 0.3.0 or later", code=NOT_FOUND
+        ) from None
     return _read(answer, read_page)
 
 
@@ -64,7 +66,7 @@ async def list_commands(caller: Caller, site: int | str, timeout_s: float) -> Co
     except RemoteError as error:
         if error.code != NOT_FOUND:
             raise
-        text = "the site cannot list its commands: it runs an older release or other RMB software. Calls still work"
+        text = "the site cannot list its commands: it runs 0.2.0 or earlier, or other RMB software. Calls still work"
         raise RemoteError(text, code=NOT_FOUND, twin=error.twin, source=error.source, name=error.name) from None
     return _read(answer, read_commands)
 

@@ -29,7 +29,7 @@ def action_for(
     if is_author and reply.moved:
         return "move" if is_first else "restart"  # later requests name a position that is not stored yet
     if not starts_at_all:
-        raise BadRecord(f"{peer} runs a release that can only start at `all`: upgrade it")
+        raise BadRecord(f"{peer} runs 0.2.0, which can only start at `all`: upgrade it")
     if is_first and reply.after > cursor.sequence:
         raise BadRecord(f"{peer} responded from sequence {reply.after}, not {cursor.sequence}")
     if is_author and not is_first and reply.through_time_ns and reply.after != cursor.sequence:
