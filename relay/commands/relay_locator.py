@@ -12,7 +12,7 @@ from relay.settings.network import VARIABLES
 from relay.settings.parser import named_config
 from rmb_peer.embedded.valkey import STORE_FOLDER
 from rmb_peer.runtime.installed_units import RELAY, data_in, service_data
-from rmb_peer.runtime.ownership import planted
+from rmb_peer.runtime.ownership import is_trusted, planted
 from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.setting_values import plain
 from rmb_peer.runtime.settings import path_type
@@ -88,8 +88,8 @@ def _folder_here(parser: argparse.ArgumentParser) -> Path:
 
 
 def _is_own_relay(folder: Path) -> bool:
-    """Return whether `folder` is the data directory of a relay of this user. Other users' files are not trusted."""
+    """Return whether `folder` is the data directory of a relay of a trusted user."""
     try:
-        return (folder / LOCATION_FILE).lstat().st_uid == os.geteuid() and read_location(folder) is not None
+        return is_trusted((folder / LOCATION_FILE).lstat().st_uid) and read_location(folder) is not None
     except OSError:
         return False

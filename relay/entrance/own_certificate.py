@@ -24,6 +24,7 @@ from relay.entrance.certificates import OWN_CERTIFICATE, CertificateBad
 from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import TLS_KEY
 from rmb_peer.embedded.folder import EmbeddedServerFailed, close_to_others, make_folder
+from rmb_peer.runtime.directory_owner import as_owner
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.output_files import replacing
 from rmb_peer.store.errors import reason_of
@@ -128,15 +129,16 @@ async def _replace_key(folder: Path, store: Any) -> None:
     """Make the key in `NEW_KEY_FILE`, if there is one, the relay's key."""
     new = folder / NEW_KEY_FILE
     with suppress(FileNotFoundError):  # also if another process of this relay was faster
-        await store.set(TLS_KEY, _pem_of(_parse_key(new.read_bytes(), str(new))))
-        new.replace(folder / KEY_FILE)
+        await store.set(TLS_KEY, _pem_of(_parse_key(_read(new), str(new))))
+        with as_owner(folder):
+            new.replace(folder / KEY_FILE)
         event(_LOG, logging.WARNING, "the TLS key was replaced: every gateway needs the new pin")
 
 
 async def _agreed_key(file: Path, store: Any) -> ec.EllipticCurvePrivateKey:
     """Return the key that both `file` and Redis hold. Copy it to the one that lacks it; create it if both do."""
     try:
-        in_file = _parse_key(await asyncio.to_thread(file.read_bytes), str(file))
+        in_file = _parse_key(_read(file), str(file))
     except FileNotFoundError:
         in_file = None
     if not await store.exists(TLS_KEY):  # a full Redis would reject even a write that changes nothing
@@ -170,6 +172,11 @@ def _general_name(host: str) -> x509.GeneralName:
         return x509.DNSName(host)
 
 
+def _read(path: Path) -> bytes:
+    with as_owner(path.parent):
+        return path.read_bytes()
+
+
 def _write(path: Path, content: bytes) -> None:
-    with replacing(path) as part:
+    with as_owner(path.parent), replacing(path) as part:
         part.write_bytes(content)

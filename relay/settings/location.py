@@ -11,6 +11,7 @@ from pathlib import Path
 from relay.entrance.certificates import OWN_CERTIFICATE
 from relay.settings.config import RelayConfig
 from relay.settings.sockets import local_address
+from rmb_peer.runtime.directory_owner import as_owner
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.output_files import replacing
 
@@ -46,7 +47,7 @@ def write_location(config: RelayConfig, port: int, admin_port: int) -> None:
     if config.redis_url or config.redis_cluster:
         return
     try:
-        with replacing(config.data_folder / LOCATION_FILE) as part:
+        with as_owner(config.data_folder), replacing(config.data_folder / LOCATION_FILE) as part:
             part.write_text(json.dumps(asdict(location_of(config, port, admin_port))), encoding="utf-8")
     except OSError as error:
         event(get_logger("relay"), logging.WARNING, "`rmb-relay status` will need --url", reason=str(error))

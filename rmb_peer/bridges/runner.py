@@ -13,6 +13,7 @@ from rmb_peer.bridges.named_settings import NamedSettings
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.protocol.identity import Identity
+from rmb_peer.runtime.directory_owner import reading_settings
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.malloc_tuning import give_memory_back
 from rmb_peer.runtime.server import run_until_signalled
@@ -90,7 +91,8 @@ class RunningBridge(WatchedBridge):
 
     def _file_signature(self) -> tuple[int, int] | None:
         try:
-            stat = self._file.stat() if self._file is not None else None
+            with reading_settings():
+                stat = self._file.stat() if self._file is not None else None
         except OSError:
             return None  # it is being replaced
         return None if stat is None else (stat.st_mtime_ns, stat.st_size)

@@ -32,6 +32,9 @@ A bridge rejects requests that carry another network name.
 
 _STREAM = re.compile(r"[^\s.*>/\\]+")
 
+DATA_FILES = ("bridge.lock", "known-twins.db", "objects", "objects/*")
+"""Glob patterns of what a bridge changes in place in its data directory."""
+
 
 @dataclass(frozen=True)
 class SubscriptionSettings:

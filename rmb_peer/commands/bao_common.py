@@ -23,6 +23,7 @@ from rmb_peer.bao.core.engines.constants import CHUNK_BYTES
 from rmb_peer.bao.files.parallel import THREADS_DEFAULT
 from rmb_peer.commands.shared.file_kinds import SECRET, kind_of
 from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.runtime.directory_owner import open_output
 from rmb_peer.runtime.output_files import replacing
 
 PROG = "rmb-peer bao"
@@ -115,7 +116,7 @@ def output(name: str, keep_part: bool = False, inputs: Iterable[str | Path | Non
     if exists and any(path.samefile(one) for one in inputs if one is not None and one != STREAM):
         raise WrongArgument(f"the output would replace the input {printable(name)}: choose another name")
     if (exists and not path.is_file()) or (keep_part and not has_content(name)):  # a device cannot be replaced
-        with path.open("wb") as target:
+        with open(path, "wb", opener=open_output) as target:
             yield target
         return
     kind = kind_of(path) if exists else None

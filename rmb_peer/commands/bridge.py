@@ -1,8 +1,6 @@
 """`rmb-peer bridge`: replicates NATS streams and S3 buckets between sites."""
 
 import argparse
-import os
-from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
 from rmb_peer.commands import bridge_control
@@ -18,6 +16,7 @@ from rmb_peer.commands.shared.command_line import (
 from rmb_peer.commands.shared.secret import add_secret_flags
 from rmb_peer.commands.shared.site import require_config
 from rmb_peer.protocol.site_names import names_a_site
+from rmb_peer.runtime.directory_owner import running_as_owner
 from rmb_peer.runtime.settings import flag_type
 from rmb_peer.store.replica_setting import REPLICAS_HELP, read_replicas
 
@@ -147,14 +146,13 @@ def main(argv: list[str]) -> int:
             parser.error(f"--{name.replace('_', '-')} only applies to: {', '.join(commands)}")
 
     from rmb_peer.bridges.fields import BadSetting
+    from rmb_peer.bridges.settings import DATA_FILES
     from rmb_peer.commands.bridge_file import BridgeFile
     from rmb_peer.protocol.errors import BadRequest, LocalError
-    from rmb_peer.runtime.output_files import for_directory_owner
 
     try:
         file = BridgeFile(arguments.config, vars(arguments))
-        is_sudo = "SUDO_UID" in os.environ and os.geteuid() == 0
-        with for_directory_owner(file.named.outline()[0].data) if is_sudo else nullcontext():
+        with running_as_owner(file.named.outline()[0].data, DATA_FILES):
             return _execute(arguments, file)
     except (BadSetting, BadRequest) as error:
         complain(PROG, str(error))

@@ -20,6 +20,7 @@ from rmb_peer.protocol.groups import Groups, is_in_network
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.site_names import IdOf, is_site_name
 from rmb_peer.registry.live_groups import LiveGroups
+from rmb_peer.runtime.directory_owner import reading_settings
 from rmb_peer.runtime.installed_units import BRIDGE
 from rmb_peer.runtime.settings import read_toml
 from rmb_peer.runtime.site_files import with_resolved_paths, with_service_data
@@ -70,8 +71,9 @@ class BridgeFile:
 
     def _read(self) -> dict[str, Any]:
         try:
-            values = with_resolved_paths(read_toml(self._path), self._path)
-            return with_service_data(values, self._path, DATA_DEFAULT, BRIDGE)
+            with reading_settings():
+                values = with_resolved_paths(read_toml(self._path), self._path)
+                return with_service_data(values, self._path, DATA_DEFAULT, BRIDGE)
         except OSError as error:
             raise BadSetting(f"cannot read {self._path}: {error.strerror}") from None
         except ValueError as error:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain, make_parser, print_table
 from rmb_peer.commands.shared.payload_text import one_line, printable
 from rmb_peer.protocol.signatures import KEY_TYPES
+from rmb_peer.runtime.directory_owner import running_as_owner
 
 if TYPE_CHECKING:
     from rmb_peer.commands.demo.bridges import BridgeDemoResult
@@ -84,6 +85,11 @@ def main(argv: list[str]) -> int:
     arguments = parser.parse_args(argv)
     if arguments.partners and (arguments.keep or arguments.bridges or arguments.key_type != KEY_TYPES[0]):
         parser.error("--partners cannot be combined with --keep, --bridges or --key-type")
+    if arguments.keep is not None:
+        with running_as_owner(arguments.keep, ("gateway-*",)) as owner:
+            pass  # only checks the owner's rights
+        if owner is not None:
+            owner.become_for_good()  # for the demo's processes too
     return asyncio.run(_Dev(arguments).run())
 
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_USAGE, complain, make_parser
 from rmb_peer.runtime.command import exit_quickly, run_command, start_quickly
+from rmb_peer.runtime.directory_owner import running_as_owner
 from rmb_peer.runtime.init_process import leave_process_1
 from rmb_peer.runtime.setting_values import variable
 from rmb_peer.runtime.settings import path_type
@@ -116,8 +117,10 @@ def _run(arguments: argparse.Namespace) -> int:
             return EXIT_OK
 
         from rmb_peer.bridges.runner import run
+        from rmb_peer.bridges.settings import DATA_FILES
 
-        run(settings, identity, file, health_is_liveness=True)
+        with running_as_owner(settings().data, DATA_FILES):
+            run(settings, identity, file, health_is_liveness=True)
     except (BadSetting, BadRequest) as error:
         complain(PROG, str(error))
         return EXIT_USAGE

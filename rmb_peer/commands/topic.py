@@ -24,6 +24,7 @@ from rmb_peer.commands.shared.payload_text import json_field, one_line, printabl
 from rmb_peer.commands.shared.store import add_store_flags, print_json, with_store
 from rmb_peer.commands.topic_join import PROG, add_join, join
 from rmb_peer.protocol.site_names import names_a_site, twin_labels
+from rmb_peer.runtime.directory_owner import open_output
 from rmb_peer.runtime.settings import path_type
 
 if TYPE_CHECKING:
@@ -268,7 +269,7 @@ def _ticket(arguments: argparse.Namespace) -> int:
             return EXIT_OK
         if arguments.out.is_file() or not arguments.out.exists():  # appending to a pipe or device harms nothing
             check_output(arguments.out, "a file of topic tickets", has_topic_tickets)
-        with os.fdopen(os.open(arguments.out, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "wb") as file:
+        with os.fdopen(open_output(arguments.out, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "wb") as file:
             file.write(f"\n# {arguments.topic!r}\n{text}\n".encode())
     except BadRequest as error:
         complain(PROG, str(error))

@@ -7,6 +7,7 @@ A site name conflicts if the registry gives it to another twin or key than the p
 import argparse
 import json
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -21,6 +22,7 @@ from rmb_peer.commands.shared.command_line import (
 )
 from rmb_peer.commands.shared.store import EXIT_NO_STORE
 from rmb_peer.commands.twin_common import PROG, twin_or_name
+from rmb_peer.runtime.directory_owner import running_as_owner
 from rmb_peer.runtime.site_files import named_config, nearby_config
 
 if TYPE_CHECKING:
@@ -80,7 +82,8 @@ def with_pins(
                 raise OSError(error.detail) from None
 
     try:
-        return asyncio.run(run())
+        with running_as_owner(arguments.data, (FILE,)) if arguments.data else nullcontext():
+            return asyncio.run(run())
     except BadRequest as error:
         complain(PROG, str(error))
         return EXIT_USAGE

@@ -15,7 +15,8 @@ from redis.exceptions import ResponseError
 from rmb_peer.embedded.folder import EmbeddedServerFailed, lock_folder
 from rmb_peer.embedded.valkey import STORE_FOLDER, EmbeddedValkey, checked_url_in
 from rmb_peer.protocol.errors import LocalError
-from rmb_peer.runtime.output_files import for_directory_owner, ownership_advice
+from rmb_peer.runtime.directory_owner import as_owner
+from rmb_peer.runtime.output_files import ownership_advice
 from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.quantities import read_duration
 from rmb_peer.runtime.settings import flag_type, path_type
@@ -167,7 +168,7 @@ async def _in_folder(folder: Path, work: "Callable[[Redis, bool], T]") -> T:
     if await asyncio.to_thread(_is_running, url := checked_url_in(folder)):
         return await asyncio.to_thread(_with_client, url, lambda redis: work(redis, False))
     has_store = (folder / STORE_FOLDER).exists()
-    with for_directory_owner(folder), nullcontext() if has_store else _removed_on_failure(folder):
+    with nullcontext() if has_store else _removed_on_failure(folder):
         server = await EmbeddedValkey.start(folder, memory_bytes_max=0)
         try:
             return await asyncio.to_thread(_with_client, server.url, lambda redis: work(redis, True))
@@ -187,7 +188,8 @@ def _removed_on_failure(folder: Path) -> Iterator[None]:
     try:
         yield
     except BaseException:
-        with suppress(OSError, EmbeddedServerFailed), lock_folder(folder):  # unless another program uses it by now
+        # The lock fails if another program uses the directory by now.
+        with suppress(OSError, EmbeddedServerFailed), as_owner(folder), lock_folder(folder):
             shutil.rmtree(folder / STORE_FOLDER, ignore_errors=True)
             for path in files:
                 path.unlink(missing_ok=True)

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import BinaryIO
 
+from rmb_peer.runtime.directory_owner import as_owner, owner_of
 from rmb_peer.runtime.output_files import make_directory
 from rmb_peer.runtime.ownership import planted
 from rmb_peer.runtime.ports import free_port as free_port
@@ -31,10 +32,19 @@ def make_folder(folder: Path) -> Path:
     Raises:
         EmbeddedServerFailed: the path is relative, as the default ones are, and any user could have prepared it.
     """
-    make_directory(folder)
+    owner = owner_of(folder)
+    if not folder.is_dir():
+        with as_owner(folder):
+            make_directory(folder)
+    resolved = folder.resolve()
     if not folder.is_absolute() and (reason := planted(folder)):
         raise EmbeddedServerFailed(f"{reason}: use another directory, or give its absolute path with --data")
-    return folder.resolve()
+    if owner is not None and owner_of(resolved) != owner:
+        raise EmbeddedServerFailed(
+            f"the user {owner.name} controls the link from {folder} to {resolved}, which is not that user's: "
+            "if that is the right directory, give it with --data"
+        )
+    return resolved
 
 
 def close_to_others(folder: Path, names: Iterable[str]) -> None:
@@ -42,14 +52,15 @@ def close_to_others(folder: Path, names: Iterable[str]) -> None:
 
     The permissions of `folder` itself are kept, because the operator may have created it for other uses too.
     """
-    for name in names:
-        path = folder / name
-        try:
-            mode = stat.S_IMODE(path.stat().st_mode)
-            if mode & OTHERS:
-                path.chmod(mode & ~OTHERS)
-        except OSError:
-            continue  # missing, or owned by another user, in which case the server reports the error
+    with as_owner(folder):
+        for name in names:
+            path = folder / name
+            try:
+                mode = stat.S_IMODE(path.stat().st_mode)
+                if mode & OTHERS:
+                    path.chmod(mode & ~OTHERS)
+            except OSError:
+                continue  # missing, or owned by another user, in which case the server reports the error
 
 
 def write_for_us(path: Path, text: str) -> None:
@@ -66,7 +77,8 @@ def lock_folder(folder: Path) -> BinaryIO:
     Raises:
         EmbeddedServerFailed: another program holds the lock.
     """
-    file = (folder / "lock").open("ab")
+    with as_owner(folder):
+        file = (folder / "lock").open("ab")
     try:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError:

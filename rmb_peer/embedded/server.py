@@ -9,6 +9,7 @@ import logging
 import os
 import shutil
 import signal
+import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -16,7 +17,9 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, ClassVar, Self
 
+from rmb_peer.embedded import as_user
 from rmb_peer.embedded.folder import OTHERS, EmbeddedServerFailed, close_to_others, lock_folder
+from rmb_peer.runtime.directory_owner import as_owner, owner_of
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.program import end_with_parent
 from rmb_peer.runtime.service_manager import extend_start
@@ -77,6 +80,7 @@ class EmbeddedServer(ABC):
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
+        self._owner = owner_of(folder)
         self._process: asyncio.subprocess.Process | None = None
         self._lock: BinaryIO | None = None
         self._stopping = False
@@ -176,6 +180,9 @@ class EmbeddedServer(ABC):
 
     async def _spawn(self) -> None:
         words, variables = self._command()
+        if (owner := self._owner) is not None:
+            ids = ",".join(map(str, (owner.user, owner.group, *owner.groups)))
+            words = [sys.executable, "-I", "-S", as_user.__file__, ids, *words]
         close_to_others(self.folder, (*self.private, self._log_file().name))
         self._process = await asyncio.create_subprocess_exec(
             *words,
@@ -233,7 +240,8 @@ class EmbeddedServer(ABC):
 
     def _log_tail(self) -> str:
         try:
-            return " ".join(self._log_file().read_text(errors="replace").split("\n")[-4:]).strip()
+            with as_owner(self.folder):
+                return " ".join(self._log_file().read_text(errors="replace").split("\n")[-4:]).strip()
         except OSError as error:
             return str(error)
 

@@ -18,6 +18,7 @@ from rmb_peer.embedded.append_only_file import trim_zeros
 from rmb_peer.embedded.folder import EmbeddedServerFailed as EmbeddedServerFailed
 from rmb_peer.embedded.folder import free_port, make_folder
 from rmb_peer.embedded.server import POLL_S, START_S_MAX, STOP_S_MAX, EmbeddedServer
+from rmb_peer.runtime.directory_owner import as_owner, owner_of
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.memory import memory_bytes
 from rmb_peer.runtime.output_files import sync_directory
@@ -130,8 +131,11 @@ class EmbeddedValkey(EmbeddedServer):
         return is_taken
 
     async def _spawn(self) -> None:
-        is_new = not (self.folder / STORE_FOLDER).exists()
-        if zeros := trim_zeros(self.folder / STORE_FOLDER):
+        with as_owner(self.folder, (self._log_file().name, STORE_FOLDER, f"{STORE_FOLDER}/*")):
+            is_new = not (self.folder / STORE_FOLDER).exists()
+            zeros = trim_zeros(self.folder / STORE_FOLDER)
+            self._socket.unlink(missing_ok=True)
+        if zeros:
             text = "the append-only file ended in zero bytes, as after a power cut; they were removed"
             self._report(text, logging.WARNING, bytes=zeros)
         await super()._spawn()
@@ -141,7 +145,6 @@ class EmbeddedValkey(EmbeddedServer):
     def _command(self) -> tuple[list[str], dict[str, str]]:
         if self.port == 0:
             self.port = free_port()
-        self._socket.unlink(missing_ok=True)
         arguments = {
             "bind": "127.0.0.1",
             "port": str(self.port or 0),
@@ -258,6 +261,8 @@ def _planted_socket(socket: Path, folder: Path) -> str:
     """
     if not folder.is_absolute() and (reason := planted(folder)):
         return reason
+    if (owner := owner_of(folder)) and (socket.is_symlink() or owner_of(folder.resolve()) != owner):
+        return f"the user {owner.name} controls a link on the way to {socket}"
     with suppress(OSError):
         if socket.lstat().st_uid == folder.stat().st_uid:
             return ""

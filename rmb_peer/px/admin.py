@@ -15,6 +15,7 @@ from rmb_peer.px.core.replica import Replica
 from rmb_peer.px.preflight import credential_warnings
 from rmb_peer.px.settings import Settings, read_settings
 from rmb_peer.px.transport.peers import Links
+from rmb_peer.runtime.directory_owner import reading_settings
 from rmb_peer.runtime.logs import event, get_logger
 
 WARN_TICKS = 10
@@ -219,7 +220,8 @@ class AdminHandler:
 
 def _stamp(path: Path) -> object:
     try:
-        stat = path.stat()
+        with reading_settings():
+            stat = path.stat()
     except OSError:
         return None
     return stat.st_ino, stat.st_size, stat.st_mtime_ns

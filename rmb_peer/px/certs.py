@@ -17,6 +17,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from cryptography.x509.verification import PolicyBuilder, Store, VerificationError
 
 from rmb_peer.px.storage.file_sets import write_files
+from rmb_peer.runtime.directory_owner import reading_settings
 from rmb_peer.runtime.output_files import check_output
 
 ROOT_DAYS, MEMBER_DAYS = 3650, 365
@@ -288,7 +289,8 @@ class Credentials:
 
 def _read(path: Path, load: Callable[[bytes], T]) -> T:
     try:
-        return load(path.read_bytes())
+        with reading_settings():
+            return load(path.read_bytes())
     except OSError as error:
         raise ValueError(f"{path}: {error.strerror}") from None
     except (ValueError, TypeError):

@@ -14,9 +14,10 @@ from rmb_peer.px.settings import COMPRESSIONS, read_settings
 from rmb_peer.runtime.arguments import DiscreetParser
 from rmb_peer.runtime.command import exit_quickly, run_command, start_quickly
 from rmb_peer.runtime.core_dumps import write_no_core_dumps
+from rmb_peer.runtime.directory_owner import as_owner, running_as_owner
 from rmb_peer.runtime.init_process import leave_process_1
 from rmb_peer.runtime.logs import setup_logging
-from rmb_peer.runtime.output_files import for_directory_owner, ownership_advice
+from rmb_peer.runtime.output_files import ownership_advice
 from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.quantities import read_integer
 from rmb_peer.runtime.settings import flag_type
@@ -199,7 +200,8 @@ def _run(arguments: list[str]) -> int:
             os.open(os.devnull, os.O_RDWR)
     setup_logging(parsed.debug)
     try:
-        run_until_signalled(lambda: Node(settings), "px", Node.reload, ready=lambda node: node.listening)
+        with running_as_owner(settings.data, ("lock",)):
+            run_until_signalled(lambda: Node(settings), "px", Node.reload, ready=lambda node: node.listening)
     except FolderDeleted as deleted:
         _complain(f"{settings.data} was deleted; restarting to fetch the log from the other members", OK)
         again = [sys.executable, "-P", "-m", "rmb_peer.px", *arguments, "--from", str(deleted.printed + 1)]
@@ -289,7 +291,7 @@ def _recover(parsed: argparse.Namespace) -> int:
     from rmb_peer.px.recovery import Recovery
     from rmb_peer.px.storage.writer import Journal
 
-    with for_directory_owner(parsed.folder), closing(Journal(parsed.folder)) as journal:
+    with as_owner(parsed.folder), closing(Journal(parsed.folder)) as journal:
         recovery, name = Recovery(journal), journal.identity.member
         print(f"{name} has {recovery.agreed} committed messages.")
         if recovery.open:

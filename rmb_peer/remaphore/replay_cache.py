@@ -13,6 +13,8 @@ import struct
 from collections.abc import Callable
 from pathlib import Path
 
+from rmb_peer.runtime.directory_owner import as_owner
+
 FILE_BYTES_MAX = 64 * 1024
 """Size above which the replay cache file is compacted by removing expired entries."""
 
@@ -90,8 +92,9 @@ class ReplayCache:
             return False
         try:
             path = self._path()
-            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
+            with as_owner(path.parent):
+                path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+                file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
             try:
                 fcntl.flock(file, fcntl.LOCK_EX)
                 return work(file)

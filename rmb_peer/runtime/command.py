@@ -8,6 +8,9 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
+from rmb_peer.runtime.directory_owner import OwnerCannot
+from rmb_peer.runtime.printable import printable
+
 FAILED = 1
 INTERRUPTED, NO_READER = 130, 141
 """The exit codes after Ctrl-C and after a broken output pipe: as in shells, 128 plus the number of SIGINT or SIGPIPE.
@@ -50,6 +53,9 @@ def run_command(run: Callable[[], int]) -> int:
     except BrokenPipeError:
         _drop_output()
         return NO_READER
+    except OwnerCannot as error:
+        sys.stderr.write(f"{Path(sys.argv[0]).name}: {printable(str(error))}\n")
+        return FAILED
     except OSError as error:
         if error.errno not in _DISK_FULL:
             raise

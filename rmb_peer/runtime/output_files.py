@@ -8,6 +8,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from rmb_peer.runtime.directory_owner import DESCRIPTORS, output_name
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
+
 _NAME_CHARS_KEPT = 40
 """Maximum number of characters copied from an output file's name into the name of its temporary file.
 
@@ -67,24 +72,25 @@ def replacing(path: Path, mode: int = 0o600) -> Iterator[Path]:
     Raises:
         OSError: the file cannot be written.
     """
-    old = _status(path)  # the kernel follows the link first, so that fs.protected_symlinks applies
-    target = Path(os.path.realpath(path))
-    part = _temporary_name(target)
-    try:
-        descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
-    except OSError as error:
-        raise OSError(error.errno, error.strerror, str(path)) from None
-    try:
-        yield part
-        if old is not None and os.geteuid() == 0:
-            with suppress(PermissionError):  # a file system without owners, or NFS with root_squash
-                os.fchown(descriptor, old.st_uid, old.st_gid)
-        os.fsync(descriptor)
-        part.replace(target)
-        sync_directory(target.parent)
-    finally:
-        os.close(descriptor)
-        part.unlink(missing_ok=True)
+    with output_name(path) as name:
+        old = _status(path)  # the kernel follows the link first, so that fs.protected_symlinks applies
+        target = name or Path(os.path.realpath(path))
+        part = _temporary_name(target)
+        try:
+            descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+        except OSError as error:
+            raise OSError(error.errno, error.strerror, str(path)) from None
+        try:
+            yield DESCRIPTORS / str(descriptor) if name else part
+            if old is not None and os.geteuid() == 0:
+                with suppress(PermissionError):  # a file system without owners, or NFS with root_squash
+                    os.fchown(descriptor, old.st_uid, old.st_gid)
+            os.fsync(descriptor)
+            part.replace(target)
+            sync_directory(target.parent)
+        finally:
+            os.close(descriptor)
+            part.unlink(missing_ok=True)
 
 
 def create_file(path: Path, content: bytes, *, owner: os.stat_result | None = None) -> None:
@@ -96,61 +102,37 @@ def create_file(path: Path, content: bytes, *, owner: os.stat_result | None = No
         OSError: the file exists already, or cannot be written.
     """
     try:
-        _check_unused(path)
-        part = _temporary_name(path)
-        descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        try:
-            with os.fdopen(descriptor, "wb") as file:
-                if owner is not None and owner.st_uid and os.geteuid() == 0:
-                    with suppress(PermissionError):  # as in `replacing`
-                        os.fchown(descriptor, owner.st_uid, owner.st_gid)
-                file.write(content)
-                file.flush()
-                os.fsync(descriptor)
+        with output_name(path) as name:
+            _check_unused(target := name or path)
+            part = _temporary_name(target)
+            descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
             try:
-                os.link(part, path)  # unlike a rename, it replaces nothing
-            except OSError:  # the name is taken, or the file system has no hard links
-                _check_unused(path)
-                part.rename(path)
-        finally:
-            part.unlink(missing_ok=True)
-        sync_directory(path.parent)
+                with os.fdopen(descriptor, "wb") as file:
+                    if owner is not None and owner.st_uid and os.geteuid() == 0:
+                        with suppress(PermissionError):  # as in `replacing`
+                            os.fchown(descriptor, owner.st_uid, owner.st_gid)
+                    file.write(content)
+                    file.flush()
+                    os.fsync(descriptor)
+                try:
+                    os.link(part, target, follow_symlinks=False)  # unlike a rename, it replaces nothing
+                except OSError:  # the name is taken, or the file system has no hard links
+                    _check_unused(target)
+                    part.rename(target)
+            finally:
+                part.unlink(missing_ok=True)
+            sync_directory(target.parent)
     except OSError as error:
         raise OSError(error.errno, error.strerror, str(path)) from None
 
 
 def make_directory(directory: Path, mode: int = 0o700) -> None:
     """Create a directory and its parents if they are missing, so that they survive a power cut."""
-    missing = [path for path in (directory, *directory.parents) if not path.exists()]
-    directory.mkdir(mode, parents=True, exist_ok=True)
-    for path in missing:
+    missing = [] if directory.is_dir() else [directory, *(path for path in directory.parents if not path.exists())]
+    for path in reversed(missing):
+        with output_name(path) as name:
+            (name or path).mkdir(mode if path == directory else 0o777, exist_ok=True)
         sync_directory(path.parent)
-
-
-@contextmanager
-def for_directory_owner(directory: Path) -> Iterator[None]:
-    """When running as root, chown the files that the block creates in `directory` to the directory's owner.
-
-    This also happens if the block fails. A directory that the block creates goes to the owner of its nearest existing
-    parent. Links are not followed.
-
-    Raises:
-        OSError: the owner cannot be changed.
-    """
-    top = Path(os.path.realpath(directory))
-    while not top.parent.exists():
-        top = top.parent
-    owner = (top if top.exists() else top.parent).stat()
-    if os.geteuid() != 0 or owner.st_uid == 0:
-        yield
-        return
-    existing = {inode for inode, _, _ in _files_of_root(top)}
-    try:
-        yield
-    finally:
-        for inode, name, parent in _files_of_root(top):
-            if inode not in existing:
-                os.chown(name, owner.st_uid, owner.st_gid, dir_fd=parent, follow_symlinks=False)
 
 
 def ownership_advice(directory: Path) -> str:
@@ -162,21 +144,6 @@ def ownership_advice(directory: Path) -> str:
     if os.geteuid() != 0 or directory.stat().st_uid != 0:
         return ""
     return f"The files belong to root. If the service runs as another user: chown -R USER: {directory}"
-
-
-def _files_of_root(top: Path) -> Iterator[tuple[tuple[int, int], str, int]]:
-    """Yield each root-owned file and directory under `top`, as `((device, inode), name, parent's file descriptor)`.
-
-    Files with several hard links are skipped, because they may be linked from anywhere.
-    """
-    if not top.is_dir():
-        return
-    for _, _, names, parent in os.fwalk(top, topdown=False):
-        for name in (*names, "."):
-            with suppress(FileNotFoundError):
-                found = os.stat(name, dir_fd=parent, follow_symlinks=False)
-                if found.st_uid == 0 and (name == "." or found.st_nlink == 1):
-                    yield (found.st_dev, found.st_ino), name, parent
 
 
 def _status(path: Path) -> os.stat_result | None:

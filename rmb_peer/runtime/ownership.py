@@ -41,7 +41,7 @@ def planted(path: Path) -> str:
 
 def is_trusted(user: int) -> bool:
     """Return whether a user id is that of root, of this user, or of the user who ran `sudo`."""
-    return str(user) in ("0", str(os.geteuid()), variable("SUDO_UID"))
+    return str(user) in ("0", str(os.getuid()), variable("SUDO_UID"))
 
 
 def _is_shared(status: os.stat_result) -> bool:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.tls_pins import is_pin, pin_of_certificate
+from rmb_peer.runtime.directory_owner import reading_settings
 from rmb_peer.runtime.proxies import Proxy
 from rmb_peer.runtime.relay_values import relay_name
 
@@ -222,7 +223,7 @@ def _read_pin(entry: str) -> tuple[str, str]:
 
 def _read_authorities(path: Path) -> ssl.SSLContext:
     try:
-        with path.open("rb") as file:
+        with reading_settings(), path.open("rb") as file:
             data = file.read(CA_BYTES_MAX + 1)
     except OSError as error:
         raise BadRequest(f"cannot read the ca-file {path}: {error.strerror}") from None

@@ -9,6 +9,8 @@ import re
 from itertools import count
 from pathlib import Path
 
+from rmb_peer.runtime.directory_owner import reading_settings
+
 _BEFORE_COMMENT = re.compile(r"""(?:"[^"]*"|'[^']*'|[^"'#]|(?<=\S)#)*""")
 
 
@@ -41,7 +43,7 @@ def read_text_file(path: Path, bytes_max: int) -> str:
         OSError: the file cannot be read.
         TooLarge, NotText: the file exceeds `bytes_max`, or cannot be decoded.
     """
-    with path.open("rb") as file:
+    with reading_settings(), path.open("rb") as file:
         data = file.read(bytes_max + 1)
     if len(data) > bytes_max:
         raise TooLarge(bytes_max)

@@ -7,6 +7,9 @@ import pytest
 
 from rmb_peer.commands import keys
 from rmb_peer.commands.join import TICKET, prepare
+from rmb_peer.commands.joining.directory import PRIVATE_REDIS
+from rmb_peer.gateway.config import load_site
+from rmb_peer.monitoring.status_page.access import Access
 from rmb_peer.protocol.invitation import Invitation
 from tests.support.ports import CLOSED
 
@@ -28,13 +31,6 @@ def test_join_keeps_a_link_to_the_ticket(tmp_path):
     assert (tmp_path / "elsewhere").read_text() == "new\n"
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can change owners")
-def test_root_joins_for_the_owner_of_the_directory(tmp_path):
-    os.chown(tmp_path, 65534, 65534)
-    prepare(tmp_path / "gateway", INVITATION, "embedded")
-    assert [path.stat().st_uid for path in tmp_path.rglob("*")] == [65534] * 4
-
-
 def test_a_failed_keys_new_leaves_no_file(tmp_path, monkeypatch, capsys):
     def full(descriptor):
         raise OSError(errno.ENOSPC, "No space left on device")
@@ -44,3 +40,11 @@ def test_a_failed_keys_new_leaves_no_file(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(os, "fsync", full)
     assert keys.main(["new", "--out", "key"]) == 1
     assert "cannot write key: No space" in capsys.readouterr().err and not list(tmp_path.iterdir())
+
+
+def test_a_private_redis_comes_with_a_private_status_page(tmp_path):
+    file = load_site(prepare(tmp_path, INVITATION, PRIVATE_REDIS)).status_token_file
+    assert Access.read(file).answer("127.0.0.1", {"Host": "localhost"}) == "who are you"
+    token = file.read_text()
+    prepare(tmp_path, INVITATION, PRIVATE_REDIS)
+    assert (file.read_text(), file.stat().st_mode & 0o777) == (token, 0o600)

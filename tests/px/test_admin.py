@@ -2,7 +2,6 @@
 
 import errno
 import os
-import shutil
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -17,8 +16,6 @@ from rmb_peer.px.commands.control import describe
 from rmb_peer.px.node import Node, NodeError
 from tests.px.members import Words
 from tests.support.waiting import until
-
-SERVICE_USER = 65534
 
 
 def px(*words) -> int:
@@ -186,15 +183,3 @@ async def test_backup_and_restore_that_fail_change_nothing(members, backup, monk
     monkeypatch.setattr(Path, "replace", fail_last)
     assert px("restore", "a.json", backup) == 1
     assert tree(members.folder) == before
-
-
-@pytest.mark.slow
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
-async def test_root_leaves_files_that_the_service_user_can_open(members, backup, request) -> None:
-    (home := members.folder / "home").mkdir()
-    request.addfinalizer(lambda: shutil.rmtree(home))  # tests in a user namespace could not remove it
-    os.chown(home, SERVICE_USER, SERVICE_USER)
-    members.edit("a", lambda config: config["log"].update(data="home/data"))
-    for words in (("restore", members.folder / "a.json", backup), ("recover", home / "data", "--yes")):
-        assert px(*words) == 0
-        assert {path.stat().st_uid for path in home.rglob("*")} == {SERVICE_USER}

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from rmb_peer.runtime.output_files import WrongFile, check_output, for_directory_owner, ownership_advice, replacing
+from rmb_peer.runtime.output_files import WrongFile, check_output, ownership_advice, replacing
 
 USER = 65534
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can change owners")
@@ -48,19 +48,7 @@ def test_a_replaced_file_keeps_its_owner(tmp_path):
 
 
 @as_root
-@pytest.mark.parametrize("inside", [".", "new/data"])
-def test_only_new_files_go_to_the_owner(tmp_path, inside):
-    (home := tmp_path / "home").mkdir()
-    os.chown(home, USER, USER)
-    kept = [home / "earlier", tmp_path / "linked", tmp_path / "hard-linked"]
-    for path in kept:
-        path.touch()
-    data = home / inside
-    with for_directory_owner(data):
-        (data / "sub").mkdir(parents=True)
-        (data / "sub/file").touch()
-        (data / "link").symlink_to(kept[1])
-        (data / "hard").hardlink_to(kept[2])
-    assert {path.stat().st_uid for path in (data / "sub/file", *(data / "sub/file").parents[:2])} == {USER}
-    assert {path.stat().st_uid for path in kept} == {0}
+def test_only_a_directory_of_root_gets_advice(tmp_path):
+    (data := tmp_path / "data").mkdir()
+    os.chown(data, USER, USER)
     assert not ownership_advice(data) and "chown" in ownership_advice(tmp_path)

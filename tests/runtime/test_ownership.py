@@ -60,7 +60,10 @@ async def test_a_site_that_another_user_can_change_must_be_named(part, change, c
     assert "name it with --config" in caplog.text
     ended = await run_here(join.main, INVITATION.text())
     assert ended.code == 2 and "--folder" in ended.err
-    assert "does not respond" in (await run_here(join.main, INVITATION.text(), "--folder", "rmb-gateway")).err
+    as_root = {"RMB_STAY_ROOT": "1"}  # the other user cannot reach pytest's directories
+    assert (
+        "does not respond" in (await run_here(join.main, INVITATION.text(), "--folder", "rmb-gateway", env=as_root)).err
+    )
 
 
 @needs_root

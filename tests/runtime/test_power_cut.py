@@ -93,7 +93,7 @@ def test_a_secret_gets_its_name_only_when_it_is_on_the_disk(tmp_path, monkeypatc
 
 @pytest.mark.parametrize("has_links", [True, False])
 def test_a_secret_replaces_nothing(tmp_path, monkeypatch, has_links):
-    def link(*_):
+    def link(*_, **options):
         raise OSError(errno.EPERM, "Operation not permitted")
 
     if not has_links:

@@ -3,6 +3,7 @@
 import asyncio
 import fcntl
 import logging
+import os
 import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing, suppress
@@ -23,6 +24,7 @@ from rmb_peer.px.node import FolderDeleted, JournalError, Node, NodeError
 from rmb_peer.px.settings import Settings, read_settings
 from rmb_peer.px.storage.reader import Archive
 from rmb_peer.px.storage.writer import Journal
+from rmb_peer.runtime.directory_owner import STAY_ROOT, open_output, owner_of
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.output_files import make_directory
 from rmb_peer.runtime.tasks import end_tasks
@@ -122,9 +124,14 @@ class RelayMember:
             BadRequest: the member cannot start.
         """
         data = self._settings.data
+        if owner := owner_of(data):
+            raise BadRequest(
+                f"--registry: the user {owner.name} controls {data}. Run the relay as that user, or set "
+                f"{STAY_ROOT}=1 if you trust that user with root's rights"
+            )
         try:
             make_directory(data.parent, 0o777)
-            lock = data.with_name(f"{data.name}.lock").open("ab")
+            lock = os.fdopen(open_output(f"{data}.lock", os.O_WRONLY | os.O_CREAT), "ab")
         except OSError as error:
             raise BadRequest(f"--registry: {error.filename}: {error.strerror}") from None
         with lock:

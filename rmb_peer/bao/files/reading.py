@@ -6,6 +6,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import BinaryIO, Self
 
+from rmb_peer.runtime.directory_owner import open_output
+
 
 class ContentChanged(Exception):
     """Error raised when a file shrinks while it is being read."""
@@ -24,7 +26,7 @@ class FileBytes:
 
     def __init__(self, path: Path, writable: bool = False) -> None:
         self.path = path
-        self._file = path.open("r+b" if writable else "rb", buffering=0)
+        self._file = open(path, "r+b", 0, opener=open_output) if writable else path.open("rb", 0)  # noqa: SIM115
         self._descriptor = self._file.fileno()
 
     @property

@@ -9,6 +9,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from rmb_peer.bridges.core.subjects import BadSubject, check_subject
+from rmb_peer.runtime.directory_owner import reading_settings
 from rmb_peer.runtime.text_file import read_text_file
 
 NAME = "rmb-bridge"
@@ -131,10 +132,11 @@ class NatsLogin:
         if self.ca is None and self.certificate is None:
             return None
         try:
-            context = ssl.create_default_context(cafile=None if self.ca is None else self.ca.expanduser())
-            if self.certificate is not None:
-                key = None if self.key is None else self.key.expanduser()
-                context.load_cert_chain(self.certificate.expanduser(), key)
+            with reading_settings():
+                context = ssl.create_default_context(cafile=None if self.ca is None else self.ca.expanduser())
+                if self.certificate is not None:
+                    key = None if self.key is None else self.key.expanduser()
+                    context.load_cert_chain(self.certificate.expanduser(), key)
         except OSError as error:  # ssl.SSLError, too
             raise BadLogin(f"the certificates for NATS cannot be used: {error.strerror or error}") from None
         return context

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from rmb_peer.commands.joining import AUTHORITIES, MNEMONIC, STORE, TICKET, ports
+from rmb_peer.commands.joining import AUTHORITIES, MNEMONIC, STATUS_TOKEN, STORE, TICKET, ports
 from rmb_peer.commands.joining.invitations import check_invitation
 from rmb_peer.commands.joining.toml_edit import Value, with_settings
 from rmb_peer.commands.shared.file_kinds import is_relay_ticket
@@ -19,7 +19,8 @@ from rmb_peer.protocol.names import RELAYS_MAX, relay_of_url
 from rmb_peer.protocol.secret import mnemonic_of
 from rmb_peer.registry.urls import network_key_of, network_url, parse_registry_url
 from rmb_peer.runtime.copied_text import parse_toml
-from rmb_peer.runtime.output_files import check_output, for_directory_owner, make_directory, replacing
+from rmb_peer.runtime.directory_owner import as_owner
+from rmb_peer.runtime.output_files import check_output, make_directory, replacing
 from rmb_peer.runtime.ownership import foreign_control
 from rmb_peer.runtime.relay_values import relay_url
 from rmb_peer.runtime.settings import CONFIG_BYTES_MAX
@@ -85,7 +86,8 @@ class SiteDirectory:
             redis = redis or (PRIVATE_REDIS if invitation.network_key else None)
             self._text = new_config(invitation, redis or ports.choose_redis(_redis_of_neighbours(folder)))
         else:
-            self._text = read_text_file(self.file, CONFIG_BYTES_MAX)
+            with as_owner(folder):
+                self._text = read_text_file(self.file, CONFIG_BYTES_MAX)
         self._settings = parse_toml(self._text) if self.before is None else read_config_file(self.file)
         self._changes: dict[str, Value] = dict(settings or {})
         self._dropped: set[str] = set()
@@ -93,7 +95,8 @@ class SiteDirectory:
             self._relay_settings() | self._network_setting() | (self._private_redis() if private_redis else {})
         )
         self._ticket_file = (self.before and self.before.relay_ticket_file) or folder / TICKET
-        self._tickets = self._read_tickets()
+        with as_owner(folder):
+            self._tickets = self._read_tickets()
         self._mnemonic_file = folder / MNEMONIC if self.before is None else self.before.mnemonic_file
         self._secret = self._read_secret(saved, secret)
         self.identity = self._identity_of(self._secret)
@@ -117,18 +120,23 @@ class SiteDirectory:
 
     def save_identity(self) -> None:
         """Create the directory and the mnemonic file if they are missing. Call it before registering the twin."""
-        with for_directory_owner(self._folder):
+        self._check_owner()
+        is_new = self._mnemonic_file is not None and not self._mnemonic_file.exists()
+        with as_owner(self._folder):
             make_directory(self._folder)
             self._check_owner()  # another user may have created the directory meanwhile
-            if self._mnemonic_file is not None and not self._mnemonic_file.exists():
+            if self._mnemonic_file is not None and is_new:
                 write_secret(self._mnemonic_file, self._secret)
 
     def save(self, name: str | None = None) -> None:
         """Write the tickets, the CA certificates and last the configuration, with the site's `name` if it has one."""
-        settings = self._save_tickets() | self._save_authorities() | ({"name": name} if name else {})
-        text = with_settings(with_settings(self._text, self._changes), settings)
-        if self.before is None or text != read_text_file(self.file, CONFIG_BYTES_MAX):
-            _replace(self.file, text)
+        trusted = _certificates(os.environ.get(CA_VARIABLE))
+        with as_owner(self._folder):
+            settings = self._save_tickets() | self._save_authorities(trusted) | ({"name": name} if name else {})
+            settings |= self._save_status_token()
+            text = with_settings(with_settings(self._text, self._changes), settings)
+            if self.before is None or text != read_text_file(self.file, CONFIG_BYTES_MAX):
+                _replace(self.file, text)
 
     def replaced_pins(self) -> list[str]:
         """Return the site's `relay-pin` entries that the invitation replaces with another key."""
@@ -150,7 +158,7 @@ class SiteDirectory:
     def _check_owner(self) -> None:
         if self._is_named:
             return
-        files = [self._folder / name for name in (MNEMONIC, TICKET, STORE, AUTHORITIES)]
+        files = [self._folder / name for name in (MNEMONIC, TICKET, STORE, AUTHORITIES, STATUS_TOKEN)]
         if reason := foreign_site(self.file) or foreign_control(self._folder, files):
             raise BadRequest(
                 f"{reason}, so this site's keys would not be safe: run join in a directory of your own, or name the "
@@ -224,8 +232,16 @@ class SiteDirectory:
         _replace(self._ticket_file, "\n".join(lines) + "\n")
         return {} if has_file else {"relay-ticket-file": TICKET}
 
-    def _save_authorities(self) -> dict[str, Value]:
-        """Add the certificates in `SSL_CERT_FILE` to the site's own file; return the setting if it is needed."""
+    def _save_status_token(self) -> dict[str, Value]:
+        """Close the status page of a new site to other users if its Redis is closed to them; return the setting."""
+        if self.before is not None or self.config.redis != PRIVATE_REDIS:
+            return {}
+        with suppress(FileExistsError):  # from an interrupted attempt
+            write_secret(self._folder / STATUS_TOKEN, os.urandom(16).hex())
+        return {"status-token-file": STATUS_TOKEN}
+
+    def _save_authorities(self, trusted: list[str]) -> dict[str, Value]:
+        """Add the `trusted` certificates to the site's own file; return the setting if it is needed."""
         invitation = self._invitation
         urls = (
             *(() if invitation.registry_pin else invitation.registry),
@@ -234,7 +250,7 @@ class SiteDirectory:
         if not any(url.lower().startswith(("wss:", "https:")) for url in urls):
             return {}
         known = _certificates(self.config.ca_file)
-        new = [one for one in _certificates(os.environ.get(CA_VARIABLE)) if one not in known]
+        new = [one for one in trusted if one not in known]
         if not new:
             return {}
         file = self._folder / AUTHORITIES
@@ -297,5 +313,5 @@ def _certificates(path: str | Path | None) -> list[str]:
 
 def _replace(path: Path, text: str) -> None:
     """Write a file atomically, with mode 600."""
-    with for_directory_owner(path.parent), replacing(path) as part:
+    with replacing(path) as part:
         part.write_text(text, encoding="utf-8", newline="")

@@ -31,8 +31,8 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.invitation import Invitation, is_given_as_path, read_invitation
 from rmb_peer.queues import keys
 from rmb_peer.registry.persistent_cache import decode_twin
+from rmb_peer.runtime.directory_owner import as_owner
 from rmb_peer.runtime.logs import event, get_logger, setup_logging
-from rmb_peer.runtime.output_files import for_directory_owner
 from rmb_peer.runtime.setting_values import variable
 from rmb_peer.runtime.settings import CONFIG_BYTES_MAX
 from rmb_peer.runtime.site_files import CONFIG_NAME, DIRECTORY_DEFAULT, foreign_site, named_config, nearby_config
@@ -162,13 +162,14 @@ def _warn_of_unused_secret(file: Path, override: object) -> None:
 def _discard_empty(file: Path) -> None:
     """Delete a mnemonic file that a start has created, but was killed before writing."""
     if file.is_file() and not file.stat().st_size:
-        file.unlink()
+        with as_owner(file.parent):
+            file.unlink()
 
 
 @contextmanager
 def _locked(folder: Path) -> Iterator[None]:
     """Create the site directory, and let one process at a time work in it."""
-    with for_directory_owner(folder):
+    with as_owner(folder):
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     descriptor = os.open(folder, os.O_RDONLY)
     try:

@@ -17,7 +17,7 @@ from rmb_peer.transport.tickets import Tickets
 
 def summary(file: Path, config: GatewayConfig, relay: str, enrolment: Enrolment) -> dict[str, Any]:
     """Return the output of `--json`, for a site whose configuration `file` holds `config` and that joined `relay`."""
-    keep = (config.mnemonic_file, config.relay_ticket_file, config.ca_file, file)
+    keep = (config.mnemonic_file, config.relay_ticket_file, config.ca_file, config.status_token_file, file)
     return {
         "twin": enrolment.twin,
         "name": enrolment.name,
@@ -29,6 +29,7 @@ def summary(file: Path, config: GatewayConfig, relay: str, enrolment: Enrolment)
         "start": f"rmb-peer --config {shlex.quote(str(file))}",
         "redis": _redis_url(config),
         "status_page": config.http and f"http://{address_text(*listen_address(config.http))}",
+        **({"status_token_file": str(config.status_token_file)} if config.status_token_file else {}),
         "allow": list(config.allow),
         "deny": list(config.deny),
         "keep": [str(path) for path in keep if path is not None],
@@ -81,6 +82,7 @@ def lines(found: dict[str, Any], round_trip_s: float) -> dict[str, str]:
         "who may call you": f"{callers}; `allow` in the configuration changes this",
         "Redis for programs": found["redis"],
         "status page": found["status_page"],
+        "its password is in": found["status_page"] and found.get("status_token_file"),
         "site directory": str(directory),
         "keep a safe copy of": f"{keep}; the mnemonic is your identity and cannot be recovered",
         "note": "; ".join(found["notes"]),

@@ -12,6 +12,7 @@ from argparse import ArgumentParser
 from pathlib import Path
 
 from rmb_peer.protocol.errors import BadSecret
+from rmb_peer.runtime.directory_owner import reading_settings
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.output_files import check_file_name, create_file
 from rmb_peer.runtime.setting_values import secret_text
@@ -97,7 +98,8 @@ def _not_empty(text: str, source: str) -> str:
 
 def _read_file(path: Path) -> str:
     try:
-        text, mode = read_text_file(path, SECRET_BYTES_MAX), path.stat().st_mode
+        with reading_settings():
+            text, mode = read_text_file(path, SECRET_BYTES_MAX), path.stat().st_mode
     except OSError as error:
         raise BadSecret(f"cannot read the mnemonic file {path}: {error.strerror}") from None
     except TooLarge:

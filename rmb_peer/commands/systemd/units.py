@@ -32,8 +32,11 @@ _PROTECTED = ("/etc/", "/usr/", "/boot/", "/efi/")
 """The directories that `ProtectSystem=full` makes read-only."""
 
 _SEARCH_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-_PASSWORD = re.compile(r"://[^/\s]*:[^/\s]*@|rediss?\S*://\S*@|[?&;]\w*password=|^--(password|secret|token)(=|$)")
-"""An argument that gives away a password."""
+_PASSWORD = re.compile(
+    r"://[^/\s]*:[^/\s]*@|(?i:https?|wss?|nats|tls|valkeys?)://[^/\s]*@|rediss?\S*://\S*@|"
+    r"[?&;]\w*password=|^--(password|secret|token)(=|$)"
+)
+"""An argument that gives away a password. In the listed schemes, a login without a colon is usually a token."""
 
 
 def unit_for(

@@ -17,7 +17,8 @@ from rmb_peer.px.storage.file_sets import new_directory
 from rmb_peer.px.storage.reader import IDENTITY, NUMBERED, SEGMENT, SNAPSHOT, Archive, JournalError, file_name
 from rmb_peer.px.storage.verify import Content, check
 from rmb_peer.px.storage.writer import ROOM_BYTES, Journal
-from rmb_peer.runtime.output_files import check_file_name, for_directory_owner, replacing
+from rmb_peer.runtime.directory_owner import as_owner
+from rmb_peer.runtime.output_files import check_file_name, replacing
 from rmb_peer.runtime.progress import progress
 
 COPY_BYTES = 1 << 20
@@ -43,8 +44,9 @@ def back_up(folder: Path, target: Path, number_min: int | None) -> Content:
     Raises:
         JournalError, OSError, ValueError: no backup was written.
     """
-    if not Archive(folder).identity().cluster:
-        raise JournalError(f"{folder} is not part of a cluster yet: there is nothing to back up")
+    with as_owner(folder):
+        if not Archive(folder).identity().cluster:
+            raise JournalError(f"{folder} is not part of a cluster yet: there is nothing to back up")
     check_file_name(target)
     if target.exists() and not (target.is_file() and zipfile.is_zipfile(target) and _names_identity(target)):
         raise ValueError(f"{target} exists and is not a px backup; choose another name")
@@ -77,7 +79,8 @@ def _pack(folder: Path, target: Path) -> None:
     # List snapshots first: each is written after its segment was created.
     names = [IDENTITY, *(file_name(n, kind) for kind in (SNAPSHOT, SEGMENT) for n in Archive(folder).numbered(kind))]
     with ExitStack() as stack:
-        files = {name: stack.enter_context((folder / name).open("rb")) for name in names}
+        with as_owner(folder):
+            files = {name: stack.enter_context((folder / name).open("rb")) for name in names}
         sizes = {name: os.fstat(file.fileno()).st_size for name, file in files.items()}
         sizes[names[-1]] = _written_bytes(files[names[-1]], sizes[names[-1]])
         advance = stack.enter_context(progress("copying", sum(sizes.values()), True))
@@ -105,7 +108,7 @@ def check_backup(path: Path) -> Content:
 
 def check_folder(folder: Path) -> Content:
     """Verify the integrity of a stopped member's data directory, and return a summary of its content."""
-    with for_directory_owner(folder), closing(Journal(folder)):
+    with as_owner(folder), closing(Journal(folder)):
         size = sum(path.stat().st_size for path in folder.glob(f"*.{SEGMENT}"))
         with progress("checking", size, True) as advance:
             return check(folder, advance)
@@ -125,11 +128,12 @@ def restore(settings: Settings, source: Path) -> tuple[str, int]:
         raise ValueError(f"{folder} holds a journal; stop the member and move that away first, nothing is overwritten")
     check_backup(source)
     with (
-        for_directory_owner(folder),
+        _opened(source) as backup,
+        as_owner(folder),
         new_directory(folder, 0o700),
         tempfile.TemporaryDirectory(dir=folder, prefix=".restoring.") as scratch,  # the directory may be a mount point
     ):
-        _unpack(source, Path(scratch))
+        _unpack(backup, Path(scratch))
         with closing(Journal(Path(scratch))) as journal:
             recovery = Recovery(journal)
             cluster = recovery.carry_out(settings.name, (peer.name for peer in settings.peers))
@@ -152,8 +156,8 @@ def _move_files(source: Path, folder: Path) -> None:
         undo.pop_all()
 
 
-def _unpack(source: Path, folder: Path) -> None:
-    with _opened(source) as backup, progress("copying", source.stat().st_size, True) as advance:
+def _unpack(backup: zipfile.ZipFile, folder: Path) -> None:
+    with progress("copying", sum(info.file_size for info in backup.infolist()), True) as advance:
         for info in backup.infolist():
             (folder / info.filename).touch(0o600)
             with backup.open(info) as file, (folder / info.filename).open("wb") as copy:

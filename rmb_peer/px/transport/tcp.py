@@ -13,6 +13,7 @@ from typing import Protocol
 
 from rmb_peer.px.settings import Peer, Settings
 from rmb_peer.px.transport.streams import ALPN, HELLO_S, Stream
+from rmb_peer.runtime.directory_owner import reading_settings
 from rmb_peer.runtime.logs import event, get_logger
 
 BUFFER_BYTES = 1 << 20
@@ -61,7 +62,8 @@ class TcpCarrier:
 
     def load(self, settings: Settings) -> None:
         """Load the certificate and key to present on new connections."""
-        self._server.load_cert_chain(settings.certificate, settings.key)
+        with reading_settings():
+            self._server.load_cert_chain(settings.certificate, settings.key)
         self._settings = settings
 
     async def connect(self, peer: Peer) -> Stream:

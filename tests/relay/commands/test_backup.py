@@ -133,14 +133,6 @@ async def test_a_failed_replace_changes_nothing(withdrawn, store_of_worker, tmp_
         assert everything(withdrawn) == before
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can change owners")
-async def test_root_restores_for_the_owner_of_the_directory(withdrawn, tmp_path):
-    (data := tmp_path / "data").mkdir()
-    os.chown(data, 65534, 65534)
-    ended = await run_here(main, "restore", str(tmp_path / "x"), "--data", str(data))
-    assert ended.code == 0 and {path.lstat().st_uid for path in data.rglob("*")} == {65534}
-
-
 def test_a_backup_cannot_overwrite_keys_of_other_programs(store_of_worker, tmp_path):
     with Redis.from_url(store_of_worker) as redis:
         redis.flushall()
