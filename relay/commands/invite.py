@@ -223,6 +223,10 @@ async def _invite(flags: argparse.Namespace, store: Store, invitations: Invitati
     pin, key = about.tls_pin if url.lower().startswith("wss:") else None, network.key if network else None
     relay_key = bytes.fromhex(about.key)
     text = Invitation(url, relay_key, about.registry, ticket, site, pin, about.registry_pin, network_key=key).text()
+    if ticket and not flags.once:
+        until = "until it is revoked" if until_s is None else f"until {_day(until_s)}"
+        first = f", and the first is named {site}" if network and site else ""
+        complain(NAME, f"any number of sites can join with this {until}{first}; --once admits only one")
     if flags.json:
         fields = {"invitation": text, "for": name, "relay": url, "until_s": until_s if ticket else None}
         more = {"network": network.name, "groups": groups} if network else {}
@@ -233,8 +237,6 @@ async def _invite(flags: argparse.Namespace, store: Store, invitations: Invitati
     if flags.name and site != flags.name:
         remedy = "rename it later" if network else "use join --name"
         complain(NAME, f"the site's name will be {site}" if site else f"--for gives no site name: {remedy}")
-    if network and site and not flags.once:
-        complain(NAME, f"any number of sites can join with this, and the first is named {site}; --once admits only one")
     return EXIT_OK
 
 
