@@ -7,6 +7,7 @@ gateway that carries connections.
 
 import argparse
 import logging
+import re
 import shutil
 from typing import TYPE_CHECKING
 
@@ -52,6 +53,8 @@ OUTPUT_BYTES_DEFAULT = 8 * 2**20
 """Default response size limit: half of the largest frame between gateways (spec rmb 2.2)."""
 
 OUTPUT_BYTES_MAX = 16 * 2**20
+
+_HTTP_ONLY = ("no_trailing_slash", "trailing_slash", "pass_header", "drop_header", "pass_redirects", "no_stream_status")
 
 _EPILOG = f"""\
 examples:
@@ -135,6 +138,40 @@ def build_parser() -> argparse.ArgumentParser:
         "(default: the host of the URL)",
     )
     parser.add_argument(
+        "--pass-header",
+        metavar="NAME",
+        type=_passed_header,
+        action="append",
+        default=[],
+        help="with --http: let every caller set this header that servers trust, such as Remote-User or "
+        "X-HTTP-Method-Override; may end with *, and be repeated",
+    )
+    parser.add_argument(
+        "--drop-header",
+        metavar="NAME",
+        type=_trusted_header,
+        action="append",
+        default=[],
+        help="with --http: run a request without such a header, instead of rejecting it; '*' for all, as in 0.4.0",
+    )
+    parser.add_argument(
+        "--pass-redirects",
+        action="store_true",
+        help="with --http: pass on a redirect that leaves the base URL, as in 0.3.0, instead of error 502",
+    )
+    parser.add_argument(
+        "--no-stream-status",
+        type=flag_type(read_integer, 400, 599),
+        choices=(413, 502),
+        help="with --http: the error if a response needs a stream and cannot get one (default 502; 413 in 0.3.0)",
+    )
+    slash = parser.add_mutually_exclusive_group()
+    slash.add_argument(
+        "--trailing-slash",
+        action="store_true",
+        help="with --http: send a request for /SITE/COMMAND to the URL with a slash, such as /api/, as in 0.3.0",
+    )
+    slash.add_argument(
         "--no-trailing-slash",
         action="store_true",
         help="with --http: send a request for / to the URL itself, such as /graphql, and not to /graphql/",
@@ -219,8 +256,9 @@ def parse_arguments(argv: list[str]) -> tuple[argparse.Namespace, list[str]]:
     arguments, program = parser.parse_args(argv[:split]), argv[split + 1 :]
     arguments.limits_pauses = arguments.timeout is not None
     arguments.timeout = arguments.timeout or TIMEOUT_S_DEFAULT
-    if arguments.no_trailing_slash and arguments.http is None:
-        parser.error("--no-trailing-slash needs --http")
+    for name in _HTTP_ONLY:
+        if getattr(arguments, name) and arguments.http is None:
+            parser.error(f"--{name.replace('_', '-')} needs --http")
     if arguments.connections_max is not None and arguments.tcp is None and arguments.http is None:
         parser.error("--connections-max needs --tcp or --http")
     if arguments.tcp is not None:
@@ -280,16 +318,26 @@ def _http_service(arguments: argparse.Namespace, counts: "RequestCounts") -> "Ht
     from dataclasses import replace
 
     from rmb_peer.http.service import HttpService
+    from rmb_peer.http.trusted_headers import TrustedHeaders
+    from rmb_peer.http.upstream import BAD_GATEWAY
     from rmb_peer.runtime.open_files import raise_open_files
 
     raise_open_files()
-    base = replace(arguments.http, host=arguments.host, bare=arguments.no_trailing_slash)
+    base = replace(
+        arguments.http,
+        host=arguments.host,
+        bare=arguments.no_trailing_slash,
+        slash=arguments.trailing_slash,
+        passes_redirects=arguments.pass_redirects,
+        trusted=TrustedHeaders(arguments.pass_header, arguments.drop_header),
+    )
     return HttpService(
         arguments.redis, arguments.command, base, workers=arguments.workers, timeout_s=arguments.timeout,
         whole_bytes_max=arguments.output_max, lease_s=arguments.lease, retries=arguments.retries,
         description=arguments.description, spare_workers=arguments.spare_workers, unix_socket=arguments.unix_socket,
         pins=arguments.pin, counts=counts, connections_max=arguments.connections_max or CONNECTIONS_DEFAULT,
         workers_limit_load=arguments.workers_limit_load, limits_pauses=arguments.limits_pauses,
+        no_stream_status=arguments.no_stream_status or BAD_GATEWAY,
     )  # fmt: skip
 
 
@@ -382,6 +430,20 @@ def _host(text: str) -> str:
     if not is_host(text):
         raise argparse.ArgumentTypeError(
             "expected `caller`, or a name with an optional port, such as stock.example.com"
+        )
+    return text
+
+
+def _passed_header(text: str) -> str:
+    return text if text.lower() in ("destination", "if") else _trusted_header(text)
+
+
+def _trusted_header(text: str) -> str:
+    from rmb_peer.http.trusted_headers import is_trusted
+
+    if not re.fullmatch(r"[\w.-]*\*?", text) or not (text.endswith("*") or is_trusted(text)):
+        raise argparse.ArgumentTypeError(
+            "expected one header that serve rejects or removes because servers trust it, such as Remote-User"
         )
     return text
 

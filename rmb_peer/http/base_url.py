@@ -16,27 +16,13 @@ from rmb_peer.http.messages import (
     request_headers,
 )
 from rmb_peer.http.references import is_local_name, with_references, with_urls
+from rmb_peer.http.trusted_headers import TrustedHeaders
 
 CALLER = "caller"
 """The value of `BaseUrl.host` with which the service gets the `Host` that the client sent."""
 
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 _REJECTED_METHODS = ("CONNECT", "TRACE", "TRACK")  # a tunnel; the others would echo the credentials of the base URL
-_TRUSTED_HEADER = re.compile(
-    # host, path and scheme
-    r"forwarded.*|proxy|x-forwarded.*|x-original-.*|x-rewrite-.*|x-host|x-http-(host-override|destinationurl)"
-    r"|(x-)?(script-name|path-info|request-uri|unencoded-url)|x-override-url|x-(url-)?scheme|x-envoy-.*|x-accel-.*"
-    r"|x-sendfile-type|x-middleware-subrequest|x-(invoke|matched)-path"
-    # method
-    r"|x-http-method(-override)?|x-method-override"
-    # client address
-    r"|(.*-)?(client|real|connecting|originating|remote|proxyuser)-?ip(v6)?|cf-pseudo-ipv4|x-appengine-user-.*"
-    # user
-    r"|(x-)?remote-(addr|host|user.*|groups?|name|email|extra-.*)|(.*-)?authenticated-user.*|x-auth-request-.*"
-    r"|x-webauth-.*|x-authentik-.*|x-ms-client-principal.*|tailscale-user-.*|(x-)?ssl-client-.*|(x-)?client-cert.*"
-)
-"""Headers that servers accept from a reverse proxy in place of the real host, path, method, client address or user."""
-
 _COPY_SOURCE_HEADER = re.compile(r"x-[a-z]+-copy-source|x-copy-from")
 """Headers with which object stores name the source of a copy. Their value starts at the server's root."""
 
@@ -60,6 +46,9 @@ class BaseUrl:
         authorization: the `Authorization` header for the URL's user and password, if it has them.
         host: the `Host` that the service gets in place of the URL's, or `CALLER`.
         bare: the target `/` means `path` itself, without a slash after it.
+        slash: it always means `path` with a slash, even if the client's URL had none.
+        passes_redirects: a response's URLs outside the base URL stay as they are.
+        trusted: decides about the headers that servers trust.
     """
 
     origin: str
@@ -67,6 +56,9 @@ class BaseUrl:
     authorization: str | None = field(default=None, repr=False)
     host: str | None = field(default=None, kw_only=True)
     bare: bool = field(default=False, kw_only=True)
+    slash: bool = field(default=False, kw_only=True)
+    passes_redirects: bool = field(default=False, kw_only=True)
+    trusted: TrustedHeaders = field(default_factory=TrustedHeaders, kw_only=True, compare=False, repr=False)
 
     def __str__(self) -> str:
         return self.origin + self.path
@@ -96,7 +88,7 @@ class BaseUrl:
         """Return the request to send to the service for a caller's request. The target's bytes are not changed.
 
         Raises:
-            BadHttpMessage: the request could reach something outside the base URL.
+            BadHttpMessage: the request could reach something outside the base URL, or would lose its meaning.
         """
         method = request.method.upper()
         if method in _REJECTED_METHODS:
@@ -115,11 +107,16 @@ class BaseUrl:
             "Authorization": self.authorization,
         }  # fmt: skip
         replaced = {key.lower() for key, value in own.items() if value}
-        sent = with_references(method, request_headers(request.headers), lambda url: self._upstream_url(url, host))
+        sent = with_references(
+            method,
+            request_headers(request.headers),
+            lambda url: self._upstream_url(url, host),
+            skips=self.trusted.passes_by_name,
+        )
         carried = tuple(
             (key, self._referer(value, request, origin) if key.lower() == "referer" else value)
             for key, value in sent
-            if not _TRUSTED_HEADER.fullmatch(normal_name(key)) and key.lower() not in replaced
+            if self.trusted.keeps(key, value, method) and key.lower() not in replaced
         )
         for key, value in carried if self.path else ():
             if _COPY_SOURCE_HEADER.fullmatch(normal_name(key)):
@@ -127,7 +124,7 @@ class BaseUrl:
                 if not source.startswith(self.path + "/") or _may_escape(source):
                     raise BadHttpMessage("the source of the copy is outside the base URL")
         headers = (*carried, *((key, value) for key, value in own.items() if value))
-        is_bare = self.path and path == "/" and (request.bare or self.bare)
+        is_bare = self.path and path == "/" and (request.bare or self.bare) and not self.slash
         target = self.path + (request.target[1:] if is_bare else request.target)
         return HttpRequest(method, target, headers, request.body, client=request.client, host=host)
 
@@ -157,7 +154,8 @@ class BaseUrl:
                 return url
             if (inside := self._target_of(path)) is not None:
                 return inside
-            return url if _origin(url) == self.origin and not _is_local(self.origin) else None
+            is_reachable = _origin(url) == self.origin and not _is_local(self.origin)
+            return url if is_reachable or self.passes_redirects else None
 
         translated = (
             (name, self._cookie(value) if name.lower() == "set-cookie" else with_urls(name, value, translate))

@@ -47,7 +47,7 @@ _NOT_ALPHANUMERIC = re.compile(r"[^a-z0-9]")
 
 
 class BadHttpMessage(ValueError):
-    """A payload that is not a valid HTTP request or response. The text never quotes the payload."""
+    """A payload that is not a valid HTTP request or response. The text quotes at most a header's name."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,15 +14,19 @@ _REFRESH = re.compile(r"""([\d.]++[\s;,]++(?:url\s*=\s*)?+)(['"]?)(.+?)\2""", re
 _NUMERIC_HOST = re.compile(r"((0x[0-9a-f]*|[0-9]+)(\.|$))+")
 
 
-def with_references(method: str, headers: Headers, translate: Callable[[str], str]) -> Headers:
-    """Replace each URL in `Destination` and `If` with the result of `translate`.
+def with_references(
+    method: str, headers: Headers, translate: Callable[[str], str], *, skips: Callable[[str], bool] = lambda _: False
+) -> Headers:
+    """Replace each URL in `Destination` and `If` with the result of `translate`, unless `skips` that name.
 
     Raises:
         BadHttpMessage: an `If` header is malformed, so that a server might find other URLs in it.
     """
     result = []
     for name, value in headers:
-        if name.lower() == "destination" and (method in ("COPY", "MOVE") or not _NO_URL.fullmatch(value)):
+        if skips(name):
+            result.append((name, value))
+        elif name.lower() == "destination" and (method in ("COPY", "MOVE") or not _NO_URL.fullmatch(value)):
             result.append((name, translate(value.strip())))
         elif name.lower() == "if" and "<" in value:
             if _IF_ITEM.sub("", value).strip():

@@ -9,6 +9,7 @@ import pytest
 
 from rmb_peer.http.base_url import BaseUrl
 from rmb_peer.http.messages import BadHttpMessage, HttpRequest
+from rmb_peer.http.trusted_headers import TrustedHeaders
 
 BASE = BaseUrl.parse("http://Stock.test:80/api/")
 
@@ -163,9 +164,7 @@ def headers_for(*headers: tuple[str, str], method: str = "MOVE") -> tuple[tuple[
     "name",
     [
         "True-Client-IP", "X-Client-IP", "CF-Connecting-IP", "Fastly-Client-IP", "X-Cluster-Client-IP", "X-Real-IP",
-        "Remote-User", "remote_user", "X-Remote-User", "Remote-Groups", "X-Auth-Request-Email", "X-WebAuth-User",
-        "X-HTTP-Method-Override", "X-HTTP-Method", "X-Method-Override", "X-Original-URL", "X-Rewrite-URL",
-        "X-Envoy-Original-Path", "X-Accel-Mapping", "SSL-Client-Verify",
+        "X-Original-URL", "X-Rewrite-URL", "X-Envoy-Original-Path", "X-Accel-Mapping",
     ],
 )  # fmt: skip
 def test_a_header_that_servers_trust_from_a_proxy_is_removed(name: str) -> None:
@@ -200,3 +199,27 @@ def test_a_second_resource_is_inside_the_base_url(name: str, value: str, expecte
 def test_a_second_resource_outside_the_base_url_is_rejected(header: tuple[str, str]) -> None:
     with pytest.raises(BadHttpMessage):
         headers_for(header)
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "Remote-User", "remote_user", "X-Remote-User", "Remote-Groups", "X-Auth-Request-Email", "X-WebAuth-User",
+        "X-HTTP-Method-Override", "X-HTTP-Method", "X-Method-Override", "SSL-Client-Verify", "X-Override-URL",
+    ],
+)  # fmt: skip
+def test_a_request_does_not_run_without_a_header_that_sets_its_meaning(name: str) -> None:
+    with pytest.raises(BadHttpMessage, match=f"--pass-header {name.lower()}"):
+        headers_for((name, "x"))
+
+
+def test_the_longest_name_decides_and_passes_only_its_own_spelling() -> None:
+    trusted = TrustedHeaders(["Remote-*"], ["*", "Remote-Groups"])
+    names = ("REMOTE-USER", "Remote_User", "Remote-Groups", "Cookie")
+    assert [name for name in names if trusted.keeps(name, "x", "GET")] == ["REMOTE-USER", "Cookie"]
+
+
+def test_each_removed_header_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    trusted = TrustedHeaders()
+    assert not any(trusted.keeps(name, "get", "GET") for name in ("X-Real-IP", "X-HTTP-Method") * 2)
+    assert caplog.messages == ["removing a header from requests"] * 2
