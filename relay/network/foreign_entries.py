@@ -1,9 +1,8 @@
 """Reports validly signed entries which suggest that another party uses the network key."""
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
-from relay.monitoring.metrics import Metrics
 from relay.network.live import LiveDirectory
 from relay.network.store import Merged
 from rmb_peer.protocol.directory.entry import Entry
@@ -19,12 +18,14 @@ _NOT_WRITTEN = (
 _TOO_EARLY = "directory entries with an impossible version are not stored: someone else has used the network key"
 
 
-def report_foreign(live: LiveDirectory, metrics: Metrics, merged: Sequence[Merged], early: Sequence[Entry]) -> None:
+def report_foreign(
+    live: LiveDirectory, count: Callable[[int], None], merged: Sequence[Merged], early: Sequence[Entry]
+) -> None:
     """Log and count what `DirectoryStore.receive` has left out, and what it has added at the primary."""
     was_primary = live.is_primary or Directory(old for _, old in merged if old).is_primary(live.relay_key)
     added = [one.entry for one in merged] if was_primary and not live.directory.is_shared else []
     for text, entries in ((_NOT_WRITTEN, added), (_TOO_EARLY, early)):
         if entries:
-            metrics.directory_foreign += len(entries)
+            count(len(entries))
             places = ", ".join(str(entry.place) for entry in entries[:_PLACES_SHOWN])
             event(_LOG, logging.WARNING, text, count=len(entries), places=places)

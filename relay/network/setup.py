@@ -172,6 +172,9 @@ async def open_network(
     )
     shared = None
 
+    def count_foreign(entries: int) -> None:
+        metrics.directory_foreign += entries
+
     async def found(name: str | None, shared: "NetworkRegistry | None") -> None:
         await found_network(name, redis, rule.now, invitations, own.key, shared=shared)
 
@@ -189,7 +192,7 @@ async def open_network(
             raise StartFailed("the network has disappeared from Redis: start the relay again")
         own = own._replace(has_key=network.seed is not None)
         live = LiveDirectory(redis, network, own.key, shared=None if shared is None else shared.directory)
-        live.store.after_receive.append(partial(report_foreign, live, metrics))
+        live.store.after_receive.append(partial(report_foreign, live, count_foreign))
         await live.sync()
         if not config.domains:
             own = without_domain(live, own)
