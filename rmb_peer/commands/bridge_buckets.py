@@ -87,7 +87,7 @@ def _subscribed(one: dict[str, Any], names: Mapping[int, str]) -> tuple[str, ...
     here += [f"{one[name]} {text}" for name, text in _COUNTS.items() if one.get(name)]
     here += [f"{bytes_text(one[name])} {text}" for name, text in _SAVINGS.items() if one.get(name)]
     if one.get("repair") is False:
-        here.append(f"no repair ({one['repair_origin']})")
+        here.append("no repair (setting)" if one["repair_origin"] == "setting" else "no repair (created by 0.2.0)")
     to_come = _amount(one["wanted"], one["wanted_bytes"]) if one["wanted"] else "nothing"
     if one.get("source_hashing"):
         to_come = f"{_amount(one['wanted'], one['wanted_bytes'])}, {one['source_hashing']} being hashed at the source"

@@ -10,7 +10,7 @@ from rmb_peer.bridges.core.requests import NUMBER_MAX, Reply
 CURSOR = Position(5, 10)
 TOO_LARGE = f"twin 7 sent a sequence or incarnation above {NUMBER_MAX}"
 AHEAD = "twin 7 responded from sequence 11, not 10"
-OLD_RELEASE = "twin 7 runs a release that can only start at `all`: upgrade it"
+OLD_RELEASE = "twin 7 runs 0.2.0, which can only start at `all`: upgrade it"
 
 # The response's fields, whether it is the first, whether the start is `all`; the outcome for the author and a mirror.
 TABLE = {

@@ -249,7 +249,7 @@ async def test_a_subscription_of_an_earlier_release_repairs_only_if_told_to(pair
                 status = await settled_status(follower)
             assert "a" not in await contents(b.store, "into")
         print_buckets({"published": [], "subscribed": [status]})
-        assert "no repair (earlier release)" in capsys.readouterr().out
+        assert "no repair (created by 0.2.0)" in capsys.readouterr().out
         async with b.following(a, "out", "into", prefix="new/") as follower:
             status = await settled_status(follower)
             assert (status["repair"], status["repair_origin"]) == (True, "default")
