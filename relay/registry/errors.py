@@ -28,6 +28,7 @@ class TwinDeleted(RegistryRefused):
     """Error for a request with the id or a key of a twin that the registry's operator has deleted."""
 
     def __init__(self, twin_id: int, *, network: str | None = None) -> None:
+        self.twin_id = twin_id
         super().__init__(
             f"site {twin_id} was removed from the network {network}: to return, it needs a new key and a new invitation"
             if network

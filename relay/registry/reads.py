@@ -203,7 +203,9 @@ class RegistryReads:
         if self._access is not None:
             try:
                 await self._access.check_reader(request, about)
-            except RegistryRefused:
+            except RegistryRefused as error:
+                if isinstance(error, TwinDeleted):  # without a record, its key identifies no caller
+                    caller = Caller(b"", error.twin_id)
                 if self._callers and caller:  # its error has the signed entry, which a site needs to believe it
                     await self._callers.check_still_in(caller)
                 raise

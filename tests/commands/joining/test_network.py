@@ -210,3 +210,13 @@ async def test_a_site_reads_the_directory_when_it_is_online_again(tmp_path, monk
             endpoint.pool.inbox._filled.set()
             await endpoint.pool.inbox.wait_filled()
             assert faro.id in endpoint._excluded
+
+
+async def test_a_removed_site_that_joins_again_is_told_to_use_a_new_key(tmp_path):
+    async with named_relay(tmp_path / "relay") as relay:
+        await join(await relay.invite("--for", "porto"), tmp_path / "old")
+        assert (await relay.command("remove", "porto"))[0] == 0
+    async with named_relay(tmp_path / "relay") as relay:  # which has not seen the key since its start
+        flags = ("--folder", tmp_path / "new", "--mnemonic-file", tmp_path / "old" / MNEMONIC)
+        code, out = await command("join", (await relay.invite()).text(), *flags)
+    assert code == 1 and "needs a new key" in out, out
