@@ -54,6 +54,15 @@ async def test_by_admission(store_of_worker: str) -> None:
         assert ended.code == 1 and "--admission ticket" in ended.err
 
 
+@pytest.mark.parametrize("flag", ["--json", "--for=ann", "--expires=never", "--once"])
+async def test_it_says_when_many_sites_can_join(store_of_worker: str, flag: str) -> None:
+    async with emptied(store_of_worker) as store:
+        await Invitations(store, lambda: 0).tell(RelayDescription("wss://a.test", KEY.hex(), (), "ticket", False))
+        ended = await run_here(main, "invite", "--redis", store_of_worker, flag)
+    assert ("any number of sites" in ended.err) == (flag != "--once")
+    assert len(ended.out.splitlines()) == 1
+
+
 class Terminal(io.StringIO):
     def isatty(self) -> bool:
         return True
