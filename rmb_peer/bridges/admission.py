@@ -18,6 +18,7 @@ from rmb_peer.direct.dispatcher import Handler
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.endpoint.gate import Gate
 from rmb_peer.protocol.errors import NotAllowed, PeerError
+from rmb_peer.protocol.shares import ShareOf, share_of
 
 OPEN_MAX, OPEN_BYTES_MAX, SHARES = 16 * 1024, 64 * 1024 * 1024, 16
 """Maximum number and total bytes of incoming requests that a bridge handles at once.
@@ -43,6 +44,7 @@ class Admission:
         """
         self._settings = settings
         self.closed = ClosedRules(settings().rules)
+        self._share: ShareOf = share_of
         self._open = Quota(OPEN_MAX, OPEN_BYTES_MAX, SHARES)
         self.counts: Counter[str] = Counter()
         self.on_regrouped: Callable[[AbstractSet[int]], None] = lambda twins: None
@@ -63,6 +65,7 @@ class Admission:
 
     def admit_guests_at(self, gate: Gate) -> None:
         """Open an endpoint to the guests that `readers` names, and to the takeover notices of those that we read."""
+        self._share = gate.guests.share
 
         def permits(twin: int, command: str) -> bool:
             is_notice = command == TAKEOVER and gate.outsiders.is_awaited(twin)
@@ -91,13 +94,14 @@ class Admission:
         Raises:
             TooManyRequests: the peer has used up its quota.
         """
-        if not self._open.enter(peer, size_bytes):
+        share = self._share(peer)
+        if not self._open.enter(share, size_bytes):
             text = f"too many open requests: {peer_name(peer)} has to wait for responses before it sends more"
             raise self._counted(TooManyRequests(text))
         try:
             yield
         finally:
-            self._open.leave(peer, size_bytes)
+            self._open.leave(share, size_bytes)
 
     @contextmanager
     def unless_regrouped(self, peer: int) -> Iterator[None]:

@@ -9,7 +9,7 @@ RESERVE = 8
 
 
 class Admission:
-    """Counts the connections of each calling twin."""
+    """Counts the connections of each caller; `twin` is its `share_of`."""
 
     def __init__(self, connections_max: int) -> None:
         self._connections_max = connections_max

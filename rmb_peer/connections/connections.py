@@ -8,6 +8,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Self
+from weakref import WeakValueDictionary
 
 from rmb_peer.connections.connection import Connection, Peer, Reset
 from rmb_peer.connections.core import frames
@@ -54,6 +55,7 @@ class Connections:
         self._opening: dict[Key, Opening] = {}
         self._peers: dict[int, Peer] = {}
         self._usage = Usage()
+        self._shares: WeakValueDictionary[int, Usage] = WeakValueDictionary()
         self._last_messages: deque[tuple[bytes, bytes]] = deque(maxlen=_COMPLETED_MAX)
 
     async def __aenter__(self) -> Self:
@@ -145,7 +147,7 @@ class Connections:
             raise ServiceError(NOT_SUPPORTED, f"the serving site's {_NO_GATEWAY}")
         return end
 
-    def accept(self, end: End) -> tuple[Connection, Payload]:
+    def accept(self, end: End, share: int | None = None) -> tuple[Connection, Payload]:
         """Return the new connection, and the response to its request.
 
         Raises:
@@ -153,7 +155,7 @@ class Connections:
         """
         if end.key in self._open:
             raise ServiceError(BAD_REQUEST, "the id of the connection is in use")
-        return self._add(end), Payload(frames.encode_acceptance(end.uid), frames.SCHEMA)
+        return self._add(end, share), Payload(frames.encode_acceptance(end.uid), frames.SCHEMA)
 
     def metrics(self) -> list[str]:
         """Return the program's metrics of connections as Prometheus text lines."""
@@ -167,9 +169,10 @@ class Connections:
             *prometheus.family("rmb_connection_events_total", "counter", "Events of connections.", events),
         ]
 
-    def _add(self, end: End) -> Connection:
+    def _add(self, end: End, share: int | None = None) -> Connection:
         if (peer := self._peers.get(end.twin)) is None:
-            peer = self._peers[end.twin] = Peer(PeerBudget(self._usage))
+            shared = self._shares.setdefault(share or end.twin, Usage())
+            peer = self._peers[end.twin] = Peer(PeerBudget(self._usage, shared))
         peer.connections += 1
         self._open[end.key] = Connection(end, peer, self._link.send, self.counts, partial(self._remove, end, peer))
         return self._open[end.key]

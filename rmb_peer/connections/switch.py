@@ -73,7 +73,7 @@ class Switch:
         self._outsiders = endpoint.gate.outsiders
         self._permits: Callable[[int, str], bool] = lambda _twin, _command: True
         self._entries: dict[Key, _Entry] = {}
-        self._unsent = InFlightLimit(UNSENT_MAX, UNSENT_BYTES_MAX)
+        self._unsent = InFlightLimit(UNSENT_MAX, UNSENT_BYTES_MAX, endpoint.gate.guests.share)
         self._unknown_since_s: Lru[Key, float] = Lru(UNKNOWN_MAX)
         self._given_up: Lru[Key, bool] = Lru(UNKNOWN_MAX)
         """The offers that programs have withdrawn before a response. The service may have accepted them."""

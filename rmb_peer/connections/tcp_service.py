@@ -13,6 +13,7 @@ from rmb_peer.connections.connection import Connection, Reset
 from rmb_peer.connections.connections import Connections
 from rmb_peer.connections.pipes import TcpPipe, join, reset_on_close
 from rmb_peer.monitoring.request_counts import RequestCounts
+from rmb_peer.protocol.shares import share_of
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.server import run_tuned
 from rmb_peer.runtime.tasks import TaskSet, end_tasks
@@ -81,18 +82,19 @@ class TcpService(Service):
 
     async def _open(self, request: Request) -> Payload:
         end, pipe = await self._connections.check(request, PROTOCOL), None
-        self._admission.enter(end.twin)
+        share = share_of(request.twin, request.source_name)
+        self._admission.enter(share)
         try:
             pipe = TcpPipe(await self._connect())
-            connection, response = self._connections.accept(end)
+            connection, response = self._connections.accept(end, share)
         except BaseException:
-            self._leave(end.twin, pipe, cleanly=False)
+            self._leave(share, pipe, cleanly=False)
             raise
-        self._joined.keep(asyncio.create_task(self._join(pipe, connection)))
+        self._joined.keep(asyncio.create_task(self._join(pipe, connection, share)))
         return response
 
-    def _leave(self, twin: int, pipe: TcpPipe | None, *, cleanly: bool) -> None:
-        self._admission.leave(twin)
+    def _leave(self, share: int, pipe: TcpPipe | None, *, cleanly: bool) -> None:
+        self._admission.leave(share)
         if pipe is not None:
             pipe.close(cleanly=cleanly)
 
@@ -113,7 +115,7 @@ class TcpService(Service):
             cause = os.strerror(error.errno) if error.errno else "no connection"
             raise ServiceError(502, f"the TCP service is not reachable ({cause}); check that it is running") from None
 
-    async def _join(self, pipe: TcpPipe, connection: Connection) -> None:
+    async def _join(self, pipe: TcpPipe, connection: Connection, share: int) -> None:
         end, cleanly = connection.end, False
         try:
             await join(pipe, connection, "the TCP service")
@@ -122,4 +124,4 @@ class TcpService(Service):
             level = error.log_level
             event(_LOG, level, "connection reset", uid=end.uid, source=end.twin, code=error.code, reason=str(error))
         finally:
-            self._leave(end.twin, pipe, cleanly=cleanly)
+            self._leave(share, pipe, cleanly=cleanly)

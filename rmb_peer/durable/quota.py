@@ -7,7 +7,7 @@ from contextlib import suppress
 from redis.exceptions import RedisError
 
 from rmb_peer.durable.backlog import Call
-from rmb_peer.durable.lanes import Lane, keyed_queue
+from rmb_peer.durable.lanes import Lane, keyed_queue, report_queue
 from rmb_peer.durable.queue import queue_script
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.runtime.memory import memory_bytes
@@ -42,6 +42,19 @@ class Allowance:
         self._share_bytes = bytes_max * share_percent // 100
         self._total_bytes = total_bytes
         self._queued_bytes = queued_bytes
+        self._charged_to: dict[str, str] = {}
+
+    @property
+    def is_crowded(self) -> bool:
+        """Whether all queues together use half of one destination's share."""
+        return 0 < self._share_bytes < 2 * self._total_bytes
+
+    def join(self, destinations: Iterable[str]) -> None:
+        """Let those of these destinations that were measured use one share."""
+        first, *others = (one for one in destinations if one in self._queued_bytes)
+        for other in others:
+            self._charged_to[other] = first
+            self._queued_bytes[first] += self._queued_bytes[other]
 
     def has_queue(self, destination: str) -> bool:
         """Return whether messages wait for a destination."""
@@ -57,6 +70,7 @@ class Allowance:
     def take(self, destination: str, size_bytes: int, stretch: float = 1.0) -> str | None:
         """Count a message, or return why it does not fit. The limits are multiplied by `stretch`."""
         size_bytes += OVERHEAD_BYTES
+        destination = self._charged_to.get(destination, destination)
         if self._bytes_max and self._queued_bytes[destination] + size_bytes > self._share_bytes * stretch:
             return f"the durable queue for this destination is full ({self._share_bytes} bytes, --durable-share)"
         if self._bytes_max and self._total_bytes + size_bytes > self._bytes_max * stretch:
@@ -77,9 +91,11 @@ class Quota:
         share_percent: int,
         *,
         backlog_filled_redis: Callable[[], bool] = bool,
+        sharing: Callable[[int], list[int]] = lambda twin: [twin],
     ) -> None:
         """Create the limits; `call` does not retry. `bytes_max` is 0 for no limit, and `None` for the default."""
         self._backlog_filled_redis = backlog_filled_redis
+        self._sharing = sharing
         self._store = store
         self._call = call
         self._bytes_max = bytes_max
@@ -122,3 +138,13 @@ class Quota:
         }
         total_bytes = rows[0][2] * OVERHEAD_BYTES + rows[0][3]
         return Allowance(await self.bytes_max(), self._share_percent, total_bytes, queued, lanes=lanes)
+
+    async def report_allowance(self, twins: set[int]) -> Allowance:
+        """Like `allowance`, for the reports to these callers. Those to the sites of one partner use one share."""
+        allowance = await self.allowance(map(report_queue, twins))
+        partners = {tuple(sites) for twin in twins if len(sites := self._sharing(twin)) > 1}
+        if partners and allowance.is_crowded:  # a partner may have a thousand queues to measure
+            allowance = await self.allowance(map(report_queue, twins.union(*partners)))
+        for partner in partners:
+            allowance.join(map(report_queue, partner))
+        return allowance

@@ -247,7 +247,7 @@ class Reports:
         if not reports:
             return
         async with self._queue.appending() as new_id:
-            allowance = await self._quota.allowance(report_queue(owed.twin) for owed, _, _ in reports)
+            allowance = await self._quota.report_allowance({owed.twin for owed, _, _ in reports})
             changes = []
             for owed, report, taken in reports:
                 request, queue = owed.request, report_queue(owed.twin)

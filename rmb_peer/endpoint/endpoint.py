@@ -178,12 +178,12 @@ class Endpoint:
         self._keyring = keyring or who.new_keyring()
         self._keyring.is_unwanted = self.gate.outsiders.is_unwanted
         self._keyring.renew(int(time.time()))
-        self._format_1 = Format1Policy(who, self._keyring)
+        self._format_1 = Format1Policy(who, self._keyring, self.gate)
         negotiation = None
         if who.most_format > 1:
-            negotiation = Negotiation(self._keyring, self._exchange, self.pool.anyone_connected, tasks)
+            negotiation = Negotiation(self._keyring, self._exchange, self.pool.anyone_connected, tasks, guests.share)
         self._sender = Sender(
-            who, registry, self.pool, self._crypto, tasks, relays.message_bytes_max, journal, negotiation
+            who, registry, self.pool, self._crypto, tasks, relays.message_bytes_max, journal, negotiation, guests.share
         )
         to = ReceiverCallbacks(self._handle, partial(self.refuse, verified=False), self._unverified, self._denied)
         senders = None if names is None else SenderLookup(registry, names, tasks.create_task, metered=relays.metered)
@@ -204,7 +204,8 @@ class Endpoint:
         self._requests: list[tuple[str, _Route]] = []
         self._answers: _Route | None = None
         self._dedup = Deduplicator()
-        responses, errors = InFlightLimit(ANSWERS_MAX, ANSWERS_BYTES_MAX), InFlightLimit(ERRORS_MAX, ERRORS_BYTES_MAX)
+        responses = InFlightLimit(ANSWERS_MAX, ANSWERS_BYTES_MAX, guests.share)
+        errors = InFlightLimit(ERRORS_MAX, ERRORS_BYTES_MAX, guests.share)
         self._replies = Replies(self.send, self._format_1, journal, self.counts, responses=responses, errors=errors)
         self._renewals = Renewals(registry, tasks)
         self._keep_unverified: Callable[[Arrival, str], None] | None = None

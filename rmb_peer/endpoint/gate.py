@@ -69,7 +69,12 @@ class Gate:
         self.matches_response: Matcher | None = None
         self.owes_report: Callable[[int], bool] = lambda twin: False
         self.is_undecided: Callable[[int, str | None], bool] = lambda twin, command: False
+        self.session_problems: Callable[[], list[tuple[str, str]]] = list
         self._counts = counts
+
+    def problems(self) -> list[tuple[str, str]]:
+        """Return a text and advice for each recent rejection that this site's operator should know of."""
+        return self.guests.problems() + self.session_problems()
 
     def shuts_out(self, twin: int) -> bool:
         """Return whether a message in the name of `twin` must be dropped without a reply, and count it if so."""

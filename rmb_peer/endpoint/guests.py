@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Container
 
 from rmb_peer.protocol.errors import NotAllowed
+from rmb_peer.protocol.shares import share_of
 from rmb_peer.registry.network_view import NetworkView
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.token_bucket import Bucket, Rate
@@ -39,6 +40,18 @@ class Guests:
         self._view, self._own_twin = view, own_twin
         self._rejected_at_s: dict[tuple[int, str], float] = {}
         self._log_budget = Bucket(_LOG_RATE)
+
+    def share(self, twin: int) -> int:
+        """Return the key of a twin in quotas. It follows from the partner's key, which unlike a name never changes."""
+        guest = None if self._view is None else self._view.directory.partners.guests.get(twin)
+        return share_of(twin, None if guest is None else f"@{guest.partner.hex()}")
+
+    def sharing(self, twin: int) -> list[int]:
+        """Return all twins that use the share of a twin."""
+        guests = {} if self._view is None else self._view.directory.partners.guests
+        if twin not in guests:
+            return [twin]
+        return [one.twin_id for one in guests.values() if one.partner == guests[twin].partner]
 
     def why_not(self, twin: int) -> str | None:
         """Return why nothing may be exchanged with a twin, if it is a guest with which that is so."""

@@ -38,6 +38,7 @@ from rmb_peer.protocol.large_fields import before_truncation, cut
 from rmb_peer.protocol.names import STREAM_UID_PREFIX, TOPIC_COMMAND
 from rmb_peer.protocol.sealed.messages import open_box, payload_of
 from rmb_peer.protocol.sealed.proofs import check_proof
+from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.journal import Journal
 from rmb_peer.registry.base import RegistryUnavailable
@@ -172,6 +173,7 @@ class Receiver:
         """
         self._gate = gate
         self._guests = () if gate is None else gate.guests.ids
+        self._share: ShareOf = share_of if gate is None else gate.guests.share
         self._compressed_bytes: Counter[int] = Counter()
         self._who = who
         self._registry = registry
@@ -191,7 +193,7 @@ class Receiver:
             bytes_max=LOOKUP_BYTES_MAX,
         )
         self._queue: LargeQueue[Arrival] = LargeQueue(tasks.create_task, self._open_queued, self._open)
-        self._rechecks = InFlightLimit(RECHECKS_MAX, RECHECKS_BYTES_MAX)
+        self._rechecks = InFlightLimit(RECHECKS_MAX, RECHECKS_BYTES_MAX, self._share)
         self._verified: list[Arrival] = []
         self._in_batch = False
         self._unacked = self._unacked_bytes = 0
@@ -329,13 +331,17 @@ class Receiver:
         expands_bytes = _decompressed_bytes(arrival)
         try:
             is_permitted = self._gate is None or self._gate.permits_at_once(arrival)
-            if arrival.kind == "request" and expands_bytes and self._compressed_bytes[twin] >= COMPRESSED_BYTES_MAX:
+            if (
+                arrival.kind == "request"
+                and expands_bytes
+                and self._compressed_bytes[self._share(twin)] >= COMPRESSED_BYTES_MAX
+            ):
                 raise NoRoom(twin)
         except Exception as error:  # noqa: BLE001  # reported to the caller
             self._to.denied(arrival, error)
             return
         if is_slow := arrival.is_large or not is_permitted:
-            self._compressed_bytes[twin] += expands_bytes
+            self._compressed_bytes[self._share(twin)] += expands_bytes
         self._queue.put(twin, arrival, arrival.size_bytes - expands_bytes, is_large=is_slow)
 
     async def _open_queued(self, arrival: Arrival) -> None:
@@ -352,9 +358,9 @@ class Receiver:
                 await self._open_large(arrival)
             else:
                 self._open(arrival)
-        self._compressed_bytes[twin] -= expands_bytes
-        if not self._compressed_bytes[twin]:
-            del self._compressed_bytes[twin]
+        self._compressed_bytes[self._share(twin)] -= expands_bytes
+        if not self._compressed_bytes[self._share(twin)]:
+            del self._compressed_bytes[self._share(twin)]
 
     def _open(self, arrival: Arrival) -> None:
         assert arrival.sender is not None

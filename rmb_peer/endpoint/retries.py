@@ -13,6 +13,7 @@ from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.large_envelope import destination_twin
 from rmb_peer.protocol.link.outcomes import LinkOutcome
+from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope
 
 RETRIES_MAX = 10_000
@@ -39,17 +40,20 @@ class Retries:
         count: the number of responses being retried.
     """
 
-    def __init__(self, send: Callable[[OutgoingEnvelope], None], random: Callable[[], float]) -> None:
+    def __init__(
+        self, send: Callable[[OutgoingEnvelope], None], random: Callable[[], float], share: ShareOf = share_of
+    ) -> None:
         """Create the scheduler that resends responses which a relay has rejected temporarily.
 
         Args:
             send: sends one envelope.
             random: returns numbers in [0, 1), for jitter.
+            share: returns the key of a twin in quotas.
         """
         self.count = 0
         self._send = send
         self._random = random
-        self._left = InFlightLimit(RETRIES_MAX, RETRIES_BYTES_MAX)
+        self._left = InFlightLimit(RETRIES_MAX, RETRIES_BYTES_MAX, share)
 
     def take(self, answer: OutgoingEnvelope, why: LinkOutcome) -> bool:
         """Schedule retries of a response that a relay rejected, and return whether they were scheduled.

@@ -39,6 +39,7 @@ from rmb_peer.protocol.names import DURABLE_COMMAND, STREAM_UID_PREFIX, TOPIC_CO
 from rmb_peer.protocol.sealed.messages import BOXED_BYTES_MAX, Body, seal_body, seal_message
 from rmb_peer.protocol.sealed.prekeys import KEY_BYTES
 from rmb_peer.protocol.sealed.proofs import payload_digest, proof_text
+from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.journal import Journal
 from rmb_peer.registry.errors import AnotherAccount
@@ -253,6 +254,7 @@ class Sender:
         message_bytes_max: int,
         journal: Journal,
         negotiation: Negotiation | None = None,
+        share: ShareOf = share_of,
     ) -> None:
         """Create the pipeline that encrypts, signs and sends outgoing messages.
 
@@ -265,6 +267,7 @@ class Sender:
             message_bytes_max: size limit of a serialised envelope.
             journal: the gateway's event log, which gets an event for each message that is prepared for sending.
             negotiation: obtains the receivers' keys for format 2; without it everything is sent in format 1.
+            share: returns the key of a twin in quotas.
         """
         self._who = who
         self._source = who.address
@@ -273,7 +276,7 @@ class Sender:
         self._message_bytes_max = message_bytes_max
         self._journal = journal
         self._negotiation = negotiation
-        self.retries = Retries(pool.send, random.random)
+        self.retries = Retries(pool.send, random.random, share)
         self._lookups: LookupQueue[Draft] = LookupQueue(
             registry, self._looked_up, tasks.create_task, items_max=LOOKUP_ITEMS_MAX, bytes_max=LOOKUP_BYTES_MAX
         )

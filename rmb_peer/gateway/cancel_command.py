@@ -145,7 +145,7 @@ class CancelCommand:
             raise BadRequest("the session id is too long for a cancellation")
         if command is not None and not self._permits(twin, command):
             raise NotAllowed(twin, command)
-        own = self._in_progress.get(twin, Counter())
+        own = self._in_progress.get(self._marks.share(twin), Counter())
         if (
             own.total() >= WAITING_PER_TWIN_MAX
             or self._in_progress_count >= WAITING_MAX
@@ -206,13 +206,14 @@ class CancelCommand:
             wanted.outcome.set_result(outcome)
 
     def _count(self, twin: int, command: str | None, change: int) -> None:
-        own = self._in_progress.setdefault(twin, Counter())
+        share = self._marks.share(twin)
+        own = self._in_progress.setdefault(share, Counter())
         own[command] += change
         self._in_progress_count += change
         if not own[command]:
             del own[command]
         if not own:
-            del self._in_progress[twin]
+            del self._in_progress[share]
 
 
 def _any_open(batch: list[_Wanted]) -> bool:

@@ -1,10 +1,11 @@
 """The bounded record of the received requests that their callers have cancelled. No I/O."""
 
 from rmb_peer.protocol.errors import NoRoom
+from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.queues.cancel_search import mark_of, twin_of
 
 MARKS_PER_TWIN_MAX = 10_000
-"""Maximum number of cancellations remembered for one twin; a further one replaces its oldest."""
+"""Maximum number of cancellations remembered for one twin or partner; a further one replaces its oldest."""
 
 MARKS_MAX = 100_000
 """Maximum number of cancellations remembered for all twins; about 20 MB, here and in Redis."""
@@ -20,9 +21,11 @@ class CancelMarks:
         by_twin: each twin's marks with their expiry, oldest first.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, share: ShareOf = share_of) -> None:
+        self.share = share
+        self._by_share: dict[int, dict[str, None]] = {}
         self.by_twin: dict[int, dict[str, float]] = {}
-        self._count = 0
+        self._shares: dict[str, int] = {}
         self._purged_s = 0.0
 
     def has(self, mark: str, now_s: float) -> bool:
@@ -34,36 +37,38 @@ class CancelMarks:
         return twin in self.by_twin and self.has(mark_of(str(twin), uid), now_s)
 
     def add(self, mark: str, until_s: float, now_s: float) -> list[str]:
-        """Remember a mark, and return those that were forgotten. A twin can displace only its own marks.
+        """Remember a mark, and return those that were forgotten. A twin can displace only those of its share.
 
         Raises:
             NoRoom: other twins' marks use all the capacity.
         """
         evicted = self._purge(now_s)
         twin = twin_of(mark)
-        own = self.by_twin.get(twin, {})
-        if own.pop(mark, None) is None:
-            if len(own) < MARKS_PER_TWIN_MAX and self._count < MARKS_MAX:
-                self._count += 1
-            elif own:
-                evicted.append(next(iter(own)))
-                del own[evicted[-1]]
-            else:
+        share = self.share(twin)
+        own = self._by_share.get(share, {})
+        if mark in self._shares:
+            self._forget(mark)
+        elif len(own) >= MARKS_PER_TWIN_MAX or len(self._shares) >= MARKS_MAX:
+            if not own:
                 raise NoRoom(None)
-        own[mark] = until_s
-        self.by_twin[twin] = own
+            evicted.append(next(iter(own)))
+            self._forget(evicted[-1])
+        self._shares[mark] = share
+        self._by_share.setdefault(share, {})[mark] = None
+        self.by_twin.setdefault(twin, {})[mark] = until_s
         return evicted
 
     def _purge(self, now_s: float) -> list[str]:
         if abs(now_s - self._purged_s) < PURGE_EVERY_S:
             return []
         self._purged_s = now_s
-        expired = []
-        for twin, own in list(self.by_twin.items()):
-            for mark in [mark for mark, until_s in own.items() if until_s <= now_s]:
-                expired.append(mark)
-                del own[mark]
-            if not own:
-                del self.by_twin[twin]
-        self._count -= len(expired)
+        expired = [mark for own in self.by_twin.values() for mark, until_s in own.items() if until_s <= now_s]
+        for mark in expired:
+            self._forget(mark)
         return expired
+
+    def _forget(self, mark: str) -> None:
+        for marks, key in ((self.by_twin, twin_of(mark)), (self._by_share, self._shares.pop(mark))):
+            del marks[key][mark]
+            if not marks[key]:
+                del marks[key]

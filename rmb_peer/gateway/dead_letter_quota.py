@@ -3,6 +3,7 @@
 import time
 from collections.abc import Callable
 
+from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.queues.dead_letters import DeadLetterLimits, DeadLetterTrimmer
 from rmb_peer.queues.keys import DEAD_ENTRIES_MAX
 
@@ -21,6 +22,7 @@ class DeadLetterQuota:
         clock: Callable[[], float] = time.monotonic,
         *,
         trimmer: DeadLetterTrimmer | None = None,
+        share: ShareOf = share_of,
     ) -> None:
         """Set each twin's daily quota of dead letters to a fraction (`SHARE`) of `limits`, the capacity of the
         dead-letter queue.
@@ -31,20 +33,21 @@ class DeadLetterQuota:
         self._trimmer = trimmer
         self._entries_max = DEAD_ENTRIES_MAX * SHARE
         self._clock = clock
+        self._share = share
         self._day = 0
         self._usage: dict[int, tuple[int, int]] = {}
-        """Today's usage by twin, as (entries, bytes)."""
+        """Today's usage by share, as (entries, bytes)."""
 
     def take(self, twin: int, size_bytes: int) -> bool:
         """Charge one dead letter to a twin's quota; return false if the quota is exhausted."""
         day = int(self._clock() // DAY_S)
         if day != self._day:
             self._day, self._usage = day, {}
-        entries, used_bytes = self._usage.get(twin, (0, 0))
+        entries, used_bytes = self._usage.get(self._share(twin), (0, 0))
         bytes_max = (self._trimmer or self._limits).bytes_in_force * SHARE
         if entries >= self._entries_max or (entries and 0 < bytes_max < used_bytes + size_bytes):
             if self._trimmer is not None:
                 self._trimmer.not_stored("twin-quota")
             return False
-        self._usage[twin] = entries + 1, used_bytes + size_bytes
+        self._usage[self._share(twin)] = entries + 1, used_bytes + size_bytes
         return True

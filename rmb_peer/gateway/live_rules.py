@@ -123,7 +123,7 @@ class LiveRules:
 
     def problems(self) -> list[tuple[str, str]]:
         """Return a text and advice for each doubtful group or partner in the settings, and for partners' calls."""
-        rejected = [] if self._enforced_at is None else self._enforced_at[0].guests.problems()
+        rejected = [] if self._enforced_at is None else self._enforced_at[0].problems()
         held = [(_HELD, _ADVICE)] if self._closed.held else []
         return held + self.groups.problems() + rejected + ([] if self.topics is None else self.topics.problems())
 

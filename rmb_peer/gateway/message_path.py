@@ -54,7 +54,8 @@ class MessagePath:
         `permits` returns whether a twin may call a command. `known` has the accepted commands; `None` accepts all.
         """
         queues, address = store.queues, store.address()
-        pending, marks = PendingRequests(queues), CancelMarks()
+        queues.service_lists.share = share = endpoint.gate.guests.share
+        pending, marks = PendingRequests(queues), CancelMarks(share)
         self.writer = writer = OutboxWriter(queues)
         self.streams = streams = Streams(
             endpoint, StreamStore(address), writer, pending.recall, names.peek_name, tasks, journal
@@ -74,7 +75,7 @@ class MessagePath:
         self.outbound = outbound = Outbound(
             endpoint, queues, pending, writer, uid_key, journal, names, tasks, streams=streams, durable=durable.items
         )
-        letters = DeadLetterQuota(config.dead_letters, trimmer=queues.dead_letters)
+        letters = DeadLetterQuota(config.dead_letters, trimmer=queues.dead_letters, share=share)
         self.inbound = Inbound(
             endpoint, queues, pending, writer, tasks, journal, known, letters, names, streams=streams
         )

@@ -16,6 +16,7 @@ from rmb_peer.gossip.large_data import FETCH_TIMEOUT_S, LargeData
 from rmb_peer.gossip.membership import JoinedTopic
 from rmb_peer.gossip.quota import Quota
 from rmb_peer.gossip.store import Position
+from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.runtime.former_names import keep_former_names
 
 keep_former_names(__name__)
@@ -82,6 +83,7 @@ class Arrivals:
         *,
         is_closed: Callable[[TopicId], bool] = lambda topic: False,
         missed: Callable[[JoinedTopic, PeerId, Publication], None] = lambda topic, author, publication: None,
+        share: ShareOf = share_of,
     ) -> None:
         """Create an empty reorder buffer.
 
@@ -92,6 +94,7 @@ class Arrivals:
             lacks: returns whether messages of a publisher are still being fetched.
             is_closed: returns whether a topic is restricted by a ticket or member list; those have their own quota.
             missed: notifies subscribers of a publication that was dropped for exceeding the quota.
+            share: returns the key of a publisher in the quota.
         """
         self._lacks, self._missed = lacks, missed
         self._large, self._give, self._tasks = large, give, tasks
@@ -100,7 +103,7 @@ class Arrivals:
         arrival.
         """
         self._order = count()
-        self._quota: Quota[JoinedTopic] = Quota(WAITING_BYTES_MAX, lambda topic: is_closed(topic.id))
+        self._quota: Quota[JoinedTopic] = Quota(WAITING_BYTES_MAX, lambda topic: is_closed(topic.id), share)
         self._dropped: dict[Lane, ReceivedPublication] = {}
         """For each topic and publisher, the last publication that was dropped for exceeding the memory quota.
 

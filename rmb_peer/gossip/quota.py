@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
 from rmb_peer.gossip.core.messages import PeerId
+from rmb_peer.protocol.shares import ShareOf, share_of
 
 ENTRY_BYTES = 600
 """Bytes charged to a publisher's memory quota for each buffered message in addition to its payload, for Python's
@@ -27,7 +28,7 @@ class Quota(Generic[Key]):
     Open topics and closed (access-controlled) topics have separate budgets, so neither kind can displace the other.
     """
 
-    def __init__(self, bytes_max: int, is_closed: Callable[[Key], bool]) -> None:
+    def __init__(self, bytes_max: int, is_closed: Callable[[Key], bool], share: ShareOf = share_of) -> None:
         """Create an empty memory budget for buffered topic messages.
 
         `bytes_max` is the most that one publisher can use. `is_closed` returns whether access to a topic is restricted.
@@ -35,17 +36,21 @@ class Quota(Generic[Key]):
         """
         self._bytes_max, self._is_closed = bytes_max, is_closed
         self._topics: dict[Key, _Usage] = {}
+        self._share = share
         self._pools = {False: 0, True: 0}
 
     def has_capacity(self, topic: Key, author: PeerId) -> bool:
         """Return whether a publisher's memory quota lets it add another message to a queue that all topics share.
 
-        One publisher gets at most a third of the budget, and one topic at most half. The budget is three times
+        One publisher or partner gets at most a third of the budget, and one topic half. The budget is three times
         `bytes_max` for all open topics together, and the same again for all closed topics. The exact rule is:
         publisher's bytes + topic's bytes < unused bytes of the budget.
         """
         usage = self._topics.get(topic) or _Usage(self._is_closed(topic))
-        return usage.size_bytes + usage.authors.get(author, 0) < 3 * self._bytes_max - self._pools[usage.closed]
+        own_bytes = usage.authors.get(author, 0)
+        if (share := self._share(author)) != author:
+            own_bytes = sum(size for one, size in usage.authors.items() if self._share(one) == share)
+        return usage.size_bytes + own_bytes < 3 * self._bytes_max - self._pools[usage.closed]
 
     def to_evict(self) -> tuple[Key, PeerId] | None:
         """Return the (topic, publisher) whose cached messages should be evicted, or None if memory use is within

@@ -28,6 +28,7 @@ from rmb_peer.gossip.core.messages import (
 )
 from rmb_peer.gossip.quota import Quota
 from rmb_peer.protocol.errors import InvalidSignature
+from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.protocol.signatures import verify
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryUnavailable
@@ -60,6 +61,7 @@ class Signatures:
         tasks: asyncio.TaskGroup,
         counts: Counter[str],
         is_closed: Callable[[TopicId], bool] = lambda topic: False,
+        share: ShareOf = share_of,
     ) -> None:
         """Create the verifier of publishers' signatures on topic messages.
 
@@ -70,7 +72,7 @@ class Signatures:
         self.received: Callable[[PeerId, Message], None] = lambda peer, message: None
         self._registry, self._renew, self._tasks, self._counts = registry, renew, tasks, counts
         self._held: dict[tuple[TopicId, PeerId], deque[Message]] = {}
-        self._quota = Quota(HELD_BYTES_MAX, is_closed)
+        self._quota = Quota(HELD_BYTES_MAX, is_closed, share)
         self._author: Twin | None = None
         """Registry record of the current message's publisher; `is_genuine` checks the signature against its keys."""
 

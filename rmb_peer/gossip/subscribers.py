@@ -15,6 +15,7 @@ from rmb_peer.gossip.core.messages import PeerId
 from rmb_peer.gossip.core.publication import Publication
 from rmb_peer.gossip.quota import Quota
 from rmb_peer.gossip.store import FULL, NO_LIST, PUSHED, TOO_OLD, Push, TopicStore
+from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.queues.topic_messages import Subscription, topic_message
 from rmb_peer.runtime.logs import event, get_logger
 
@@ -94,6 +95,7 @@ class Subscribers:
         store: TopicStore,
         gone: Callable[[Subscriber], None],
         is_closed: Callable[[str], bool] = lambda topic: False,
+        share: ShareOf = share_of,
     ) -> None:
         """Create an empty queue of topic messages to push to subscribers' Redis lists.
 
@@ -104,7 +106,7 @@ class Subscribers:
         self._store = store
         self._gone = gone
         self._waiting: deque[_PendingPush] = deque()
-        self._quota = Quota(WAITING_BYTES_MAX, is_closed)
+        self._quota = Quota(WAITING_BYTES_MAX, is_closed, share)
         self._wakeup = asyncio.Event()
         self._added = self._ended = 0
         self._progress = asyncio.Event()

@@ -20,6 +20,7 @@ from rmb_peer.gossip.store import TopicStore
 from rmb_peer.gossip.subscribers import Subscriber, Subscribers, message_of
 from rmb_peer.gossip.swarm import Swarm
 from rmb_peer.protocol.errors import InvalidPayloadData, RmbError
+from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, LocalQueues
 from rmb_peer.queues.topic_messages import (
@@ -59,6 +60,7 @@ class Subscriptions:
         wall_clock: Callable[[], float],
         denies: Callable[[PeerId], bool] = lambda author: False,
         names: SiteNames | None = None,
+        share: ShareOf = share_of,
     ) -> None:
         """Start with no topic subscriptions.
 
@@ -69,7 +71,7 @@ class Subscriptions:
         self._me, self._membership, self._swarm, self._large = me, membership, swarm, large
         self._queues, self._store, self._wall_clock = queues, store, wall_clock
         self._refusals = Refusals(queues, keys.SUBSCRIPTIONS)
-        self._lists = Subscribers(store, self._end, lambda name: bool(membership.closed.closed_by(name)))
+        self._lists = Subscribers(store, self._end, lambda name: bool(membership.closed.closed_by(name)), share)
         self._ended: set[tuple[str, str]] = set()
         self._expired: set[tuple[str, str]] = set()
         self._filling: TaskSet[asyncio.Task[None]] = TaskSet()

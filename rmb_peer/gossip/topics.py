@@ -148,7 +148,8 @@ class Topics:
             self._direct = DirectRoute(socket, endpoint, registry, relays, tasks, permits, self._neighbors)
         self._bundles = Bundles(self._direct or relays, self._counts, compression=compression, metered=metered)
         self._large = LargeData(endpoint, self._direct or relays, self._is_closed, self._may_read, self._bundles)
-        self._signatures = Signatures(registry, endpoint.renew_record, tasks, self._counts, self._is_closed)
+        share = endpoint.gate.guests.share
+        self._signatures = Signatures(registry, endpoint.renew_record, tasks, self._counts, self._is_closed, share)
         self._carrier = carrier = GatewayCarrier(
             me, self._bundles, lambda: self._membership.closed, self._received, self._counts, is_joined=self._is_joined
         )
@@ -171,7 +172,7 @@ class Topics:
             self._guest_links = guest_links.GuestLinks(self._border, self._membership, swarm, carrier)
             closed.guard_by(self._border)
         parts = (me, self._membership, swarm, self._large, queues, store)
-        self._subscriptions = Subscriptions(*parts, wall_clock, self._denies, names)
+        self._subscriptions = Subscriptions(*parts, wall_clock, self._denies, names, share=share)
         self._publisher = Publisher(*parts, self._subscriptions.give, wall_clock, names)
         self._arrivals = Arrivals(
             self._large,
@@ -180,6 +181,7 @@ class Topics:
             node.lacks,
             is_closed=self._is_closed,
             missed=self._subscriptions.missed,
+            share=share,
         )
         relays.arrived, relays.lost = carrier.arrived, self._lost
         self._signatures.received = swarm.received if view is None else self._verified

@@ -14,6 +14,7 @@ from rmb_peer.connections.core.frames import End, decode_opening
 from rmb_peer.http.messages import OPTIONAL_PROTOCOL, PROTOCOL, UPGRADE, BadHttpMessage, decode_request, encode_response
 from rmb_peer.http.raw_io import read_head, tunnel, write_all
 from rmb_peer.http.upstream import Upstream
+from rmb_peer.protocol.shares import share_of
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskSet, end_tasks
 from rmb_peer.sdk.errors import ServiceError
@@ -54,34 +55,36 @@ class ConnectedExchanges:
             end = await self._connections.check(request, PROTOCOL, also=OPTIONAL_PROTOCOL)
         if not self.prefers_uploads and decode_opening(request.payload)[1] == OPTIONAL_PROTOCOL:
             raise ServiceError(NOT_SUPPORTED, "with --workers or --retries, serve prefers a request in one message")
+        share = share_of(request.twin, request.source_name)
         with self._upstream.errors(request):
-            connection, response = self._accept(end)
-        self._start(connection, self._exchange(connection, request))
+            connection, response = self._accept(end, share)
+        self._start(connection, share, self._exchange(connection, request))
         return response
 
     def take_over(self, request: Request, offer: str | None, rest: AsyncGenerator[bytes, None]) -> bool:
         """Send the rest of a response on the connection that its request offers. Return false if that cannot be."""
         if offer is None or not self.is_preferred or (end := self._connections.offered(request, offer)) is None:
             return False
+        share = share_of(request.twin, request.source_name)
         try:
-            connection, _ = self._accept(end)
+            connection, _ = self._accept(end, share)
         except ServiceError:
             return False
-        self._start(connection, self._send_all(connection, request, rest))
+        self._start(connection, share, self._send_all(connection, request, rest))
         return True
 
-    def _accept(self, end: End) -> tuple[Connection, Payload]:
-        self._admission.enter(end.twin)
+    def _accept(self, end: End, share: int) -> tuple[Connection, Payload]:
+        self._admission.enter(share)
         try:
-            return self._connections.accept(end)
+            return self._connections.accept(end, share)
         except ServiceError:
-            self._admission.leave(end.twin)
+            self._admission.leave(share)
             raise
 
-    def _start(self, connection: Connection, work: Coroutine[None, None, None]) -> None:
-        self.tasks.keep(asyncio.create_task(self._run(connection, asyncio.create_task(work))))
+    def _start(self, connection: Connection, share: int, work: Coroutine[None, None, None]) -> None:
+        self.tasks.keep(asyncio.create_task(self._run(connection, share, asyncio.create_task(work))))
 
-    async def _run(self, connection: Connection, work: asyncio.Task[None]) -> None:
+    async def _run(self, connection: Connection, share: int, work: asyncio.Task[None]) -> None:
         """A reset by the caller cancels the work, and a failure of the work resets the connection."""
         tasks = [work, asyncio.create_task(connection.wait_ended())]
         try:
@@ -96,7 +99,7 @@ class ConnectedExchanges:
             event(_LOG, level, "connection reset", uid=end.uid, source=end.twin, code=error.code, reason=str(error))
         finally:
             connection.close()
-            self._admission.leave(connection.end.twin)
+            self._admission.leave(share)
             await end_tasks(tasks)
             await asyncio.gather(*tasks, return_exceptions=True)
 
@@ -118,7 +121,7 @@ class ConnectedExchanges:
             elif message.length:
                 upstream = replace(upstream, headers=(*upstream.headers, ("Content-Length", str(message.length))))
             load = await stack.enter_async_context(AsyncExitStack())
-            await load.enter_async_context(service.load(request.twin))
+            await load.enter_async_context(service.load(share_of(request.twin, request.source_name)))
             upload = _Upload(connection, message.body, message.length, service.timeout_s)
             has_body = not message.upgrade and message.length != 0
             pool = service.pools.session(request.source, upstream, is_streamed=has_body)

@@ -26,6 +26,7 @@ from rmb_peer.http.messages import (
 )
 from rmb_peer.http.upstream import BAD_GATEWAY, DROPPED, Upstream
 from rmb_peer.monitoring.request_counts import RequestCounts
+from rmb_peer.protocol.shares import share_of
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.relay_trust import pinned_context
 from rmb_peer.runtime.server import run_tuned
@@ -172,7 +173,7 @@ class HttpService(Service):
             message = decode_request(request.payload, exact=True)
             upstream = service.base.upstream_request(message, request.twin, request.source_name)
             async with (
-                service.load(request.twin),
+                service.load(share_of(request.twin, request.source_name)),
                 service.pools.session(request.source, upstream) as session,
                 AsyncExitStack() as stack,
             ):

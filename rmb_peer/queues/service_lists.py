@@ -12,6 +12,7 @@ from functools import partial
 
 from redis import exceptions
 
+from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, DeliveryResult
 from rmb_peer.queues.quotas import SenderQuotas, WaitingLimits
@@ -74,6 +75,7 @@ class ServiceLists:
         """
         self._store = store
         self._quotas = SenderQuotas(limits)
+        self.share: ShareOf = share_of
         self._measured_s = -math.inf
         self._follows_redis = limits.follows_redis
 
@@ -136,15 +138,15 @@ class ServiceLists:
     def _admit(self, request: Delivery, durable: bool = False) -> int | DeliveryResult:
         if not request.sender:
             return 0
-        name, size_bytes = request.list_name, len(request.value)
-        refusal = self._quotas.refusal(name, request.sender, size_bytes, DURABLE_FRACTION if durable else 1.0)
-        if refusal is None and durable and self._quotas.is_long(name, request.sender):
-            refusal = self._quotas.bytes_refusal(request.sender, size_bytes, LONG_LIST_FRACTION)
+        name, size_bytes, share = request.list_name, len(request.value), self.share(request.sender)
+        refusal = self._quotas.refusal(name, share, size_bytes, DURABLE_FRACTION if durable else 1.0)
+        if refusal is None and durable and self._quotas.is_long(name, share):
+            refusal = self._quotas.bytes_refusal(share, size_bytes, LONG_LIST_FRACTION)
         if refusal is not None:
             return refusal
         now_s = time.monotonic()
         until_s = math.inf if request.stays else now_s + request.ttl_s
-        life_s = self._quotas.add(name, request.sender, size_bytes, until_s, now_s, marks=not durable)
+        life_s = self._quotas.add(name, share, size_bytes, until_s, now_s, marks=not durable)
         return max(1, math.ceil(life_s - _ROUNDING_S)) if life_s < math.inf else NO_END
 
     async def _recheck(self, refused: Sequence[Delivery]) -> list[bool]:
@@ -171,11 +173,11 @@ class ServiceLists:
         if length:
             self._quotas.pushed(request.list_name, length)
         else:
-            self._quotas.not_pushed(request.list_name, request.sender, len(request.value))
+            self._quotas.not_pushed(request.list_name, self.share(request.sender), len(request.value))
 
     def removed(self, name: str, twin: int, size_bytes: int) -> None:
         """Update the quotas after a cancelled request of `twin` was removed from the list `name`."""
-        self._quotas.removed(name, twin, size_bytes)
+        self._quotas.removed(name, self.share(twin), size_bytes)
 
     async def find_earlier(self) -> None:
         """Scan Redis for requests that were queued for services before this gateway started, and count them against the

@@ -12,6 +12,7 @@ from typing import Any
 
 from redis.exceptions import OutOfMemoryError
 
+from rmb_peer.protocol.shares import share_of
 from rmb_peer.queues.cancel_search import STEP_BYTES, STEP_ENTRIES
 from rmb_peer.queues.leases import LeaseList
 from rmb_peer.queues.scripts import script_source
@@ -28,6 +29,7 @@ TWIN_SHARE = 4
 """A twin gets a spare worker while it has fewer running requests than the spare workers divided by this, or none."""
 
 _TWIN = re.compile(rb'"src": ?"(\d+)[":]')  # as in `take_spare.lua`
+_NAME_FIELD = b'"src_name":"'
 _HEAD_BYTES = 1024
 
 
@@ -43,6 +45,8 @@ class Spares:
         self._regular = regular
         self.slots: list[Slot] = []
         self.turn = asyncio.Lock()
+        self._names: dict[int, str] = {}
+        """The names of the twins with running requests. A name follows the payload, so it is searched only once."""
 
     @property
     def are_needed(self) -> bool:
@@ -50,10 +54,24 @@ class Spares:
         return all(slot.entry is not None for slot in self._regular)
 
     def busy_twins(self) -> list[bytes]:
-        """Return the ids of the twins that have too many running requests to get a spare worker."""
-        found = (_TWIN.search(slot.entry or b"", 0, _HEAD_BYTES) for slot in (*self._regular, *self.slots))
-        running = Counter(twin[1] for twin in found if twin)
-        return [twin for twin, count in running.items() if count >= len(self.slots) // TWIN_SHARE]
+        """Return the twin ids, and partners as `@acme`, that have too many running requests to get a spare worker."""
+        known, self._names = self._names, {}
+        running: Counter[int] = Counter()
+        for slot in (*self._regular, *self.slots):
+            if slot.entry and (found := _TWIN.search(slot.entry, 0, _HEAD_BYTES)):
+                twin = int(found[1])
+                known[twin] = self._names[twin] = known[twin] if twin in known else _source_name(slot.entry)
+                running[share_of(twin, known[twin])] += 1
+        limit = len(self.slots) // TWIN_SHARE
+        busy = {twin: name for twin, name in self._names.items() if running[share_of(twin, name)] >= limit}
+        partners = {name[name.index("@") :] for name in busy.values() if "@" in name}
+        return [str(one).encode() for one in (*busy, *partners)]
+
+
+def _source_name(entry: bytes) -> str:
+    if (start := entry.find(_NAME_FIELD)) < 0:
+        return ""
+    return entry[start + len(_NAME_FIELD) : start + _HEAD_BYTES].partition(b'"')[0].decode(errors="replace")
 
 
 class SpareSlot(Slot):

@@ -13,6 +13,7 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND
 from rmb_peer.protocol.errors import MessageTooLarge, NotAllowed, PeerError, RmbError
 from rmb_peer.protocol.pb.stream_pb2 import StreamAck, StreamPart
+from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.queues.dequeue import entry_order
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.messages import OutgoingResponse
@@ -56,6 +57,7 @@ class _Stream:
     caller: Address
     uid: str
     core: Sending
+    share: int
     command: str = ""
     """Empty if it is unknown: the request has not been looked up yet, or an earlier release took it."""
     woken: SingleWaiterEvent = field(default_factory=SingleWaiterEvent)
@@ -67,8 +69,15 @@ class ServiceSide:
     """The open streams of local services."""
 
     def __init__(
-        self, wire: Wire, store: StreamStore, outbox: Outbox, tasks: asyncio.TaskGroup, journal: Journal
+        self,
+        wire: Wire,
+        store: StreamStore,
+        outbox: Outbox,
+        tasks: asyncio.TaskGroup,
+        journal: Journal,
+        share: ShareOf = share_of,
     ) -> None:
+        self._share = share
         self._wire = wire
         self._store = store
         self._outbox = outbox
@@ -76,7 +85,7 @@ class ServiceSide:
         self._journal = journal
         self._permits: Callable[[int, str], bool] = lambda _twin, _command: True
         self._open: dict[tuple[Address, str], _Stream] = {}
-        self._by_twin: Counter[int] = Counter()
+        self._by_share: Counter[int] = Counter()
         self._callers: dict[tuple[int, str], set[Address]] = {}
         """The keys of `_open`, by twin and uid."""
         self._ended: Lru[str, bool] = Lru(ENDED_MAX)
@@ -175,16 +184,16 @@ class ServiceSide:
 
     def _start(self, caller: Address, uid: str, saved: Saved, work: Callable[[_Stream], Awaitable[None]]) -> _Stream:
         core = Sending(saved, 1 + secrets.randbits(62), time.monotonic())
-        stream = self._open[caller, uid] = _Stream(stream_id(caller, uid), caller, uid, core)
-        self._by_twin[caller.twin] += 1
+        stream = self._open[caller, uid] = _Stream(stream_id(caller, uid), caller, uid, core, self._share(caller.twin))
+        self._by_share[stream.share] += 1
         self._callers.setdefault((caller.twin, uid), set()).add(caller)
         self._tasks.create_task(self._run(stream, work))
         return stream
 
     def _crowded(self, twin: int, factor: int) -> str | None:
         """Return who has reached `factor` times its limit of open streams, if anybody has."""
-        if self._by_twin[twin] >= factor * limits.TWIN_STREAMS_MAX:
-            return f"twin {twin}"
+        if self._by_share[self._share(twin)] >= factor * limits.TWIN_STREAMS_MAX:
+            return f"twin {twin}" if self._share(twin) == twin else f"the network of twin {twin}"
         return "this gateway" if len(self) >= factor * limits.STREAMS_MAX else None
 
     async def _run(self, stream: _Stream, work: Callable[[_Stream], Awaitable[None]]) -> None:
@@ -192,7 +201,7 @@ class ServiceSide:
         del self._open[stream.caller, stream.uid]
         if others := self._callers.pop((stream.caller.twin, stream.uid)) - {stream.caller}:
             self._callers[stream.caller.twin, stream.uid] = others
-        self._by_twin -= Counter({stream.caller.twin: 1})
+        self._by_share -= Counter({stream.share: 1})
         self._ended.put(stream.id, stream.core.credit.error == CALLER_CLOSED)
         self._ended_uids.put(hash(stream.uid), True)
         self._note_end(stream)
@@ -222,7 +231,7 @@ class ServiceSide:
             if not self._permits(stream.caller.twin, stream.command or CANCEL_COMMAND):
                 core.abort(*_DENIED)
             window_bytes = min(
-                limits.window_bytes(limits.TWIN_BYTES, self._by_twin[stream.caller.twin]),
+                limits.window_bytes(limits.TWIN_BYTES, self._by_share[stream.share]),
                 limits.window_bytes(limits.TOTAL_BYTES, len(self)),
             )
             core.grant(window_bytes)

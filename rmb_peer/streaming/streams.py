@@ -45,7 +45,7 @@ class Streams:
         """
         self._wire = Wire(endpoint)
         self._store = store
-        self.sent = ServiceSide(self._wire, store, outbox, tasks, journal)
+        self.sent = ServiceSide(self._wire, store, outbox, tasks, journal, endpoint.gate.guests.share)
         self.received = CallerSide(self._wire, store, recall, name_of, tasks, journal)
         endpoint.gate.exclusions.listeners.extend((self.sent.wake, self.received.wake))
         if endpoint.guests is not None:

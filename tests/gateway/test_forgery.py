@@ -11,9 +11,10 @@ from rmb_peer.protocol.challenge import challenge, challenge_text
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.registry.memory import MemoryRegistry
 from tests.support.direct_peer import direct_peer
-from tests.support.gateways import running_node
+from tests.support.gateways import new_identity, running_node
 from tests.support.programs import payload
 from tests.support.scripted_relay import scripted_relay
+from tests.support.waiting import until
 
 ECHO = "msgbus.test.echo"
 
@@ -174,3 +175,20 @@ async def test_a_relay_cannot_lift_a_pin_by_replay_and_silence(node, relay, monk
         await round_trip(a, b)
     assert all(envelope.epoch for envelope in relay.received if envelope.source.twin == a.twin.id)
     assert "does not respond in format 2" in caplog.text
+
+
+async def test_a_session_that_can_get_no_reply_is_a_problem_and_legacy_twins_serves_it(relay):
+    registry = MemoryRegistry()
+    for _ in range(10):  # the id must have two digits
+        await registry.put(new_identity().signer, frozenset({"localhost"}), None)
+    async with (
+        direct_peer(registry, relay.url, session="app.example.org") as caller,
+        running_node(registry, [relay.url]) as strict,
+        running_node(registry, [relay.url], legacy_twins=frozenset({11})) as lenient,
+    ):
+        await caller.send(caller.request(strict.twin.id, "test.echo", b"1"))
+        await until(strict.endpoint.gate.problems)
+        assert "--legacy-twins 11" in strict.endpoint.gate.problems()[0][1]
+        await caller.send(caller.request(lenient.twin.id, "test.echo", b"1"))
+        lenient.respond(await lenient.popped(ECHO))
+        assert ((await caller.receive()).plain, lenient.endpoint.gate.problems()) == (b'"ok"', [])

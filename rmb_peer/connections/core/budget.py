@@ -27,14 +27,17 @@ class PeerBudget:
     the total. Call `close` after its last connection.
     """
 
-    def __init__(self, total: Usage) -> None:
+    def __init__(self, total: Usage, shared: Usage | None = None) -> None:
+        """The budgets of one partner's sites have the same `shared`, and count as one peer for unread bytes."""
         self.path = PathEstimate(limits.PATH_BYTES_MIN, limits.PATH_BYTES_MAX)
-        self._own, self._total = Usage(), total
-        total.peers += 1
+        self._own, self._shared, self._total = Usage(), shared or Usage(), total
+        total.peers += not self._shared.peers
+        self._shared.peers += 1
 
     def close(self) -> None:
         """Leave this peer's share to the others."""
-        self._total.peers -= 1
+        self._shared.peers -= 1
+        self._total.peers -= not self._shared.peers
 
     @property
     def _share_bytes(self) -> int:
@@ -42,7 +45,7 @@ class PeerBudget:
 
     def add(self, *, unacknowledged: int = 0, unread: int = 0) -> None:
         """Account for more bytes, or fewer if a number is negative."""
-        for usage in (self._own, self._total):
+        for usage in (self._own, self._shared, self._total):
             usage.unacknowledged += unacknowledged
             usage.unread += unread
 
@@ -66,11 +69,11 @@ class PeerBudget:
     @property
     def is_overrun(self) -> bool:
         """Whether far more is unread than the windows allow."""
-        own, total = self._own.unread // limits.OVERRUN, self._total.unread // limits.OVERRUN
+        own, total = self._shared.unread // limits.OVERRUN, self._total.unread // limits.OVERRUN
         return own > limits.PEER_BYTES or (total > limits.TOTAL_BYTES and own > self._share_bytes)
 
     def window_bytes(self, unread_bytes: int) -> int:
         """Return how much a connection may have unread: half of what the others leave. It has `unread_bytes` now."""
-        own = self._own.unread
+        own = self._shared.unread
         free_bytes = min(limits.PEER_BYTES - own, max(limits.TOTAL_BYTES - self._total.unread, self._share_bytes - own))
         return max(limits.WINDOW_BYTES_MIN, (free_bytes + unread_bytes) // 2)

@@ -19,6 +19,7 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import FAIL_FAST, Envelope
 from rmb_peer.protocol.errors import InvalidSignature, RmbError
 from rmb_peer.protocol.sealed.epochs import ReceivingEpoch
+from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.runtime.logs import event, get_logger
 
 PREKEY_COMMAND = "rmb.prekey"
@@ -72,7 +73,12 @@ class Negotiation:
     """
 
     def __init__(
-        self, keyring: Keyring, exchange: Exchange, connected: asyncio.Event, tasks: asyncio.TaskGroup
+        self,
+        keyring: Keyring,
+        exchange: Exchange,
+        connected: asyncio.Event,
+        tasks: asyncio.TaskGroup,
+        share: ShareOf = share_of,
     ) -> None:
         """Create the component that requests missing format 2 keys from peers and answers their requests for our keys.
 
@@ -84,8 +90,8 @@ class Negotiation:
         self._exchange = exchange
         self._connected = connected
         self._tasks = tasks
-        self._held_limit = InFlightLimit(HELD_MAX, HELD_BYTES_MAX)
-        self._locked_limit = InFlightLimit(LOCKED_MAX, LOCKED_BYTES_MAX)
+        self._held_limit = InFlightLimit(HELD_MAX, HELD_BYTES_MAX, share)
+        self._locked_limit = InFlightLimit(LOCKED_MAX, LOCKED_BYTES_MAX, share)
 
     async def answer(self, request: Arrival) -> Answer:
         """Respond to a peer's `rmb.prekey` request with this twin's signed prekey.
