@@ -49,7 +49,7 @@ LAYERS = {
         direct
         endpoint
         inspection transport registry monitoring bao.files
-        durable.backlog
+        durable.backlog bao
         queues embedded durable.base durable.keys
         durable.lanes
         store bao.core
@@ -68,7 +68,9 @@ LAYERS = {
         registry.network_writes
         network.setup
         network.members network.founding network.monitor
+        partners.changes
         network.changes network.status
+        partners
         network.listing
         registry
         settings
@@ -81,12 +83,19 @@ LAYERS = {
         delivery federation
         monitoring limits
         mailboxes signin partners.border
+        partners.addresses
         network
         store
         routing_rules log_lines start_failed
     """,
 }
 """The rooms of each program, the highest first. A room imports only lower ones, and no neighbour."""
+
+UPWARD_IMPORTS = {
+    "relay.partners.addresses": "relay.federation.address_policy",
+    "relay.registry.directory_routes": "relay.partners.guest_routes",
+}
+"""The imports that close a cycle between packages, so that no order of layers allows them. Add none."""
 
 # The name of a module (`redis_queues`) or class (`MemoryMailboxes`) says that it is one way to keep queues, mailboxes.
 CONCRETE = re.compile(
@@ -225,6 +234,8 @@ def _wrong(module: str, target: str) -> Iterator[str]:
 
 
 def _wrong_layer(module: str, target: str) -> Iterator[str]:
+    if module in UPWARD_IMPORTS and below(target, UPWARD_IMPORTS[module]):
+        return
     here, there = layer_of(module), layer_of(target)
     if here and there and here[0] != there[0] and here[1] >= there[1]:
         yield f"imports {target}: {here[0]} imports only rooms below it, and {there[0]} is none (LAYERS)"
@@ -284,14 +295,17 @@ def test_every_module_of_the_protocol_has_its_tests() -> None:
 
 
 def test_the_rules_are_about_rooms_that_exist() -> None:
-    """A renamed room does not leave its rule behind without anything to hold, and a new one gets its layer."""
+    """A renamed room does not leave its rule behind without anything to hold."""
     present = {module_name(path) for path in FILES}
     planned = {"rmb_peer.px"}
     named = {f"{package}.{room}" for package, text in LAYERS.items() for room in text.split()}
     assert named - planned <= present
-    assert {PROTOCOL, *SHARED, *APPS, *COMPUTED_IMPORTS} <= present
-    rooms = {name for name in present if name.count(".") == 1}
-    assert {room for room in rooms if not layer_of(room) and not any(below(name, room) for name in named)} == set()
+    assert {PROTOCOL, *SHARED, *APPS, *COMPUTED_IMPORTS, *UPWARD_IMPORTS} <= present
+
+
+def test_every_module_has_a_layer() -> None:
+    """A module without a layer could import anything."""
+    assert {name for name in map(module_name, FILES) if not layer_of(name)} == set(PACKAGES)
 
 
 DIRECT_PARSERS = {
@@ -398,6 +412,7 @@ OFFENDERS = {
         "take it as an argument",
     ),
     "layer-up": ("relay.mailboxes.x", "import relay.delivery.feed", "relay.delivery is none"),
+    "layer-partners": ("relay.partners.x", "import relay.app", "relay.app is none"),
     "layer-neighbour": ("rmb_peer.gateway.x", "from rmb_peer.remaphore import links", "rmb_peer.remaphore is none"),
     "layer-inner": ("relay.federation.outbound.x", "from relay.federation.inbound import gate", "inbound is none"),
     "concrete-relay": ("relay.http.x", "def f():\n    from relay.mailboxes.redis_mailboxes import M", "as an argument"),
