@@ -64,3 +64,27 @@ async def test_its_request_is_dropped_without_a_lookup_or_a_reply(size, during_l
         await until(lambda: b.counts[EXCLUDED] and b.idle)
         assert (handler.got, a.who.twin_id in registry.asked) == ([], during_lookup)
         assert {envelope.source.twin for envelope in relay.received} == {a.who.twin_id}
+
+
+async def test_a_large_message_that_waited_is_not_read_after_the_exclusion(monkeypatch):
+    async with two() as (_, a, b):
+        b.on_request("work", handler := Collector())
+        waiting, read, proceed = [], [], asyncio.Event()
+        permits, open_large = b.gate.permits, b._receiver._open_large
+
+        async def held(arrival):
+            waiting.append(arrival)
+            await proceed.wait()
+            return await permits(arrival)
+
+        monkeypatch.setattr(b.gate, "permits", held)
+        monkeypatch.setattr(b._receiver, "_open_large", lambda arrival: read.append(1) or open_large(arrival))
+        a.send(request(b, "work", payload=bytes(LARGE_BYTES + 1)))
+        await until(lambda: waiting)
+        await mark(b, a, "suspended")
+        proceed.set()
+        await until(lambda: b.idle)
+        assert (read, handler.got) == ([], [])
+        await mark(b, a, "active")
+        a.send(request(b, "work", payload=bytes(LARGE_BYTES + 1)))
+        await until(lambda: read and handler.got)

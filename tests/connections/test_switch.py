@@ -1,0 +1,34 @@
+"""Only the gateway of a connection's twin can put frames into it."""
+
+import pytest
+
+from rmb_peer.connections.core.frames import Side
+from rmb_peer.registry.memory import MemoryRegistry
+from tests.connections.test_guards import FRAME, Local
+from tests.support.endpoints import running_endpoint
+from tests.support.scripted_relay import scripted_relay
+from tests.support.waiting import until
+
+
+@pytest.mark.parametrize(("sender", "counter"), [("twin", "frame of no connection"), ("session", "frame unusable")])
+async def test_a_frame_from_another_sender_does_not_reach_the_caller(sender, counter):
+    registry = MemoryRegistry()
+    async with (
+        scripted_relay() as relay,
+        running_endpoint(registry, relay.url) as a,
+        running_endpoint(registry, relay.url) as b,
+        running_endpoint(registry, relay.url) as c,
+    ):
+        caller, service, arrivals = Local(a, Side.CALLER, b), Local(b, Side.SERVICE, a), []
+        a.on_answer(arrivals.append)
+        caller.send()
+        (Local(c, Side.SERVICE, a) if sender == "twin" else service).send()
+        await until(lambda: arrivals)
+        if sender == "session":
+            arrivals[0].source = arrivals[0].source._replace(session="program")
+        assert caller.switch.takes(arrivals.pop())
+        assert (caller.frames, caller.switch.counts[counter]) == ([], 1)
+        service.send()
+        await until(lambda: arrivals)
+        assert caller.switch.takes(arrivals.pop())
+        assert caller.frames == [FRAME]
