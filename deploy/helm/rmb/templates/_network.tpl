@@ -96,7 +96,7 @@ initContainers:
         cd /run/rmb-site
         rm -rf site
         rmb-peer join - --offline --folder site --mnemonic-file /run/rmb-secrets/mnemonic < /run/rmb-secrets/invitation
-        sed -i -E '/^(redis|data|http) =/d' site/gateway.toml
+        sed -i -E '/^(redis|data|http|status-token-file) =/d' site/gateway.toml
         {{- if eq .part "bridge" }}
         cat /run/rmb-settings/bridge.toml >> site/gateway.toml
         {{- end }}
