@@ -1,8 +1,9 @@
-"""Only the gateway of a connection's twin can put frames into it."""
+"""Only the gateway of a connection's twin can put frames into it, and only while it is allowed."""
 
 import pytest
 
-from rmb_peer.connections.core.frames import Side
+from rmb_peer.connections.core.frames import Side, is_reset
+from rmb_peer.registry.exclusions import Exclusion
 from rmb_peer.registry.memory import MemoryRegistry
 from tests.connections.test_guards import FRAME, Local
 from tests.support.endpoints import running_endpoint
@@ -32,3 +33,26 @@ async def test_a_frame_from_another_sender_does_not_reach_the_caller(sender, cou
         await until(lambda: arrivals)
         assert caller.switch.takes(arrivals.pop())
         assert caller.frames == [FRAME]
+
+
+@pytest.mark.parametrize("change", ["rules", "rules, before a review", "caller suspended", "own site suspended"])
+async def test_an_open_connection_is_reset_when_access_ends(change):
+    registry = MemoryRegistry()
+    async with (
+        scripted_relay() as relay,
+        running_endpoint(registry, relay.url) as a,
+        running_endpoint(registry, relay.url) as b,
+    ):
+        caller, service = Local(a, Side.CALLER, b), Local(b, Side.SERVICE, a)
+        allowed = {(a.who.twin_id, "db")}
+        service.switch.restrict(lambda *call: call in allowed)
+        service.send()
+        assert service.switch.programs() == [service]
+        if change.endswith("suspended"):
+            twin = (a if change == "caller suspended" else b).who.twin_id
+            await b.gate.exclusions.apply([Exclusion(twin, b"", "suspended")])
+        else:
+            allowed.clear()
+            (service.switch.review if change == "rules" else caller.send)()
+        assert [is_reset(frame) for frame in await until(lambda: service.frames)] == [True]
+        assert (service.switch.programs(), service.switch.counts["denied"]) == ([], 1)

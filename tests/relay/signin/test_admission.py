@@ -13,6 +13,7 @@ from relay.signin.admission import (
     TICKETS_MAX,
     Admission,
     AdmissionFileBad,
+    AdmissionRule,
     Admitted,
     hash_of,
     parse_twin,
@@ -150,3 +151,30 @@ def test_any_twin_id(text: str) -> None:
         assert 0 < parse_twin(text) < 2**32
     except ValueError as error:
         assert "is not a twin id" in str(error)
+
+
+@pytest.mark.parametrize("has_directory", [False, True])
+@pytest.mark.parametrize("why", ["suspended", "excluded"])
+def test_no_credential_helps_a_twin_that_is_shut_out(why, has_directory):
+    rule = AdmissionRule(Admission("ticket", frozenset({7, 8}), (hash_of("ticket"),)))
+    rule.has_directory = has_directory
+    setattr(rule, why, {7})
+    for twin, expected in ((7, False), (8, True)):
+        assert isinstance(rule.admit(twin, "ticket"), Admitted) == expected
+        assert rule.still(twin, Admitted()) == rule.takes_ticket(twin) == rule.has_place(twin) == expected
+    assert rule.is_shut_out(7, elsewhere=True) == (why == "excluded")
+
+
+@pytest.mark.parametrize("gives_ids", [False, True])
+def test_a_mailbox_depends_on_the_last_ticket(gives_ids):
+    rule = AdmissionRule(Admission("ticket", tickets=(hash_of("valid"),)), gives_ids=gives_ids)
+    rule.holders = {7: Admitted(hash_of("valid")), 8: Admitted(hash_of("revoked"))}
+    assert [rule.has_place(twin) for twin in (7, 8, 9)] == [True, False, gives_ids]
+
+
+@pytest.mark.parametrize("recovery", ["auto", "all", "off"])
+def test_who_may_take_a_free_id(recovery):
+    policy = Admission("list", frozenset({7, 8}), accounts=frozenset({(7, b"owner")}), id_recovery=recovery)
+    assert policy.vouches_for(7, [b"owner"])
+    assert [policy.vouches_for(twin, [b"other"]) for twin in (7, 8, 9)] == [False, recovery == "all", False]
+    assert [policy.reserves(twin) for twin in (8, 9)] == [True, recovery == "off"]

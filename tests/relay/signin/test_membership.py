@@ -5,6 +5,7 @@ import time
 import pytest
 from redis.asyncio import Redis
 
+from relay.routing_rules import Refusal
 from relay.signin import membership
 from relay.signin.admission import Admission, AdmissionRule
 from relay.signin.invitations import InvitationRecord, Invitations
@@ -65,3 +66,12 @@ async def test_changes_that_the_log_lacks_are_found(redis, monkeypatch):
     await redis.flushall()
     await other.sync()
     assert other.rule.holders == {}
+
+
+async def test_an_invitation_admits_no_suspended_twin_and_a_rejected_ticket_is_not_recorded(redis):
+    control = await process(redis)
+    control.rule.suspended = {1}
+    for twin, ticket in ((1, "ticket"), (2, "unknown"), (2, None)):
+        assert isinstance(await control.admit(twin, ticket), Refusal)
+    assert isinstance(await control.admit_newcomer("unknown"), Refusal)
+    assert not control.rule.holders
