@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from rmb_peer.endpoint.guests import Guests
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.names import STREAM_UID_PREFIX
@@ -62,7 +63,7 @@ async def gateway(store_of_worker):
         store, tasks = StreamStore(StoreAddress.of(redis)), []
         await store.save_sent(stream_id(Address(CALLER), "served"), Address(CALLER), "served", Saved())
         owner = SimpleNamespace(create_task=create_task)
-        gate = SimpleNamespace(exclusions=Exclusions(), guests=SimpleNamespace(why_not=lambda _: None))
+        gate = SimpleNamespace(exclusions=Exclusions(), guests=Guests())
         endpoint = SimpleNamespace(send=send, gate=gate, guests=None)
         streams = Streams(endpoint, store, None, recall, lambda _: None, owner, Journal())
         await streams.resume()
