@@ -67,7 +67,7 @@ LAYERS = {
         registry.api
         registry.network_writes
         network.setup
-        network.members network.founding network.monitor
+        network.members network.founding network.announcer network.monitor
         partners.changes
         network.changes network.status
         partners
