@@ -1,17 +1,32 @@
 """Announces the directory's changes to the connected sites that ask for it, so that they need not poll."""
 
 import asyncio
+from collections.abc import Coroutine
 from contextlib import suppress
 from dataclasses import dataclass, field
+from typing import Protocol
 
-from relay.connections.connection import Connection
 from relay.network.live import LOOK_S
 from relay.network.store import DirectoryStore
-from relay.registry.directory_routes import CHANNELS_MAX
 from rmb_peer.protocol.directory.announcements import encode_digest, read_follow
 from rmb_peer.protocol.directory.facts import COMMON
+from rmb_peer.protocol.groups import LIVE_SETS_MAX
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
+
+
+class Connection(Protocol):
+    """What announcements need of a site's WebSocket connection."""
+
+    @property
+    def ending(self) -> bool:
+        """Whether the connection is closing or closed."""
+
+    def help(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
+        """Run `work` until the connection ends."""
+
+    async def pong(self, payload: bytes) -> None:
+        """Send a pong."""
 
 
 @dataclass(slots=True)
@@ -40,7 +55,7 @@ class Announcer:
             task.add_done_callback(lambda _: self._followers.pop(connection))
         if channel == COMMON:
             follower.sent.clear()
-        if len(follower.sent) < CHANNELS_MAX:
+        if len(follower.sent) <= LIVE_SETS_MAX:  # the groups and the common channel
             follower.sent[channel] = None
             follower.is_due.set()
 
