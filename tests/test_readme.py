@@ -64,6 +64,7 @@ def test_ci_runs_the_command_of_the_readme_last() -> None:
     for tool in ("ruff check .", "ruff format --check .", "mypy"):
         assert f"\n{tool}\n" in script
     assert "python .ci/lowest.py >" in script
+    assert script.count(" -e '.[") == script.count('-c "$venv/shipped.txt"')
     assert (ROOT / ".ci/run").stat().st_mode & 0o111
 
 
