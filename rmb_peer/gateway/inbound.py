@@ -46,6 +46,7 @@ from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.keys import CREDIT_PREFIX, LIST_ENTRIES_MAX, command_list
 from rmb_peer.queues.large_json import encoded, with_dat
 from rmb_peer.queues.messages import incoming_request, incoming_response
+from rmb_peer.queues.overdue_search import LIST_SPARE_S
 from rmb_peer.queues.plain_json import with_json
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger
@@ -64,6 +65,7 @@ The destination does not record the request as seen, so a retransmitted copy may
 """
 
 _STREAM_AWAITED_S = 60
+_IN_LIST = (DeliveryResult.DELIVERED, DeliveryResult.REPEATED)  # a push is repeated if its reply was lost
 
 _PLAIN_AFTER_PARTS = 502, "the service's gateway has lost the state of the stream"
 
@@ -116,6 +118,8 @@ class Inbound:
         """Returns whether a request's caller has cancelled it already; it is then dropped."""
         self.takes_frame: Callable[[Arrival], bool] = lambda _: False
         """Handles a response if it is a frame of a connection, and returns whether it was."""
+        self.on_queued: Callable[[str, int], None] = lambda _command, _ends_s: None
+        """Gets the command and the expiry of each request that was pushed."""
         self.streams = streams
         self._names = names
         self._endpoint = endpoint
@@ -272,8 +276,9 @@ class Inbound:
             source_name=self._name_of(arrival),
             traceparent=traceparent_of(envelope.traceparent),
             credit_list=credit_list,
+            received_s=_received_s(arrival),
         )
-        return Delivery(command_list(command), value, marks, arrival.ttl_s, None, arrival.source.twin)
+        return Delivery(command_list(command), value, marks, arrival.ttl_s + LIST_SPARE_S, None, arrival.source.twin)
 
     def _for_client(self, arrival: Arrival, waiting: PendingRequest | DamagedRecord | None) -> Delivery | None:
         envelope = arrival.envelope
@@ -324,6 +329,9 @@ class Inbound:
         return None if self._names is None else self._names.peek_name(arrival.source.twin)
 
     def _delivered(self, arrival: Arrival, delivery: Delivery, result: DeliveryResult) -> None:
+        if arrival.kind == "request" and result in _IN_LIST:
+            life_s = min(arrival.ttl_s, arrival.envelope.expiration)
+            self.on_queued(arrival.envelope.request.command, _received_s(arrival) + life_s)
         if result is not DeliveryResult.DELIVERED:
             self._not_delivered(arrival, delivery, result)
             return
@@ -373,6 +381,10 @@ class Inbound:
     def _drop(self, text: str, arrival: Arrival) -> None:
         self._endpoint.counts[text] += 1
         event(_LOG, logging.DEBUG, text, uid=arrival.envelope.uid, source=str(arrival.source))
+
+
+def _received_s(arrival: Arrival) -> int:
+    return arrival.envelope.timestamp + arrival.envelope.expiration - arrival.ttl_s
 
 
 def _accepts_response(waiting: PendingRequest, twin: int) -> bool:

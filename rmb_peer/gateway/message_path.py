@@ -22,6 +22,7 @@ from rmb_peer.gateway.site_store import SiteStore
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND, CANCELLED, CANCELLED_TEXT
 from rmb_peer.queues.cancel_search import CancelSearch
 from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.overdue_search import OverdueSearch
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.streaming.store import StreamStore
@@ -79,6 +80,10 @@ class MessagePath:
         self.inbound = Inbound(
             endpoint, queues, pending, writer, tasks, journal, known, letters, names, streams=streams
         )
+        if not config.keep_overdue:
+            overdue = OverdueSearch(queues.store, queues.service_lists.removed, journal)
+            self.inbound.on_queued = overdue.expect
+            tasks.create_task(overdue.run())
         self.connections = Switch(endpoint)
         self.inbound.takes_frame = self.connections.takes
         self.cancel_command = CancelCommand(

@@ -16,9 +16,10 @@ from rmb_peer.queues.journal_chunks import Event
 
 Verdict = Literal["answered", "delivered", "failed", "under way", "unknown"]
 
-_BAD = {"refused", "not-sent", "answered-error", "expired", "unshared", "not-queued", "service-failed", "cancelled"}
+_FAILED = {"answered-error", "expired", "unshared", "not-sent", "cancelled", "overdue"}
+_BAD = {"refused", "not-queued", "service-failed", *_FAILED}
 _GOOD = {"answered", "delivered", "finished"}
-_ENDINGS = {"answered", "finished", "answered-error", "expired", "unshared", "not-sent", "cancelled"}
+_ENDINGS = {"answered", "finished", *_FAILED}
 
 
 @dataclass(frozen=True, slots=True)

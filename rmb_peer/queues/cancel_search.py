@@ -1,12 +1,14 @@
 """The Redis side of received cancellations: marks requests as cancelled, and removes them wherever they are.
 
 Redis lists have no index, so a search reads every entry. It does so in short steps with pauses, one step at a time for
-the whole gateway. Requests that are not cancelled therefore need no bookkeeping.
+all cancellations. Requests that are not cancelled therefore need no bookkeeping.
 """
 
 import asyncio
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
+from typing import Generic, TypeVar
 
 from rmb_peer.protocol.cancellation import RemoteOutcome
 from rmb_peer.queues import keys
@@ -16,6 +18,7 @@ from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.queues.service_lists import SCAN_COUNT
 from rmb_peer.store.address import Command
+from rmb_peer.store.full import DESPITE_FULL
 from rmb_peer.store.script import Script
 
 STEP_ENTRIES, STEP_BYTES = 250, 1024 * 1024
@@ -31,17 +34,82 @@ Found = Callable[[str, RemoteOutcome], None]
 """A callback that gets the mark of each removed request, and whether it was waiting or running."""
 
 
-class CancelSearch:
+F = TypeVar("F")
+
+
+def search_script(name: str, key: str) -> Script:
+    """Return the search for the requests that the Lua file `name` selects with the help of `key`."""
+    source = DESPITE_FULL + script_source(name) + script_source("list_search.lua")
+    return Script(source, (key, keys.LATER), (STEP_ENTRIES, STEP_BYTES))
+
+
+class ListSearch(ABC, Generic[F]):
+    """A paced search of the places where requests wait or run. `found` is passed on to each step."""
+
+    def __init__(self, store: RetryingStore) -> None:
+        self._store = store
+        self._turn = asyncio.Lock()
+
+    @abstractmethod
+    async def _step(self, at: int, place: tuple[str, ...], found: F) -> int:
+        """Run the script once from the index `at`, and return the next index."""
+
+    async def remove(self, command: str | None, found: F, wanted: Callable[[], bool]) -> None:
+        """Remove the selected requests of a command, for as long as `wanted` returns true.
+
+        The places are searched in the order in which a request moves through them, so one that moves is still found.
+        Without a command, no service's list is searched.
+        """
+        await self._search_leases(command, found, wanted)
+        await self._search(("later",), found, wanted)
+        if command is not None:
+            await self._search(("list", keys.command_list(command)), found, wanted)
+            await self._search_leases(command, found, wanted)
+
+    async def remove_everywhere(self, found: F) -> None:
+        """Remove the selected requests of all commands."""
+        await self.remove(None, found, lambda: True)
+        cursor: bytes | int = 0
+        while True:
+            cursor, names = await self._store.call(
+                ("SCAN", cursor, "MATCH", keys.COMMAND_PREFIX + "*", "COUNT", SCAN_COUNT, "TYPE", "list")
+            )
+            for name in (raw.decode(errors="replace") for raw in names):
+                if not name.startswith(keys.SYSTEM_PREFIX):
+                    await self._search(("list", name), found, lambda: True)
+            if int(cursor) == 0:
+                break
+        await self._search_leases(None, found, lambda: True)
+
+    async def _search_leases(self, command: str | None, found: F, wanted: Callable[[], bool]) -> None:
+        if not wanted():
+            return
+        async with self._turn:
+            began_s = time.monotonic()
+            members = await self._store.call(("SRANDMEMBER", keys.LEASES, LEASES_MAX))
+            leases = (parse_lease(member.decode(errors="replace")) for member in members)
+            names = [lease.list_name for lease in leases if lease is not None and command in (None, lease.command)]
+            await pause_after(began_s)
+        for first in range(0, len(names), STEP_ENTRIES):
+            await self._search(("leases", *names[first : first + STEP_ENTRIES]), found, wanted)
+
+    async def _search(self, place: tuple[str, ...], found: F, wanted: Callable[[], bool]) -> None:
+        at = 0
+        while at >= 0 and wanted():
+            async with self._turn:
+                began_s = time.monotonic()
+                at = await self._step(at, place, found)
+                await pause_after(began_s)
+
+
+class CancelSearch(ListSearch[Found]):
     """The reader and writer of `keys.CANCELLED`, whose members are called marks."""
 
     def __init__(self, store: RetryingStore, refund: Callable[[str, int, int], None]) -> None:
         """Create the search. `refund` gets the list, sender and size of each entry removed from a service's list."""
-        self._store = store
+        super().__init__(store)
         self._refund = refund
-        self._script = Script(
-            script_source("cancel_search.lua"), (keys.CANCELLED, keys.LATER), (STEP_ENTRIES, STEP_BYTES)
-        )
-        self._turn = asyncio.Lock()
+        self._script = search_script("cancel_search.lua", keys.CANCELLED)
 
     async def marks(self) -> list[tuple[str, float]]:
         """Return the stored marks with their expiry in Unix seconds, earliest first."""
@@ -59,57 +127,14 @@ class CancelSearch:
         names = (keys.SEEN_PREFIX + key for key in deduplication_keys)
         return bool(await self._store.call(("EXISTS", keys.PROBE, *names)))
 
-    async def remove(self, command: str | None, found: Found, wanted: Callable[[], bool]) -> None:
-        """Remove the marked requests of a command, for as long as `wanted` returns true.
-
-        The places are searched in the order in which a request moves through them, so one that moves is still found.
-        Without a command, no service's list is searched.
-        """
-        await self._search_leases(command, found, wanted)
-        await self._search(("later",), found, wanted)
-        if command is not None:
-            await self._search(("list", keys.command_list(command)), found, wanted)
-            await self._search_leases(command, found, wanted)
-
-    async def remove_everywhere(self, found: Found) -> None:
-        """Remove the marked requests of all commands."""
-        await self.remove(None, found, lambda: True)
-        cursor: bytes | int = 0
-        while True:
-            cursor, names = await self._store.call(
-                ("SCAN", cursor, "MATCH", keys.COMMAND_PREFIX + "*", "COUNT", SCAN_COUNT, "TYPE", "list")
-            )
-            for name in (raw.decode(errors="replace") for raw in names):
-                if not name.startswith(keys.SYSTEM_PREFIX):
-                    await self._search(("list", name), found, lambda: True)
-            if int(cursor) == 0:
-                break
-        await self._search_leases(None, found, lambda: True)
-
-    async def _search_leases(self, command: str | None, found: Found, wanted: Callable[[], bool]) -> None:
-        if not wanted():
-            return
-        async with self._turn:
-            began_s = time.monotonic()
-            members = await self._store.call(("SRANDMEMBER", keys.LEASES, LEASES_MAX))
-            leases = (parse_lease(member.decode(errors="replace")) for member in members)
-            names = [lease.list_name for lease in leases if lease is not None and command in (None, lease.command)]
-            await pause_after(began_s)
-        for first in range(0, len(names), STEP_ENTRIES):
-            await self._search(("leases", *names[first : first + STEP_ENTRIES]), found, wanted)
-
-    async def _search(self, place: tuple[str, ...], found: Found, wanted: Callable[[], bool]) -> None:
-        at = 0
-        while at >= 0 and wanted():
-            async with self._turn:
-                began_s = time.monotonic()
-                at, *removed = await self._store.run(self._script, (at, *place))
-                for raw_mark, size_bytes in zip(removed[::2], removed[1::2], strict=True):
-                    mark = raw_mark.decode(errors="replace")
-                    if place[0] == "list":
-                        self._refund(place[1], twin_of(mark), size_bytes)
-                    found(mark, "stopped" if place[0] == "leases" else "removed")
-                await pause_after(began_s)
+    async def _step(self, at: int, place: tuple[str, ...], found: Found) -> int:
+        at, *removed = await self._store.run(self._script, (at, *place))
+        for raw_mark, size_bytes in zip(removed[::2], removed[1::2], strict=True):
+            mark = raw_mark.decode(errors="replace")
+            if place[0] == "list":
+                self._refund(place[1], twin_of(mark), size_bytes)
+            found(mark, "stopped" if place[0] == "leases" else "removed")
+        return at
 
 
 def mark_of(source: str, uid: str) -> str:

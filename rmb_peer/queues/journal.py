@@ -32,6 +32,7 @@ CODES = {
     "received": "received and verified",
     "queued": "pushed to the service's list",
     "repeated": "dropped as a duplicate",
+    "overdue": "removed from the service's list, because it expired there",
     "service-failed": "a worker left it unfinished",
     "streaming": "its response is being streamed",
     "reply-taken": "the service's response was dequeued",

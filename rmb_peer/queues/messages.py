@@ -170,6 +170,7 @@ def incoming_request(
     one_way: bool = False,
     key: str | None = None,
     credit_list: str | None = None,
+    received_s: int | None = None,
 ) -> bytes:
     """Serialise a received request as the JSON that a service pops (spec rmb 5.3).
 
@@ -177,6 +178,7 @@ def incoming_request(
     (evidence of the caller's signature), `src_name` (the caller's site name) and the trace context.
     A small JSON payload is repeated in `json`. `one_way` and `key` are those of a durable message.
     `credit_list` is given if the caller accepts a response in parts.
+    `received_s` is the local time. It is written if the sender's clock is ahead, since the lifetime counts from it.
     """
     fields: dict[str, Any] = {
         "ver": API_VERSION,
@@ -191,6 +193,8 @@ def incoming_request(
         "now": timestamp_s,
         "sealed": sealed,
     }
+    if received_s is not None and received_s < timestamp_s:
+        fields["received"] = received_s  # `overdue_search.lua` relies on the order of the fields up to here
     if source_name is not None:
         fields["src_name"] = source_name
     if one_way:

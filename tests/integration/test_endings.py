@@ -88,6 +88,15 @@ async def test_a_deadline_that_passed_while_no_gateway_ran(net: Network) -> None
 
 
 @pytest.mark.slow
+async def test_an_expired_request_is_gone_when_its_caller_has_the_timeout(net: Network) -> None:
+    a, b = net.sites
+    for life_s in (600, 3, 600):
+        await a.push(b.twin, cmd="test.stopped", exp=life_s, now=0)
+    assert (await a.pop())["err"]["code"] == 504
+    assert await b.redis.llen("msgbus.test.stopped") == 2
+
+
+@pytest.mark.slow
 async def test_a_second_gateway_on_one_redis_is_refused(net: Network) -> None:
     """It ends with code 1 and says why; the first one goes on; after a kill a successor starts at once."""
     a, _ = net.sites
