@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Coroutine
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -63,11 +62,14 @@ class Announcer:
         """Look for changes while any site follows them, until cancelled."""
         while True:
             await asyncio.sleep(LOOK_S)
-            with suppress(RegistryUnavailable):  # the registry logs the outage
-                if (digests := await self._store.digests() if self._followers else {}) != self._digests:
-                    self._digests = digests
-                    for follower in self._followers.values():
-                        follower.is_due.set()
+            try:
+                digests = await self._store.digests() if self._followers else {}
+            except RegistryUnavailable:  # the registry logs the outage
+                digests = {COMMON: 0}  # agrees with no site's copy, so the sites ask their relays
+            if digests != self._digests:
+                self._digests = digests
+                for follower in self._followers.values():
+                    follower.is_due.set()
 
     async def _announce(self, connection: Connection, follower: _Follower) -> None:
         while True:

@@ -5,7 +5,9 @@ from dataclasses import replace
 import pytest
 
 from relay.network.announcer import Announcer
+from relay.network.store import DirectoryStore
 from rmb_peer.endpoint import directory_watch
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.network.feed import NetworkFeed
 from tests.integration.test_following_relays import network, short_times  # noqa: F401
 from tests.support.waiting import until
@@ -62,6 +64,18 @@ async def test_a_change_is_announced_by_a_relay_that_did_not_make_it(net):
     for action in ("add", "remove"):
         await change(net.primary, action, "admins")
         await may_call(pump, action == "add")
+
+
+async def test_a_relay_that_cannot_read_its_digests_makes_its_sites_poll(net, polling, monkeypatch):
+    async def unavailable(_store):
+        raise RegistryUnavailable("Redis is down")
+
+    pump = await net.site("pump", metered=True, allow=("@admins:*",))
+    await change(net.primary, "add", "admins")
+    await may_call(pump, True)
+    await until(lambda: polling[-1:] == [False])
+    monkeypatch.setattr(DirectoryStore, "digests", unavailable)
+    await until(lambda: polling[-1])
 
 
 async def test_a_relay_that_announces_nothing_is_polled_and_reported(net, monkeypatch):
