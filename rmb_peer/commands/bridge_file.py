@@ -76,6 +76,8 @@ class BridgeFile:
                 return with_service_data(values, self._path, DATA_DEFAULT, BRIDGE)
         except OSError as error:
             raise BadSetting(f"cannot read {self._path}: {error.strerror}") from None
+        except BadRequest as error:
+            raise BadSetting(str(error)) from None
         except ValueError as error:
             raise BadSetting(f"{self._path} {error}") from None
 

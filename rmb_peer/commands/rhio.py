@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_USAGE, complain, make_parser
 from rmb_peer.runtime.command import exit_quickly, run_command, start_quickly
-from rmb_peer.runtime.directory_owner import running_as_owner
+from rmb_peer.runtime.directory_owner import check_chosen_data, running_as_owner
 from rmb_peer.runtime.init_process import leave_process_1
 from rmb_peer.runtime.setting_values import variable
 from rmb_peer.runtime.settings import path_type
@@ -119,7 +119,13 @@ def _run(arguments: argparse.Namespace) -> int:
         from rmb_peer.bridges.runner import run
         from rmb_peer.bridges.settings import DATA_FILES
 
-        with running_as_owner(settings().data, DATA_FILES):
+        data = settings().data
+        try:
+            if file is not None and "data" in merged:
+                check_chosen_data(file, data)
+        except ValueError as error:
+            raise BadSetting(f"{file} {error}") from None
+        with running_as_owner(data, DATA_FILES):
             run(settings, identity, file, health_is_liveness=True)
     except (BadSetting, BadRequest) as error:
         complain(PROG, str(error))

@@ -15,6 +15,7 @@ import orjson
 from rmb_peer.px.storage.data_directory import find_data_directory
 from rmb_peer.runtime.address import parse_address
 from rmb_peer.runtime.config_tables import ConfigTable
+from rmb_peer.runtime.directory_owner import check_chosen_data
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
 FILE_BYTES_MAX = 1 << 20
@@ -260,6 +261,10 @@ def read_settings(path: Path) -> Settings:
     data, data_warning = path.parent / f"{name}.data", ""
     if "data" in log:
         data, data_warning = find_data_directory(log.written_path("data"), path.parent, name)
+    try:
+        check_chosen_data(path, data)
+    except ValueError as error:
+        raise SettingsError(f"{path} {error}") from None
     settings = Settings(
         file=path,
         name=name,

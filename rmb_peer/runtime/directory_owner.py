@@ -70,6 +70,22 @@ def owner_of(path: Path) -> Owner | None:
         return _owner(place.status)
 
 
+def check_chosen_data(settings: Path, data: Path) -> None:
+    """Keep a user's settings file from choosing a directory in which root would work with its own rights.
+
+    Raises:
+        ValueError: it does; the message follows the file's name.
+    """
+    if not _is_root():
+        return
+    author = owner_of(settings) or _owner(settings.stat())
+    if author is not None and owner_of(data) is None:
+        raise ValueError(
+            f"can be changed by the user {author.name}, but names root's directory {str(data)!r} for its data. Give "
+            f"both to the same user, or set {STAY_ROOT}=1 if you trust that user with root's rights"
+        )
+
+
 @contextmanager
 def as_owner(directory: Path, writes: Iterable[str] = ()) -> Iterator[Owner | None]:
     """Run a block with the rights of `owner_of(directory)`, and yield that user.

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.runtime.directory_owner import check_chosen_data
 from rmb_peer.runtime.installed_units import GATEWAY, service_data
 from rmb_peer.runtime.ownership import foreign_control
 from rmb_peer.runtime.setting_values import file_path, plain, variable
@@ -97,11 +98,20 @@ def with_service_data(settings: dict[str, Any], file: Path, default: Path, purpo
     """Return the settings read from `file`, with the data directory of the systemd service that runs with it, if any.
 
     `default` is the program's default data directory, and `purpose` the description of its unit.
+
+    Raises:
+        BadRequest: root may not use the directory that the file names.
     """
-    if (data := _relative_path("data", settings.get("data", str(default)))) is None:
-        return settings
-    found = service_data(purpose, file, data)
-    return settings if found == data else settings | {"data": str(found)}
+    data = _relative_path("data", settings.get("data", str(default)))
+    if data is not None and (found := service_data(purpose, file, data)) != data:
+        settings = settings | {"data": str(found)}
+    for name, value in settings.items():
+        if name.strip().lower() == "data" and isinstance(value, str) and "\0" not in value:
+            try:
+                check_chosen_data(file, file_path(value))
+            except ValueError as error:
+                raise BadRequest(f"the configuration {file} {error}") from None
+    return settings
 
 
 def with_resolved_paths(settings: Mapping[str, Any], file: Path) -> dict[str, Any]:

@@ -190,6 +190,29 @@ def write_settings(home: Path, nats: str = "") -> None:
 
 
 @needs_root
+@pytest.mark.parametrize(
+    ("line", "name"),
+    [
+        ("rmb-peer backup own/b --config", "gateway.toml"),
+        ("rmb-peer --mnemonic-file own/key --config", "gateway.toml"),
+        ("rmb-relay --config", "relay.toml"),
+        ("rmb-peer bridge --config", "bridge.toml"),
+        ("rhio -c", "rhio.yaml"),
+        ("px --until-eof", "px/a.json"),
+    ],
+)
+async def test_a_users_settings_cannot_choose_a_directory_of_root(home, line, name):
+    write_settings(home, f"nats://127.0.0.1:{CLOSED}")
+    Path("own/gateway.toml").write_text(f'redis = "embedded:socket"\ndata = "{home}/a"')
+    Path("own/relay.toml").write_text(f'domain = "localhost"\nlisten = "127.0.0.1:0"\ndata = "{home}/a"')
+    file = Path("own", name)
+    file.write_text(file.read_text().replace(str(home), str(home.with_name("victim"))))
+    os.chown(file, USER, USER)
+    code, text = await run(f"{line} {file}", "RMB_STAY_ROOT")
+    assert code and "names root's directory" in text
+
+
+@needs_root
 @pytest.mark.parametrize("program", STEPS)
 async def test_root_has_the_owners_rights_in_the_data_and_its_own_for_named_files(home, nats, program):
     if program in ("px", "bridges"):
