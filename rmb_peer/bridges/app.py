@@ -36,6 +36,7 @@ from rmb_peer.protocol.errors import BadRequest, LocalError, OtherError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.reloads import reload_problems
 from rmb_peer.runtime.service_manager import report_running, waiting_for_registry
 from rmb_peer.runtime.setting_values import listen_address
 from rmb_peer.runtime.tasks import Stopped, end_tasks, in_own_task, until_stopped
@@ -62,6 +63,7 @@ class Bridge:
 
     Attributes:
         settings: the current settings.
+        reload_failure: why the last changed settings were rejected, if they were.
         author: this bridge's public key, which subscribers name in their subscriptions.
     """
 
@@ -74,7 +76,7 @@ class Bridge:
         Raises:
             BadSetting: a subscription names this bridge's own key, or `standby` has no server for its lease.
         """
-        self.settings = settings
+        self.settings, self.reload_failure = settings, ""
         self._identity = identity
         self._health_is_liveness = health_is_liveness
         self._key = author_key(identity)
@@ -127,7 +129,7 @@ class Bridge:
         check_settings(settings, self.author)
         if settings.without_entries() != self.settings.without_entries():
             event(_LOG, logging.WARNING, "only entries, rules and logins are reloaded: restart for the other changes")
-        self.settings = self.settings.with_entries_of(settings)
+        self.settings, self.reload_failure = self.settings.with_entries_of(settings), ""
         self._groups.use(settings.rules.groups)
         self._rules_digest = rules_digest(self.settings.canonical_access())
         self._admission.closed.update(settings.rules)
@@ -361,6 +363,7 @@ class Bridge:
         path_to = self._carrier.paths.in_use if self._carrier and self._carrier.paths else None
         streams = {"published": [], "subscribed": []} if self._streams is None else self._streams.status(clock())
         doubts = self._groups.problems() + self._admission.guest_problems() + self._admission.closed.problems()
+        doubts += reload_problems(self.reload_failure)
         return {
             "time_s": clock(),
             "pid": os.getpid(),

@@ -103,6 +103,7 @@ class RunningBridge(WatchedBridge):
             self._bridge.reload(self._read())
         except BadSetting as error:
             event(_LOG, logging.ERROR, "rejected the changed settings; the old ones stay in use", reason=str(error))
+            self._bridge.reload_failure = str(error)
         else:
             event(_LOG, logging.INFO, "settings read again")
 

@@ -5,6 +5,9 @@ from typing import Any
 
 from rmb_peer.gateway.access import EVERYBODY, EVERYTHING, Access, Listed, matches
 
+UNSTATED = "`allow` names no own site, so all may call every command unless Redis remembers that the gateway was closed"
+OWN_SITES_ADVICE = 'state it in the settings: own-sites = "deny" closes the gateway to own sites, and "allow" opens it'
+
 LISTED_MAX = 6
 """Number of rules, sites or commands that the line lists before it only counts."""
 
@@ -15,6 +18,8 @@ def exposure(access: Access) -> dict[str, Any]:
     parts = [*(_clauses(own, "may call", "every own site") or ["own sites may call nothing"])]
     parts += _clauses(partners, "may call", "")
     parts += _clauses(denied, "is denied", "every site")
+    if EVERYTHING in _for_everybody(denied):
+        parts = ["no other site may call anything"]
     return {"text": "; ".join(parts), "open": _for_everybody(own), "denied": _for_everybody(denied)}
 
 

@@ -12,7 +12,7 @@ from rmb_peer.endpoint.closed_commands import ClosedCommands
 from rmb_peer.endpoint.gate import Gate
 from rmb_peer.gateway.access import EVERYTHING, Access, site_label, topic_lists, topic_twins, twin_ids
 from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.gateway.exposure import exposure
+from rmb_peer.gateway.exposure import OWN_SITES_ADVICE, UNSTATED, exposure
 from rmb_peer.gateway.message_path import MessagePath
 from rmb_peer.gateway.name_refresher import NameRefresher
 from rmb_peer.gossip.closed_topics import ClosedTopics
@@ -22,7 +22,7 @@ from rmb_peer.registry.live_groups import LiveGroups
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
-from rmb_peer.runtime.reloads import Reloads
+from rmb_peer.runtime.reloads import Reloads, reload_problems
 from rmb_peer.store.handover import rules_digest
 
 JOINING_S = 15.0
@@ -36,7 +36,6 @@ PEERS_PER_GROUP = 8
 
 _WAITING_MAX, _WAIT_AGAIN_S = 16_384, 600.0
 _HELD = "No `allow` rule names an own site any more, so the gateway stays closed to own sites"
-_ADVICE = 'state it in the settings: own-sites = "deny" keeps this, and "allow" opens every command to own sites'
 _LOG = get_logger("gateway")
 
 
@@ -101,6 +100,8 @@ class LiveRules:
         """Apply what `remember` has stored in an earlier run, or at another gateway. Call it before `enforce_at`."""
         self._closed.recall(stored)
         self._warn_if_opened(stored)
+        if self._reloads.config.stays_closed and not self._closed.text:  # Redis may be new, or written by 0.4.0
+            event(_LOG, logging.WARNING, UNSTATED, advice=OWN_SITES_ADVICE)
 
     async def remember(self, store: Callable[[str], Awaitable[None]]) -> None:
         """Store whether the gateway is closed to own sites, now and after each reload, until cancelled."""
@@ -122,10 +123,10 @@ class LiveRules:
         self._apply_access(self._reloads.config)
 
     def problems(self) -> list[tuple[str, str]]:
-        """Return a text and advice for each doubtful group or partner in the settings, and for partners' calls."""
+        """Return a text and advice for each setting that does not work as it suggests, and for partners' calls."""
         rejected = [] if self._enforced_at is None else self._enforced_at[0].problems()
-        held = [(_HELD, _ADVICE)] if self._closed.held else []
-        return held + self.groups.problems() + rejected + ([] if self.topics is None else self.topics.problems())
+        own = reload_problems(self._reloads.failure) + ([(_HELD, OWN_SITES_ADVICE)] if self._closed.held else [])
+        return own + self.groups.problems() + rejected + ([] if self.topics is None else self.topics.problems())
 
     def permits(self, twin: int, command: str) -> bool:
         """Return whether the current rules let a twin call a command."""
@@ -194,7 +195,7 @@ class LiveRules:
         self._warn_if_opened(closed_before)
         self._applied.set()
         if self._closed.held:
-            event(_LOG, logging.WARNING, "the gateway stays closed", reason=_HELD, advice=_ADVICE)
+            event(_LOG, logging.WARNING, "the gateway stays closed", reason=_HELD, advice=OWN_SITES_ADVICE)
         access = access.with_own_sites("deny" if self._closed.held else config.own_sites)
         access = access.with_topics(config.topic_members, groups)
         self.access = access.resolved_by(self.id_of, holders_of=self._holders_of)

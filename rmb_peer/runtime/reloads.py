@@ -21,6 +21,12 @@ Config = TypeVar("Config")
 Apply = Callable[[Any], None]
 
 
+def reload_problems(failure: str) -> list[tuple[str, str]]:
+    """Return a text and advice for a status, if the last reload has failed for the reason `failure`."""
+    text = f"The changed settings were rejected, so the old rules still apply: {failure}"
+    return [(text, "correct the file, and reload it")] if failure else []
+
+
 class NeedsRestart(Exception):
     """Raised by a callback that applies a changed setting, if the new value can only take effect after a restart."""
 
@@ -45,11 +51,13 @@ class Reloads(Generic[Config]):
 
     Attributes:
         config: the effective configuration: the initial one plus all changes applied since.
+        failure: why the last reload was rejected, as a whole or in part; empty if it was not.
     """
 
     def __init__(self, config: Config, log_name: str = "relay") -> None:
         """Start from the initial configuration, a frozen dataclass. Changes are logged to the logger `log_name`."""
         self.config = config
+        self.failure = ""
         self._log = get_logger(log_name)
         self._appliers: dict[str, Apply] = {}
         self._groups: list[tuple[frozenset[str], Callable[[Config], None]]] = []
@@ -96,6 +104,7 @@ class Reloads(Generic[Config]):
             new = read()
         except LocalError as error:
             event(self._log, logging.ERROR, "configuration not reloaded, the old one stays", reason=str(error))
+            self.failure = str(error)
             return None
         done = ReloadResult()
         known = self._appliers.keys() | {name for names, _ in self._groups for name in names}
@@ -112,6 +121,7 @@ class Reloads(Generic[Config]):
             self._try(name, again, done)
         for name, reason in done.refused.items():
             event(self._log, logging.ERROR, "setting cannot be used, the old one stays", setting=name, reason=reason)
+        self.failure = "; ".join(f"{name}: {reason}" for name, reason in done.refused.items())
         if done.restart:
             event(self._log, logging.WARNING, "settings changed that need a restart", settings=done.restart)
         event(self._log, logging.INFO, "configuration reloaded", settings=done.applied)

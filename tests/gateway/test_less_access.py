@@ -9,10 +9,11 @@ import pytest
 from rmb_peer.bridges.admission import Admission
 from rmb_peer.bridges.positions import FilePositions
 from rmb_peer.commands.bridge_file import BridgeFile
+from rmb_peer.commands.diagnostics.access import examine_rules
 from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.outsiders import Outsiders
-from rmb_peer.gateway.exposure import exposure, restricting_rule
+from rmb_peer.gateway.exposure import UNSTATED, exposure, restricting_rule
 from rmb_peer.gateway.live_rules import LiveRules
 from rmb_peer.inspection.health import DENY_RULES, gateway_problems
 from rmb_peer.protocol.directory.facts import Membership
@@ -117,8 +118,19 @@ async def test_a_closed_gateway_opens_only_if_the_settings_say_so(apply, setting
 
 
 @pytest.mark.parametrize("allow", [[], ["*@acme:status"]])
-async def test_a_gateway_that_was_never_closed_stays_open(allow):
+async def test_a_gateway_that_was_never_closed_stays_open_and_warns(allow, caplog):
     assert (7, "payroll") in await Gateway().start(allow=allow)
+    assert UNSTATED in caplog.text
+    assert [one.text for one in examine_rules(config(allow=allow))] == [UNSTATED]
+
+
+async def test_a_rejected_reload_is_a_problem_until_one_succeeds():
+    await (gateway := Gateway()).start(allow=["7,8:*"])
+    gateway.reloads.reload(lambda: config(allow=["7,:*"]))
+    ((text, _),) = gateway.rules.problems()
+    assert "the old rules still apply" in text and "'7,:*'" in text
+    await gateway.reload(allow=["7:*"])
+    assert not gateway.rules.problems()
 
 
 def test_own_sites_has_two_values():
@@ -172,6 +184,7 @@ async def test_a_denied_group_that_never_existed_is_an_error_but_an_emptied_one_
         ({"allow": ["*@acme:pg"]}, "every own site may call every command; *@acme may call pg", True),
         ({"allow": ["@ops,7:*", "*:up"]}, "every own site may call up; 7, @ops may call every command", False),
         ({"allow": ["*:p*"], "deny": ["7,8:*"]}, "every own site may call p*; 7, 8 are denied every command", True),
+        ({"deny": ["*:*"]}, "no other site may call anything", False),
         ({"deny": ["*:pg"]}, "every own site may call every command; every site is denied pg", False),
     ],
 )
