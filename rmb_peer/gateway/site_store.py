@@ -17,10 +17,10 @@ from rmb_peer.gateway.status import StatusCollector
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.queues.connection import connect
 from rmb_peer.queues.instance_guard import TIMEOUT_S, AnotherGateway, InstanceGuard, describe, gateway_client_name
-from rmb_peer.queues.janitor import Janitor
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.keys import FORMAT
 from rmb_peer.queues.lease_events import LeaseEvent, listen
+from rmb_peer.queues.lease_upkeep import GatewayJanitor, await_workers, let_workers_finish
 from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.runtime.logs import event, get_logger
@@ -95,7 +95,7 @@ class SiteStore:
         redis = self.open()
         unsubscribe = listen(note)
         try:
-            await Janitor(redis).run()
+            await GatewayJanitor(redis).run()
         finally:
             unsubscribe()
             await redis.aclose()
@@ -151,6 +151,7 @@ async def open_store(config: GatewayConfig, stop: asyncio.Event, fence: Fence | 
         async def check() -> None:
             await guard.wait_until_gone(TIMEOUT_S if fence is None else 0.0)
             await check_format(redis, FORMAT, "Redis")
+            await await_workers(redis, is_embedded=is_embedded(config.redis))
 
         async def prepare() -> None:
             try:
@@ -162,6 +163,8 @@ async def open_store(config: GatewayConfig, stop: asyncio.Event, fence: Fence | 
         try:
             await unless_stopped(prepare(), stop)
             yield SiteStore(url, queues, guard, fence)
+            if is_embedded(config.redis):
+                await let_workers_finish(redis)
         finally:
             await queues.close()
 

@@ -10,6 +10,7 @@ import logging
 import re
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from time import monotonic
 from typing import Any, cast
 
 from redis.asyncio import Redis
@@ -21,7 +22,7 @@ from rmb_peer.queues.lease_settings import LEASE_S_MAX, RETRIES_DEFAULT
 from rmb_peer.queues.leases import GiveUp, LeaseList, TryAgain
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.store.full import call_despite_full
+from rmb_peer.store.full import DESPITE_FULL, call_despite_full
 from rmb_peer.store.library import AWAY
 
 PERIOD_S = 5.0
@@ -63,6 +64,12 @@ SWEEP_S_MAX = 60.0
 The next pass continues where this one stopped.
 """
 
+RECONNECT_S = 20
+"""Seconds that workers get after a Redis outage, to reconnect and send a heartbeat: twice the usual interval."""
+
+OUTAGE_S_MIN = 3.0
+"""Seconds by which a janitor's pass must be late for the delay to count as a Redis outage."""
+
 _NO_SUCH_KEY = -2
 _MEMBER = re.compile(rb"(\d+):(\d+):")
 _LOG = get_logger("leases")
@@ -100,18 +107,19 @@ class Janitor:
         self._reclaim = redis.register_script(script_source("reclaim.lua"))
         self._forget = redis.register_script(script_source("forget.lua"))
         self._cursor = 0
+        self._due_s: float | None = None  # when `run` should next reach Redis
 
     async def run(self) -> None:
         """Every `period_s` seconds, recover the requests held by dead workers and requeue those due for a retry.
 
         Runs until cancelled, continuing after Redis errors.
         """
-        failed = False
+        failed, self._due_s = False, monotonic()
         while True:
             try:
                 async with asyncio.timeout(SWEEP_S_MAX):
                     await self.sweep()
-                failed = False
+                failed, self._due_s = False, monotonic() + self._period_s
             except AWAY as error:
                 if not failed:
                     event(_LOG, logging.WARNING, "cannot check leases, trying again", reason=str(error))
@@ -158,28 +166,16 @@ class Janitor:
             await call_despite_full(self._redis.execute_command, "SADD", keys.LEASES, *names)
 
     async def _dead_leases(self) -> list[LeaseList]:
-        names: set[bytes] = set()
-        cursor = 0
-        while True:
-            cursor, some = await cast(Awaitable[Any], self._redis.sscan(keys.LEASES, cursor, count=SCAN_COUNT))
-            names.update(some)
-            if cursor == 0 or len(names) >= LEASES_MAX:
-                break
-        announced: list[LeaseList] = []
-        for name in sorted(names):
-            lease = leases.parse_lease(name.decode(errors="replace"))
-            if lease is None or lease.list_name.encode() != name:
-                event(_LOG, logging.WARNING, "removed an invalid lease list name", name=repr(name[:100]))
-                await self._redis.srem(keys.LEASES, name)
-            else:
-                announced.append(lease)
-        if not announced:
-            return []
+        announced = await announced_leases(self._redis)
         workers = sorted({lease.worker for lease in announced})
         async with self._redis.pipeline(transaction=False) as pipe:
             for worker in workers:
                 pipe.ttl(keys.ALIVE_PREFIX + worker)
             left_s = dict(zip(workers, await pipe.execute(), strict=True))
+        late_s = 0.0 if self._due_s is None else monotonic() - self._due_s
+        if late_s > OUTAGE_S_MIN:  # the workers' retry delays have grown with the outage
+            await extend_heartbeats(self._redis, min(RECONNECT_S, 2 * (late_s + self._period_s)))
+            return []
         for worker in workers:
             if left_s[worker] > leases.TRIES_S_MAX:  # longer than any request lives: the clock was set back
                 await self._redis.expire(keys.ALIVE_PREFIX + worker, int(LEASE_S_MAX))
@@ -296,6 +292,33 @@ class Janitor:
             self._notify(LeaseEvent(LeaseStep.RETURNED, fate.uid, command, worker, detail))
         else:
             self._notify(LeaseEvent(LeaseStep.GIVEN_UP, fate.uid, command, worker, fate.reason))
+
+
+async def announced_leases(redis: Redis) -> list[LeaseList]:
+    """Return the registered lease lists, and unregister invalid names."""
+    names: set[bytes] = set()
+    cursor = 0
+    while True:
+        cursor, some = await cast(Awaitable[Any], redis.sscan(keys.LEASES, cursor, count=SCAN_COUNT))
+        names.update(some)
+        if cursor == 0 or len(names) >= LEASES_MAX:
+            break
+    announced: list[LeaseList] = []
+    for name in sorted(names):
+        lease = leases.parse_lease(name.decode(errors="replace"))
+        if lease is None or lease.list_name.encode() != name:
+            event(_LOG, logging.WARNING, "removed an invalid lease list name", name=repr(name[:100]))
+            await redis.srem(keys.LEASES, name)
+        else:
+            announced.append(lease)
+    return announced
+
+
+async def extend_heartbeats(redis: Redis, seconds: float) -> None:
+    """Count every registered worker as alive for at least `seconds`, because it could not reach Redis."""
+    names = {keys.ALIVE_PREFIX + lease.worker for lease in await announced_leases(redis)}
+    if names and seconds >= 1:
+        await redis.register_script(DESPITE_FULL + script_source("extend.lua"))(keys=list(names), args=[int(seconds)])
 
 
 def _number(value: bytes | None, default: int) -> int:

@@ -366,6 +366,9 @@ ALIVE_PREFIX = "rmb:alive:"
 A worker whose string has expired counts as dead.
 """
 
+WORKER_SCRIPT = "rmb:worker-script"
+"""String. The source of `worker.lua`, which the gateway stores and workers run with EVAL."""
+
 RETRIES = "rmb:retries"
 """Hash. By command: how many times a request is retried after a worker took it but did not finish it.
 

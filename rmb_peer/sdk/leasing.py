@@ -26,7 +26,7 @@ from rmb_peer.queues.program_side import UnreadableRequest, read_request
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.sdk.reconnect import RedisRetryBackoff
+from rmb_peer.sdk.reconnect import PAUSE_S_MAX, RedisRetryBackoff
 from rmb_peer.store.address import Command
 from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.full import DESPITE_FULL, POLL_S, call_despite_full, run_despite_full
@@ -373,7 +373,7 @@ class LeaseHeartbeat:
         pause_s = self._lease_s / BEATS_PER_LEASE
         failed = False
         while True:
-            await asyncio.sleep(pause_s)
+            await asyncio.sleep(min(pause_s, PAUSE_S_MAX) if failed else pause_s)
             if not self.fresh and not failed:
                 event(
                     _LOG, logging.WARNING,

@@ -195,8 +195,9 @@ class Service:
         try:
             async with asyncio.TaskGroup() as tasks:
                 waker = tasks.create_task(self._wake_on_stop())
+                sweeper = tasks.create_task(janitor.run())  # first, so that it notices if Redis is unavailable
                 await heart.begin(self._slots, retries, self._stopping)
-                helpers = [waker, *map(tasks.create_task, (heart.run(), heart.watch(), janitor.run()))]
+                helpers = [waker, sweeper, *map(tasks.create_task, (heart.run(), heart.watch()))]
                 await asyncio.gather(*(tasks.create_task(slot.run()) for slot in self._slots))
                 for helper in helpers:
                     helper.cancel()

@@ -1,0 +1,65 @@
+-- The steps of a worker in any language (docs/guides/leases.md). Each is safe to repeat.
+-- KEYS: lease list
+-- ARGV: "take", seconds: returns the request to work on, or ""
+--       "renew", seconds: returns 1
+--       "finish", request, response: returns 1, or 0 if the request already has an outcome
+local LEASES, LATER, REPLIES = "rmb:leases", "rmb:later", "msgbus.system.reply"
+local NAME, RESPONSES_MAX = "^rmb:lease:([%w_.-]+):([%w_.-]+):(.+)$", 16
+local lease, step = KEYS[1] or "", ARGV[1]
+local worker, slot, command = lease:match(NAME)
+if not worker or #worker > 64 or #slot > 16 then
+  return redis.error_reply("ERR the key must be rmb:lease:<worker>:<slot>:<command>, with up to 64 and 16 of A-Za-z0-9_.-")
+end
+local queue = "msgbus." .. command
+
+-- Removes a request that a janitor has requeued, wherever it is now.
+local function withdraw(request)
+  if redis.call("LREM", queue, -1, request) == 1 then return true end
+  for _, other in ipairs(redis.call("SMEMBERS", LEASES)) do
+    if select(3, other:match(NAME)) == command and redis.pcall("LREM", other, -1, request) == 1 then return true end
+  end
+  local ending = ":" .. #command .. ":" .. command .. request
+  for index = 0, math.huge do
+    local member = redis.call("ZRANGE", LATER, index, index)[1]
+    if not member then return false end
+    if member:sub(-#ending) == ending then return redis.call("ZREM", LATER, member) == 1 end
+  end
+end
+
+if step == "finish" and #ARGV == 3 then
+  redis.call("LLEN", REPLIES) -- a key of a wrong type fails here, before anything is removed
+  local request, tries = ARGV[2], "rmb:tries:" .. redis.sha1hex(ARGV[2])
+  local was_requeued = redis.call("EXISTS", tries) == 1
+  if redis.call("LREM", lease, -1, request) == 0 and not (was_requeued and withdraw(request)) then
+    local held, head = redis.call("LINDEX", lease, -1), request:match('"ref": ?("[^"]+")')
+    if held and head and held:match('"ref": ?("[^"]+")') == head then -- the next take would run it again
+      return redis.error_reply("ERR finish needs the request exactly as take returned it")
+    end
+    return 0
+  end
+  redis.call("LPUSH", REPLIES, ARGV[3])
+  redis.call("DEL", tries)
+  return 1
+end
+
+local seconds = #ARGV == 2 and tonumber(ARGV[2]:match("^%d+$") or "") or 0
+if (step ~= "take" and step ~= "renew") or seconds < 1 or seconds > 86400 then
+  return redis.error_reply("ERR use take SECONDS, renew SECONDS (1 to 86400), or finish REQUEST RESPONSE")
+end
+local alive = "rmb:alive:" .. worker
+local is_idle = redis.call("EXISTS", lease, queue) == 0 and redis.call("SISMEMBER", LEASES, lease) == 1
+if step == "take" and is_idle and redis.call("TTL", alive) > seconds * 2 / 3 then return "" end -- saves a disk write
+local is_full = redis.pcall("SET", alive, "script", "EX", seconds).err
+if is_full then -- after a write that it allows, a full Redis runs the rest (`store/full.py`)
+  redis.call("DEL", alive)
+  redis.call("SET", alive, "script", "EX", seconds)
+end
+redis.call("SADD", LEASES, lease)
+redis.call("SADD", "rmb:commands", command)
+if step == "renew" then return 1 end
+
+-- A repeated wait has moved several requests. All but the oldest go back, in order.
+for _ = 2, redis.call("LLEN", lease) do redis.call("LMOVE", lease, queue, "LEFT", "RIGHT") end
+local held = redis.call("LINDEX", lease, -1)
+if held or (is_full and redis.call("LLEN", REPLIES) >= RESPONSES_MAX) then return held or "" end
+return redis.call("LMOVE", queue, lease, "RIGHT", "LEFT") or ""

@@ -1,0 +1,80 @@
+"""Leases while Redis or the gateway restarts."""
+
+import asyncio
+from contextlib import AsyncExitStack
+
+import pytest
+
+from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.site_store import open_store
+from rmb_peer.queues import janitor, keys, lease_upkeep
+from rmb_peer.queues.janitor import Janitor
+from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.store.library import open_redis
+from tests.support.requests import entry
+from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S, until
+
+LEASE, ALIVE = "rmb:lease:w:1:x", "rmb:alive:w"
+
+
+async def start(stack, path):
+    store = await stack.enter_async_context(
+        open_store(GatewayConfig(redis="embedded", data=path), asyncio.Event(), None)
+    )
+    return store.open()
+
+
+async def hold(redis):
+    await redis.sadd(keys.LEASES, LEASE)
+    await redis.lpush(LEASE, entry())
+
+
+async def test_a_stop_waits_for_the_running_request_but_not_for_the_next(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(lease_upkeep, "FINISH_S_MAX", 3600)
+    caplog.set_level("INFO")
+    async with AsyncExitStack() as stack, await start(stack, tmp_path) as redis:
+        await hold(redis)
+        await redis.set(ALIVE, 1)
+        stopping = asyncio.create_task(stack.aclose())
+        await until(lambda: stopping.done() or "waiting for workers" in caplog.text)
+        await redis.lset(LEASE, 0, entry(ref="next"))
+        await asyncio.wait_for(stopping, PATIENCE_S)
+
+
+async def test_the_wait_is_bounded(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(lease_upkeep, "FINISH_S_MAX", 0)
+    async with AsyncExitStack() as stack, await start(stack, tmp_path) as redis:
+        await hold(redis)
+        await redis.set(ALIVE, 1)
+    assert "workers have not finished" in caplog.text
+
+
+async def test_a_silent_worker_does_not_delay_the_stop_and_gets_time_after_the_start(tmp_path, caplog):
+    caplog.set_level("INFO")
+    async with AsyncExitStack() as stack, await start(stack, tmp_path) as redis:
+        await hold(redis)
+    async with AsyncExitStack() as stack, await start(stack, tmp_path) as redis:
+        assert await Janitor(redis).sweep() == 0
+        assert await redis.ttl(ALIVE) > 0
+        await redis.delete(ALIVE)
+        assert await Janitor(redis).sweep() == 1
+    assert "waiting for workers" not in caplog.text
+
+
+@pytest.mark.slow
+async def test_time_without_redis_is_not_silence(tmp_path, monkeypatch, caplog):
+    now_s = 0
+    monkeypatch.setattr(janitor, "monotonic", lambda: now_s)
+    async with valkey(tmp_path, port=0) as (server, redis):
+        await hold(redis)
+    async with open_redis(server.url) as client:
+        running = asyncio.create_task(Janitor(client, period_s=0.05).run())
+        await until(lambda: "cannot check leases" in caplog.text)
+        now_s = 35
+        async with valkey(tmp_path, port=server.port) as (_, redis):
+            await until(lambda: redis.exists(ALIVE, "msgbus.x"))
+            assert await redis.exists(LEASE)
+            await redis.delete(ALIVE)
+            await until(lambda: redis.exists("msgbus.x"))
+            await end_tasks((running,))

@@ -1,0 +1,99 @@
+"""The script that workers in any language fetch from Redis, on a real Valkey."""
+
+import pytest
+from redis.exceptions import ResponseError
+
+from rmb_peer.queues import keys
+from rmb_peer.queues.janitor import Janitor
+from rmb_peer.queues.lease_upkeep import publish_script
+from tests.support.requests import entry
+from tests.support.services import valkey
+
+
+@pytest.fixture
+async def redis(tmp_path):
+    async with valkey(tmp_path, port=0) as (_, client):
+        await publish_script(client)
+        yield client
+
+
+async def step(redis, worker, *arguments):
+    return await redis.eval(await redis.get("rmb:worker-script"), 1, f"rmb:lease:{worker}:1:x", *arguments)
+
+
+async def outlast(redis, worker):
+    assert await step(redis, worker, "take", 600)
+    await redis.delete(keys.ALIVE_PREFIX + worker)
+    assert await Janitor(redis).sweep() == 1
+
+
+async def test_every_command_can_be_repeated_and_a_backlog_stays_in_order(redis):
+    requests = [entry(ref=f"u-{number}") for number in range(4)]
+    assert await step(redis, "w", "take", 600) == b""
+    await redis.lpush("msgbus.x", *requests)
+    for _ in range(3):
+        await redis.brpoplpush("msgbus.x", "rmb:lease:w:1:x", 1)
+    for number, request in enumerate(requests):
+        assert [await step(redis, "w", "take", 600) for _ in range(2)] == [request, request]
+        assert await redis.llen("rmb:lease:w:1:x") == 1
+        assert await Janitor(redis).sweep() == 0
+        assert [await step(redis, "w", "finish", request, number) for _ in range(2)] == [1, 0]
+    assert await redis.lrange(keys.LOCAL_REPLIES, 0, -1) == [b"3", b"2", b"1", b"0"]
+    assert await redis.smembers(keys.COMMANDS) == {b"x"}
+
+
+@pytest.mark.parametrize("place", ["msgbus.x", "rmb:lease:other:1:x", keys.LATER])
+async def test_a_late_finish_counts_and_withdraws_the_copy(redis, place):
+    await redis.lpush("msgbus.x", request := entry())
+    await outlast(redis, "slow")
+    if place == keys.LATER:
+        await outlast(redis, "other")
+    elif place != "msgbus.x":
+        await step(redis, "other", "take", 600)
+    assert await redis.exists(place)
+    assert [await step(redis, name, "finish", request, name) for name in ("slow", "slow", "other")] == [1, 0, 0]
+    assert not await redis.exists(place)
+    assert await redis.lrange(keys.LOCAL_REPLIES, 0, -1) == [b"slow"]
+
+
+async def test_a_request_that_was_given_up_gets_no_second_outcome(redis):
+    await redis.hset(keys.RETRIES, "x", 1)
+    await redis.lpush("msgbus.x", request := entry())
+    await outlast(redis, "slow")
+    await outlast(redis, "other")
+    assert await step(redis, "slow", "finish", request, "late") == 0
+    assert await redis.llen(keys.LOCAL_REPLIES) == 1
+
+
+async def test_idle_steps_write_nothing_and_a_job_starts_with_a_whole_lease(redis):
+    await step(redis, "w", "take", 6000)
+    await redis.expire("rmb:alive:w", 5000)
+    changes = (await redis.info())["rdb_changes_since_last_save"]
+    await step(redis, "w", "take", 6000)
+    await publish_script(redis)
+    assert (await redis.info())["rdb_changes_since_last_save"] == changes
+    await redis.lpush("msgbus.x", entry())
+    await step(redis, "w", "take", 6000)
+    assert await redis.ttl("rmb:alive:w") > 5000
+    await step(redis, "w", "renew", 9000)
+    assert await redis.ttl("rmb:alive:w") > 6000
+
+
+async def test_a_full_redis_drains_until_responses_pile_up(redis):
+    await redis.lpush("msgbus.x", *(entry(ref=f"u-{number}") for number in range(20)))
+    await redis.config_set("maxmemory", 1)
+    while request := await step(redis, "w", "take", 600):
+        assert await step(redis, "w", "finish", request, "done") == 1
+    assert (await redis.llen(keys.LOCAL_REPLIES), await redis.llen("msgbus.x")) == (16, 4)
+
+
+async def test_mistakes_are_explained_and_lose_nothing(redis):
+    await redis.lpush("msgbus.x", request := entry())
+    for arguments in ((), ("take",), ("take", 0), ("take", "soon"), ("finish", request), ("grab", 30)):
+        with pytest.raises(ResponseError, match="use take SECONDS"):
+            await step(redis, "w", *arguments)
+    with pytest.raises(ResponseError, match="the key must be"):
+        await step(redis, "my worker", "take", 600)
+    assert await step(redis, "w", "take", 600) == request
+    with pytest.raises(ResponseError, match="exactly as take returned"):
+        await step(redis, "w", "finish", request + b" ", "done")
