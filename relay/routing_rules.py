@@ -26,12 +26,14 @@ class Refusal:
         code: the error code. It is 0 (spec rmb 6.3), except for rejections that do not exist in rmb.1.
         retry_after_ms: how long the sender should wait before a retry. It is 0 if no wait is needed, and also if a
             retry cannot succeed. Only rmb.2 reports it.
+        deferred: the sender keeps the envelope and sends it again; see `routing/deferral`.
     """
 
     reason: str
     text: str
     code: int = 0
     retry_after_ms: int = 0
+    deferred: bool = False
 
 
 RATE_LIMITED = Refusal("rate_limit", "exceeded rate limits, dropping message")

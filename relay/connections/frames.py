@@ -122,7 +122,8 @@ class Frames(Generic[Entry]):
         """Queue a reply that rejects the received envelope with sequence number `number`, giving `refusal` as the
         reason.
         """
-        self.settle(number, LinkOutcome(OutcomeCode.REFUSED, refusal.code, refusal.text, refusal.retry_after_ms))
+        outcome = LinkOutcome(OutcomeCode.REFUSED, refusal.code, refusal.text, refusal.retry_after_ms, refusal.deferred)
+        self.settle(number, outcome)
 
     def leave(self, count: int = 1) -> None:
         """Leave `count` received envelopes unacknowledged; the peer resends them on its next connection."""

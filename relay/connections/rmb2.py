@@ -151,6 +151,10 @@ class Rmb2(LinkProtocol):
             if not self._first_frame_seen:
                 self._first_frame_seen = True
                 self._bound_window()
+                if self._frames.link.peer_waits:
+                    self._intake.start_deferring()
+            if heard.resume:
+                self._intake.resume(heard.resume)
             if heard.block is not None:
                 self._handover.blocks = blocks = self._handover.blocks or Blocks()
                 blocks.apply(heard.block, time.monotonic())

@@ -6,6 +6,7 @@ shape cannot be delivered: it is deleted when it is read, and counted (spec rmb 
 
 import asyncio
 import logging
+import re
 import time
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
@@ -264,6 +265,19 @@ class RedisMailboxes(Mailboxes):
         if answer.startswith(b"!"):
             raise refused(answer)
         return [entry_id for entry_id, flag in zip(item.ids, answer.decode(), strict=True) if flag == "1"]
+
+    async def size(self, owner: Address) -> tuple[int, int]:
+        """Return the number of entries and the bytes in a mailbox, from its counters.
+
+        Raises:
+            MailboxFailed: Redis is unavailable.
+        """
+        try:
+            counters = await self._client.hget(stored_key(owner.twin), mailbox_field(owner))
+        except STORE_ERRORS as error:
+            raise failed(error) from error
+        found = re.match(rb"(\d+) (\d+) ", counters or b"")
+        return (int(found[1]), int(found[2])) if found else (0, 0)
 
     async def ping(self) -> None:
         try:

@@ -17,6 +17,7 @@ from relay.limits.senders import Senders
 from relay.limits.twin_rates import TwinRates
 from relay.limits.windows import RateLimiter
 from relay.monitoring.metrics import Metrics
+from relay.routing.deferral import QueueLoads
 from relay.routing.fair_scheduler import FairScheduler
 from relay.signin.admission import AdmissionRule
 from rmb_peer.protocol.envelope import Envelope
@@ -49,6 +50,7 @@ class Exchange:
         passing: the links to the other processes of this relay, if any.
         border: the border to partner networks; `None` outside a named network.
         tell: sends an error to the requester of a stored envelope that may not cross that border.
+        loads: how full the mailboxes and outboxes are; without it, no envelope is deferred.
     """
 
     delivery: Delivery
@@ -67,3 +69,4 @@ class Exchange:
     passing: Passing | None = None
     border: "Border | None" = None
     tell: Callable[[Envelope, str], None] = lambda envelope, text: None
+    loads: QueueLoads | None = None

@@ -11,6 +11,7 @@ from relay.delivery.handover import DirectEnvelope, DirectSender
 from relay.delivery.sessions import Session
 from relay.limits.windows import WINDOW_S
 from relay.log_lines import log_routed
+from relay.routing.deferral import Deferrals
 from relay.routing.exchange import Exchange
 from relay.routing.policy import SenderPolicy
 from relay.routing.routing import Router
@@ -60,6 +61,17 @@ class Rmb2Intake:
         self._message_bytes_max = message_bytes_max
         self._send_back = send_back
         self._since = since
+        self._spawn = spawn
+
+    def start_deferring(self) -> None:
+        """Defer this sender's envelopes for slow receivers. Call before its first envelope."""
+        if (loads := self._exchange.loads) is not None:
+            self._sender = self._routing.deferrals = Deferrals(self._exchange, loads, self._sender, self._spawn)
+
+    def resume(self, destination: str) -> None:
+        """Accept envelopes for a deferred destination again."""
+        if self._routing.deferrals is not None:
+            self._routing.deferrals.resume(destination)
 
     @property
     def has_room(self) -> bool:

@@ -20,12 +20,13 @@ from relay.federation.outbound.federation import refusal_of
 from relay.log_lines import log_routed
 from relay.mailboxes.base import MailboxFailed, Receipt
 from relay.routing.backpressure import Backpressure
+from relay.routing.deferral import DEFERRED, Deferrals
 from relay.routing.exchange import Exchange
 from relay.routing.policy import Forward, SenderPolicy, Undecided
 from relay.routing.sender_lanes import SenderLanes
 from relay.routing_rules import OFFLINE, Refusal, refuse_early
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope, destination_of
+from rmb_peer.protocol.envelope import Envelope, destination_of, is_fail_fast
 from rmb_peer.protocol.lifetime import envelope_ttl_s
 from rmb_peer.registry.cached import NotCached
 from rmb_peer.registry.lookup_queue import LookupQueue, LookupResult
@@ -78,6 +79,7 @@ class Router:
     Attributes:
         backpressure: decides when the next frame may be read from that connection.
         lanes: passes envelopes to other processes; `None` until `pass_for` is called.
+        deferrals: makes envelopes for slow receivers wait at the sender; `None` if the sender cannot wait.
     """
 
     def __init__(
@@ -111,6 +113,7 @@ class Router:
         """
         self.backpressure = Backpressure(exchange, self._lookups, policy.allowance)
         self.lanes: SenderLanes | None = None
+        self.deferrals: Deferrals | None = None
 
     def pass_for(self, sender: DirectSender) -> None:
         """Let envelopes bypass the mailboxes of other processes' sessions; `sender` keeps each until it has ended."""
@@ -125,6 +128,7 @@ class Router:
             looks_up=self._lookups.busy,
             route=self._route,
             refuse=self.refuse,
+            is_paced=self._is_paced,
         )
 
     def take(self, envelope: Envelope, data: bytes, ticket: int, now_s: int) -> None:
@@ -144,6 +148,8 @@ class Router:
                 self._answers.pong(envelope, ticket)
                 return
             refusal = refuse_early(envelope, destination, now_s)
+        if refusal is None and self.deferrals is not None and not is_fail_fast(envelope):
+            refusal = DEFERRED if self.deferrals.defers(destination, len(data), ticket) else None
         if refusal is None:
             (self._route if self.lanes is None else self.lanes.take)(envelope, data, destination, ticket)
         elif isinstance(refusal, Undecided):
@@ -157,6 +163,10 @@ class Router:
             self.refuse(envelope, refusal, ticket)
         else:
             self._route(envelope, data, destination, ticket)
+
+    def _is_paced(self, ticket: int) -> bool:
+        """Return whether a lagging receiver of this envelope slows the sender's whole connection."""
+        return self.deferrals is None or not self.deferrals.covers(ticket)
 
     def _is_guest(self, twin: int) -> bool:
         return self._exchange.border is not None and twin in self._exchange.border.guests
@@ -282,7 +292,8 @@ class Router:
         def on_put(put: "asyncio.Future[int]") -> None:
             error = MailboxFailed("cancelled") if put.cancelled() else put.exception()
             if error is None:
-                if not self._is_guest(place.twin.id):  # or a partner that is down would slow all that a site sends
+                # A partner that is down must not slow all that a site sends.
+                if self._is_paced(ticket) and not self._is_guest(place.twin.id):
                     self.backpressure.pause_s += federation.pace_s(put.result())
                 log_routed(envelope, "outbox")
                 self._answers.stored(ticket)
@@ -301,7 +312,8 @@ class Router:
         connection.
         """
         lifetime_s = envelope_ttl_s(envelope, int(self._exchange.now_s())) or 0
-        is_paced = not envelope.HasField("error")  # or a denied twin could slow a gateway by not reading its errors
+        # A denied twin must not slow a gateway by not reading its errors.
+        is_paced = self._is_paced(ticket) and not envelope.HasField("error")
 
         def on_stored(stored: Receipt | Exception) -> None:
             if not isinstance(stored, Exception):

@@ -45,6 +45,7 @@ class SenderLanes:
         looks_up: Callable[[int], bool],
         route: Callable[[Envelope, bytes, Address, int], None],
         refuse: Callable[[Envelope, Refusal, int], None],
+        is_paced: Callable[[int], bool] = lambda ticket: True,
     ) -> None:
         """Create the lanes of one connection.
 
@@ -57,6 +58,7 @@ class SenderLanes:
             looks_up: returns whether envelopes for a twin wait in the router for a registry lookup.
             route: routes an envelope in this process.
             refuse: rejects an envelope.
+            is_paced: returns whether a lagging receiver of the envelope with this number slows the sender.
         """
         self._delivery = exchange.delivery
         self._metrics = exchange.metrics
@@ -67,6 +69,7 @@ class SenderLanes:
         self._looks_up = looks_up
         self._route = route
         self._refuse = refuse
+        self._is_paced = is_paced
         self._lanes: Lanes[Routed] = Lanes(next(passing.senders), self, passing)
         self._stalled = False
         self._moved: asyncio.Event | None = None
@@ -118,7 +121,8 @@ class SenderLanes:
         """Report the outcome of a passed envelope to the sender."""
         envelope, _, _, ticket = item
         self._metrics.passed += 1
-        self._backpressure.pause_s += outcome.pause_s
+        if outcome.pause_s and self._is_paced(ticket):
+            self._backpressure.pause_s += outcome.pause_s
         if outcome.refusal is not None:
             self._refuse(envelope, outcome.refusal, ticket)
         else:

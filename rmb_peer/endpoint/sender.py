@@ -19,7 +19,7 @@ from rmb_peer.endpoint.workers.jobs import Result
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.compression import compress
 from rmb_peer.protocol.encryption import NONCE_BYTES
-from rmb_peer.protocol.envelope import Envelope, destination_of
+from rmb_peer.protocol.envelope import Envelope, destination_of, is_fail_fast
 from rmb_peer.protocol.errors import (
     CannotEncrypt,
     MessageExpired,
@@ -186,7 +186,7 @@ class Draft(NamedTuple):
         failed: called on failure, with the reason.
         large: the payload if it is large; the envelope then has none.
         hold: until this barrier is released, the message is prepared but not sent, and no callback runs.
-        postponed: called with the reason if a relay rejects this response temporarily; see `Retries`.
+        postponed: called with the reason if a relay makes this message wait; see `Retries` and `Deferred`.
         shared: caches the encrypted payload if it goes to several receivers.
         signed: attach a proof of this request that third parties can verify; requires format 2.
         any_format: this is only the rejection of a format 1 message, so it may use format 1 even if the receiver is
@@ -211,6 +211,10 @@ class Draft(NamedTuple):
     def payload_bytes(self) -> int:
         """The size of the payload in bytes."""
         return len(self.envelope.plain) if self.large is None else self.large.payload_bytes
+
+    def deferred(self, why: LinkOutcome) -> None:
+        """Report that the message waits for a slow receiver."""
+        self.postponed(RefusedByRelay(why.code, why.reason, why.retry_after_ms))
 
     def expired(self, tried: bool) -> None:
         """Report to the `failed` callback that this outgoing message has expired.
@@ -450,8 +454,9 @@ class Sender:
         ends_s = envelope.timestamp + envelope.expiration
         refused = partial(self._refused, draft, receiver, to, data)
         return OutgoingEnvelope(
-            data, ends_s, draft.arrived, refused, draft.expired, envelope.uid, str(to), receiver.relays
-        )
+            data, ends_s, draft.arrived, refused, draft.expired, envelope.uid, str(to), receiver.relays,
+            postponed=draft.deferred, is_request=envelope.HasField("request"), is_fail_fast=is_fail_fast(envelope),
+        )  # fmt: skip
 
     def _refused(self, draft: Draft, receiver: Twin, to: Address, data: bytes, why: LinkOutcome) -> None:
         is_answer = draft.envelope.WhichOneof("message") != "request"

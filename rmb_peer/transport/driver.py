@@ -96,6 +96,10 @@ class ProtocolDriver(Protocol):
         """Ask the relay to block a sender. By default nothing happens, as rmb.1 has no such request."""
         return
 
+    def resume(self, destination: str) -> None:
+        """Tell the relay that deferred envelopes are sent again. By default nothing happens, as rmb.1 defers none."""
+        return
+
     def take_unended(self) -> list[OutgoingEnvelope]:
         """Remove and return all unacknowledged envelopes, in order. Call after the connection has closed."""
         ...

@@ -39,6 +39,8 @@ class OutgoingEnvelope:
         places: bit mask of the relays on which the envelope is queued or in flight, set by the pool.
         ended: whether a callback has been called, set by the pool.
         body: the suffix of `data` that is shared with other envelopes, if any.
+        postponed: called before the outcome if the envelope starts to wait for a slow receiver; see `deferred`.
+        is_request, is_fail_fast: what the envelope is, which decides whether it may wait.
     """
 
     data: bytes
@@ -54,6 +56,9 @@ class OutgoingEnvelope:
     places: int = 0
     ended: bool = False
     body: bytes = b""
+    postponed: Callable[[LinkOutcome], None] = lambda why: None
+    is_request: bool = True
+    is_fail_fast: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -271,6 +271,11 @@ class RelayLink:
         if self._driver is not None:
             self._driver.block(block)
 
+    def resume(self, destination: str) -> None:
+        """Tell the relay that the deferred envelopes for `destination` are sent again."""
+        if self._driver is not None:
+            self._driver.resume(destination)
+
     def look(self) -> None:
         """Wake the keepalive task, so that it updates how long a ping has been unanswered (`unanswered_s`)."""
         if self._driver is not None:

@@ -24,6 +24,7 @@ from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.tasks import TaskGroup, end_tasks
 from rmb_peer.transport.auth import SignIn, TokenFor, is_exposed
 from rmb_peer.transport.client_socket import ClientSocket
+from rmb_peer.transport.deferred import Deferred
 from rmb_peer.transport.health import STUCK_S, State
 from rmb_peer.transport.inbox import Inbox
 from rmb_peer.transport.outgoing_envelope import DeliveryState, LinkStatus, OutgoingEnvelope
@@ -76,6 +77,7 @@ class RelayPool:
         on_link: called with a link's URL and its new state, connected or not, before `anyone_connected` changes.
         on_socket: called with a link's URL and its new connection, or `None` when that has ended.
         copies: number of envelopes sent to a second relay while still in flight on the first.
+        deferred: the envelopes that wait for slow receivers.
     """
 
     def __init__(
@@ -120,6 +122,7 @@ class RelayPool:
         self.on_link: Callable[[str, bool], None] = lambda url, is_connected: None
         self.on_socket: Callable[[str, ClientSocket | None], None] | None = None
         self.copies = 0
+        self.deferred = Deferred(self._route, self._fail)
         self._numbers = count()
         self._clock = clock
         self._wall_clock = wall_clock
@@ -259,8 +262,14 @@ class RelayPool:
             elif parcel.expires_at_s <= self._wall_clock():
                 queue.popleft()
                 self._expired(parcel, lane)
+            elif self.deferred.backlogs and self.deferred.must_wait(parcel):
+                queue.popleft()
+                parcel.places &= ~lane.bit
+                self.deferred.hold(parcel)
             elif link.fits(len(parcel.data)):
                 queue.popleft()
+                if lane.paused:
+                    lane.resume_for(parcel)
                 parcel.tried = True
                 lane.offered[parcel.number] = parcel, self._clock()
                 return parcel
@@ -278,16 +287,24 @@ class RelayPool:
         if not parcel.ended:
             self._end(parcel)
             parcel.arrived(reached)
+        if self.deferred.backlogs:
+            self.deferred.advance(parcel.destination, self._clock())
 
     def refused(self, link: RelayLink, parcel: OutgoingEnvelope, outcome: LinkOutcome) -> None:
         """Report a relay's rejection of an envelope by calling the envelope's `refused` callback with `outcome`.
 
-        Skip the callback if a copy of the envelope is still queued or in flight on another relay.
+        Skip the callback if a copy of the envelope is still queued or in flight on another relay, or if the relay
+        has only deferred it.
         """
-        self._ended_on(self._lane_of[link], parcel)
-        if not parcel.ended and not parcel.places:
-            self._end(parcel)
-            parcel.refused(outcome)
+        lane, destination, now_s = self._lane_of[link], parcel.destination, self._clock()
+        self._ended_on(lane, parcel)
+        if outcome.deferred:
+            lane.paused.add(destination)
+            if not parcel.ended and (not parcel.places or self._conversations[destination].lane is lane):
+                self.deferred.defer(parcel, outcome, lane.in_flight_to(destination), now_s)
+        elif not parcel.ended and not parcel.places:
+            self._fail(parcel, outcome)
+        self.deferred.advance(destination, now_s)
 
     def give_back(self, link: RelayLink, parcels: list[OutgoingEnvelope]) -> None:
         """Put unacknowledged envelopes back into the send queue of `link`'s relay, after that connection has closed.
@@ -296,6 +313,7 @@ class RelayPool:
         """
         lane, now_s = self._lane_of[link], self._clock()
         reliable = self._bits(other for other in self._lanes if other is not lane and other.takes(now_s))
+        lane.paused.clear()
         again = []
         for parcel in parcels:
             del lane.offered[parcel.number]
@@ -345,6 +363,7 @@ class RelayPool:
         Call a few times a second.
         """
         self._expire()
+        self.deferred.sweep(self._clock(), self._wall_clock())
         if len(self._lanes) == 1:
             return
         now_s = self._clock()
@@ -475,9 +494,15 @@ class RelayPool:
         del lane.offered[parcel.number]
         parcel.places &= ~lane.bit
 
+    def _fail(self, parcel: OutgoingEnvelope, outcome: LinkOutcome) -> None:
+        self._end(parcel)
+        parcel.refused(outcome)
+
     def _end(self, parcel: OutgoingEnvelope) -> None:
         parcel.ended = True
         self._open -= 1
+        if self.deferred.backlogs:
+            self.deferred.ended(parcel)
         conversation = self._conversations[parcel.destination]
         conversation.open -= 1
         if not conversation.open:

@@ -1,7 +1,7 @@
 """Per-relay state of the relay pool: queued envelopes, in-flight envelopes and health."""
 
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
 
 from rmb_peer.protocol.errors import BadRequest
@@ -23,9 +23,10 @@ class RelayQueue:
         offered: in-flight envelopes with their send times, oldest first.
         full_since_s: when the head of the queue was first blocked by a full send window.
         is_leaving: whether the relay is about to be dropped.
+        paused: the destinations that the relay defers on this connection until they are resumed.
     """
 
-    __slots__ = ("_names", "bit", "full_since_s", "health", "is_leaving", "link", "offered", "queue")
+    __slots__ = ("_names", "bit", "full_since_s", "health", "is_leaving", "link", "offered", "paused", "queue")
 
     def __init__(self, link: RelayLink, bit: int) -> None:
         self.link = link
@@ -35,6 +36,7 @@ class RelayQueue:
         self.offered: dict[int, tuple[OutgoingEnvelope, float]] = {}
         self.full_since_s: float | None = None
         self.is_leaving = False
+        self.paused: set[str] = set()
         self._names = _names(link.url)
 
     def set_aliases(self, aliases: Iterable[str]) -> None:
@@ -77,6 +79,17 @@ class RelayQueue:
         else:
             self.queue.extend(parcels)
         self.link.wake()
+
+    def in_flight_to(self, destination: str) -> Iterator[OutgoingEnvelope]:
+        """Yield the envelopes in flight to `destination` that the relay may defer."""
+        return (one for one, _ in self.offered.values() if one.destination == destination and not one.is_fail_fast)
+
+    def resume_for(self, parcel: OutgoingEnvelope) -> None:
+        """Resume the destination of an envelope that is about to be sent, unless one in flight could then overtake."""
+        destination = parcel.destination
+        if destination in self.paused and not parcel.is_fail_fast and not any(self.in_flight_to(destination)):
+            self.paused.remove(destination)
+            self.link.resume(destination)
 
     def full_s(self, now_s: float) -> float:
         """Return for how many seconds sending has been blocked by the limit on unacknowledged data.

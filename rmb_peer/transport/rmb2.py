@@ -70,6 +70,7 @@ class Rmb2(ProtocolDriver):
             envelope_bytes_max=frame_bytes_max(around.message_bytes_max),
             body_of=lambda parcel: parcel.body,
             socket_capacity=lambda: socket_capacity(socket.transport),
+            waits=True,
         )
         self.understood = False
         self._soon = SingleWaiterEvent()
@@ -103,6 +104,9 @@ class Rmb2(ProtocolDriver):
     def block(self, block: Block) -> None:
         self._link.block(block)
         self._soon.set()
+
+    def resume(self, destination: str) -> None:
+        self._link.resume(destination)
 
     def take_unended(self) -> list[OutgoingEnvelope]:
         return self._link.take_unended()

@@ -229,6 +229,21 @@ class Federation:
         """Wait until the write buffer for the outboxes has free capacity (backpressure from Redis)."""
         await self._outboxes.room()
 
+    @property
+    def outbox_limits(self) -> tuple[int, int]:
+        """The most envelopes and bytes that one outbox holds."""
+        return self._settings.entries_max, self._settings.bytes_max
+
+    async def outbox_state(self, twin: Twin) -> tuple[int, int, bool]:
+        """Return the envelopes and bytes in the outbox that `put` would choose, and whether its relay works.
+
+        Raises:
+            AddressForbidden, OutboxFailed: there is no such outbox, or Redis is unavailable.
+        """
+        name = self._candidates.choose(twin, self._now_s())
+        (view,) = await self._outboxes.look([name])
+        return view.count, view.size_bytes if view.count else 0, self.relays.works(name)
+
     def pace_s(self, depth: int) -> float:
         """Return the seconds to delay a client whose envelope was just queued in an outbox of `depth` envelopes.
 

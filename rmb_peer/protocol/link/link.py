@@ -79,11 +79,13 @@ class FrameContents(Generic[Entry]):
             `Link.settle` once, to acknowledge or reject it.
         ended: the sent entries that this frame acknowledged, with their outcomes.
         block: the peer's request to block a sender, if any.
+        resume: the deferred destination for which the peer starts sending again, if any.
     """
 
     envelopes: list[tuple[int, bytes]]
     ended: list[tuple[Entry, LinkOutcome]]
     block: Block | None = None
+    resume: str = ""
 
 
 class Link(Generic[Entry]):
@@ -92,6 +94,7 @@ class Link(Generic[Entry]):
 
     Attributes:
         outgoing: the send state, for inspection; modify it through `put` and `take_unended`.
+        peer_waits: whether the peer has announced that it resends deferred envelopes.
     """
 
     def __init__(
@@ -105,6 +108,7 @@ class Link(Generic[Entry]):
         keeps_body: bool = False,
         socket_capacity: Callable[[], int] | None = None,
         takes_blocks: bool = False,
+        waits: bool = False,
     ) -> None:
         """Create the state for a new connection.
 
@@ -119,6 +123,7 @@ class Link(Generic[Entry]):
             socket_capacity: returns how many bytes can be written now without delaying later frames. Parts of an
                 unordered envelope are limited to that. With `None`, unordered envelopes keep their order.
             takes_blocks: whether this side lets the peer block senders, as a relay does for its clients.
+            waits: whether this side resends deferred envelopes.
         """
         self.outgoing: LinkSender[Entry] = LinkSender(conversation, None if socket_capacity is None else is_unordered)
         self._socket_capacity = socket_capacity
@@ -136,6 +141,9 @@ class Link(Generic[Entry]):
         self._takes_blocks = takes_blocks
         self._peer_takes_blocks = False
         self._blocks: dict[int, Block] = {}
+        self._waits = waits
+        self.peer_waits = False
+        self._resumes: list[str] = []
 
     @property
     def unended(self) -> int:
@@ -166,6 +174,10 @@ class Link(Generic[Entry]):
         """Queue a request to block a sender, if the peer supports that. It replaces an unsent one for the same twin."""
         if self._peer_takes_blocks:
             self._blocks[block.twin] = block
+
+    def resume(self, destination: str) -> None:
+        """Tell the peer, ahead of further envelopes, that the deferred ones for `destination` are sent again."""
+        self._resumes.append(destination)
 
     def settle(self, number: int, outcome: LinkOutcome) -> None:
         """Queue the acknowledgement or rejection of a received envelope. Call once per envelope, in any order."""
@@ -228,12 +240,17 @@ class Link(Generic[Entry]):
             frame.block.twin, frame.block.seconds, frame.block.responses = block.twin, block.seconds, block.responses
             if self._blocks:  # a request must not overtake the end of its destination's block
                 queued = in_parts = False
+        if self._resumes:
+            frame.resume = self._resumes.pop()
+            if self._resumes:
+                queued = in_parts = False
         if self._window is not None:
             frame.window.messages = self._window.messages
             frame.window.size_bytes = self._window.size_bytes
             frame.window.parts = True
             frame.window.keeps_body = self._kept_body is not None
             frame.window.takes_blocks = self._takes_blocks
+            frame.window.waits = self._waits
             self._window = None
         endings = self._incoming.something_to_say
         frame.safe, runs = self._incoming.take_endings(RUNS_MAX)
@@ -295,7 +312,7 @@ class Link(Generic[Entry]):
             self._kept_body.restore(frame, envelopes, FRAME_BYTES_MAX)
         self._incoming.arrived(frame.first, [len(envelope) for envelope in envelopes])
         ended = self.outgoing.end(map(_run, frame.outcomes[:]), frame.safe)
-        contents = FrameContents(list(enumerate(envelopes, frame.first)), ended)
+        contents = FrameContents(list(enumerate(envelopes, frame.first)), ended, None, frame.resume)
         if self._takes_blocks and frame.HasField("block"):
             contents.block = Block(frame.block.twin, frame.block.seconds, frame.block.responses)
         return contents
@@ -316,6 +333,7 @@ class Link(Generic[Entry]):
         self.outgoing.takes_parts = frame.window.parts
         self._sent_body = SentBody() if frame.window.keeps_body else None
         self._peer_takes_blocks = frame.window.takes_blocks
+        self.peer_waits = frame.window.waits
         self._has_peer_window = True
 
 
@@ -326,7 +344,7 @@ def _run(message: pb.Outcome) -> Run:
         ending = OutcomeCode(message.ending)
     except ValueError:
         raise LinkBroken(f"unknown ending {message.ending}") from None
-    outcome = LinkOutcome(ending, message.code, message.reason[:REASON_BYTES_MAX], message.retry_after_ms)
+    outcome = LinkOutcome(ending, message.code, message.reason[:REASON_BYTES_MAX], message.retry_after_ms, message.deferred)
     return Run(message.first, message.more, outcome)
 
 
@@ -337,6 +355,7 @@ def _write_run(run: Run, message: pb.Outcome) -> None:
         message.code = outcome.code
         message.reason = outcome.reason.encode()[:REASON_BYTES_MAX].decode(errors="ignore")
         message.retry_after_ms = min(outcome.retry_after_ms, 2**32 - 1)
+        message.deferred = outcome.deferred
 
 
 Heard = FrameContents

@@ -45,12 +45,14 @@ class LinkOutcome:
         reason: the reason for a rejection, in one sentence.
         retry_after_ms: how long to wait before retrying a rejected envelope. 0 means that no delay is given; it does
             not say whether a retry can succeed.
+        deferred: the rejection only asks the sender to wait; see rule 10 in DESIGN.md.
     """
 
     ending: OutcomeCode
     code: int = 0
     reason: str = ""
     retry_after_ms: int = 0
+    deferred: bool = False
 
 
 IS_SAFE = LinkOutcome(OutcomeCode.SAFE)

@@ -17,7 +17,7 @@ AT_PEER: Ending
 REFUSED: Ending
 
 class Frame(_message.Message):
-    __slots__ = ("first", "envelopes", "safe", "outcomes", "window", "part", "joined", "bodies", "forget_body", "block")
+    __slots__ = ("first", "envelopes", "safe", "outcomes", "window", "part", "joined", "bodies", "forget_body", "block", "resume")
     FIRST_FIELD_NUMBER: _ClassVar[int]
     ENVELOPES_FIELD_NUMBER: _ClassVar[int]
     SAFE_FIELD_NUMBER: _ClassVar[int]
@@ -28,6 +28,7 @@ class Frame(_message.Message):
     BODIES_FIELD_NUMBER: _ClassVar[int]
     FORGET_BODY_FIELD_NUMBER: _ClassVar[int]
     BLOCK_FIELD_NUMBER: _ClassVar[int]
+    RESUME_FIELD_NUMBER: _ClassVar[int]
     first: int
     envelopes: _containers.RepeatedScalarFieldContainer[bytes]
     safe: int
@@ -38,7 +39,8 @@ class Frame(_message.Message):
     bodies: _containers.RepeatedCompositeFieldContainer[Body]
     forget_body: bool
     block: Block
-    def __init__(self, first: _Optional[int] = ..., envelopes: _Optional[_Iterable[bytes]] = ..., safe: _Optional[int] = ..., outcomes: _Optional[_Iterable[_Union[Outcome, _Mapping]]] = ..., window: _Optional[_Union[Window, _Mapping]] = ..., part: _Optional[bytes] = ..., joined: _Optional[int] = ..., bodies: _Optional[_Iterable[_Union[Body, _Mapping]]] = ..., forget_body: _Optional[bool] = ..., block: _Optional[_Union[Block, _Mapping]] = ...) -> None: ...
+    resume: str
+    def __init__(self, first: _Optional[int] = ..., envelopes: _Optional[_Iterable[bytes]] = ..., safe: _Optional[int] = ..., outcomes: _Optional[_Iterable[_Union[Outcome, _Mapping]]] = ..., window: _Optional[_Union[Window, _Mapping]] = ..., part: _Optional[bytes] = ..., joined: _Optional[int] = ..., bodies: _Optional[_Iterable[_Union[Body, _Mapping]]] = ..., forget_body: _Optional[bool] = ..., block: _Optional[_Union[Block, _Mapping]] = ..., resume: _Optional[str] = ...) -> None: ...
 
 class Block(_message.Message):
     __slots__ = ("twin", "seconds", "responses")
@@ -59,31 +61,35 @@ class Body(_message.Message):
     def __init__(self, number: _Optional[int] = ..., keep_bytes: _Optional[int] = ...) -> None: ...
 
 class Outcome(_message.Message):
-    __slots__ = ("first", "more", "ending", "code", "reason", "retry_after_ms")
+    __slots__ = ("first", "more", "ending", "code", "reason", "retry_after_ms", "deferred")
     FIRST_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
     ENDING_FIELD_NUMBER: _ClassVar[int]
     CODE_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     RETRY_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
+    DEFERRED_FIELD_NUMBER: _ClassVar[int]
     first: int
     more: int
     ending: Ending
     code: int
     reason: str
     retry_after_ms: int
-    def __init__(self, first: _Optional[int] = ..., more: _Optional[int] = ..., ending: _Optional[_Union[Ending, str]] = ..., code: _Optional[int] = ..., reason: _Optional[str] = ..., retry_after_ms: _Optional[int] = ...) -> None: ...
+    deferred: bool
+    def __init__(self, first: _Optional[int] = ..., more: _Optional[int] = ..., ending: _Optional[_Union[Ending, str]] = ..., code: _Optional[int] = ..., reason: _Optional[str] = ..., retry_after_ms: _Optional[int] = ..., deferred: _Optional[bool] = ...) -> None: ...
 
 class Window(_message.Message):
-    __slots__ = ("messages", "size_bytes", "parts", "keeps_body", "takes_blocks")
+    __slots__ = ("messages", "size_bytes", "parts", "keeps_body", "takes_blocks", "waits")
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     PARTS_FIELD_NUMBER: _ClassVar[int]
     KEEPS_BODY_FIELD_NUMBER: _ClassVar[int]
     TAKES_BLOCKS_FIELD_NUMBER: _ClassVar[int]
+    WAITS_FIELD_NUMBER: _ClassVar[int]
     messages: int
     size_bytes: int
     parts: bool
     keeps_body: bool
     takes_blocks: bool
-    def __init__(self, messages: _Optional[int] = ..., size_bytes: _Optional[int] = ..., parts: _Optional[bool] = ..., keeps_body: _Optional[bool] = ..., takes_blocks: _Optional[bool] = ...) -> None: ...
+    waits: bool
+    def __init__(self, messages: _Optional[int] = ..., size_bytes: _Optional[int] = ..., parts: _Optional[bool] = ..., keeps_body: _Optional[bool] = ..., takes_blocks: _Optional[bool] = ..., waits: _Optional[bool] = ...) -> None: ...

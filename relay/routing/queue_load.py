@@ -1,0 +1,90 @@
+"""Decides whether an envelope may enter a mailbox or outbox now, or must wait at its sender. No I/O."""
+
+import math
+from collections.abc import Hashable
+
+BURST_FRACTION = 0.75
+"""The part of a queue that bursts may fill. The rest is for light senders, and for those that cannot wait."""
+
+LIGHT_FRACTION = 0.875
+"""The part of a queue up to which each sender may still add one envelope per second and destination."""
+
+MEASURED_FRACTION = 1 / 64
+"""The estimated load from which a queue is measured in Redis. Ordinary traffic stays below it."""
+
+STALLED_S = 15.0
+"""Seconds without progress after which a queue's senders no longer wait, so that they get errors once it is full."""
+
+
+class QueueLoad:
+    """One process's estimate of a queue: its last measured size, plus what was admitted since.
+
+    Attributes:
+        used_s: when an envelope was last offered, in monotonic seconds.
+        in_flight: the number of admitted envelopes without an outcome.
+    """
+
+    def __init__(self, count_max: int, bytes_max: int) -> None:
+        self.used_s = 0.0
+        self.in_flight = 0
+        self._count_max, self._bytes_max = count_max, bytes_max
+        self._count = self._bytes = 0
+        self._added = self._added_bytes = 0
+        self._in_flight_bytes = 0
+        self._has_reader = True
+        self._stalled_at_s = math.inf
+        self._light: set[Hashable] = set()
+        self._light_second = 0
+
+    @property
+    def is_notable(self) -> bool:
+        """Whether the queue may hold enough to be worth measuring."""
+        return (
+            self._count + self._added > self._count_max * MEASURED_FRACTION
+            or self._bytes + self._added_bytes > self._bytes_max * MEASURED_FRACTION
+        )
+
+    @property
+    def stored(self) -> tuple[int, int]:
+        """The number and bytes of the envelopes stored since the last measurement."""
+        return self._added - self.in_flight, self._added_bytes - self._in_flight_bytes
+
+    def admit(self, flow: Hashable, size_bytes: int, processes: int, now_s: float) -> bool:
+        """Count an envelope and return true, or return false if it must wait.
+
+        `flow` identifies its sender and destination. Each of the relay's `processes` gets a part of the free space.
+        """
+        self.used_s = now_s
+        used_bytes = self._bytes + self._added_bytes * processes
+        used = max((self._count + self._added * processes) / self._count_max, used_bytes / self._bytes_max)
+        fits = used_bytes + size_bytes <= self._bytes_max
+        if (fits and used < BURST_FRACTION) or not self._has_reader:
+            self._stalled_at_s = math.inf
+        elif now_s < self._stalled_at_s and size_bytes <= self._bytes_max:
+            self._stalled_at_s = min(self._stalled_at_s, now_s + STALLED_S)
+            if int(now_s) != self._light_second:
+                self._light, self._light_second = set(), int(now_s)
+            if not fits or used >= LIGHT_FRACTION or flow in self._light:
+                return False
+            self._light.add(flow)
+        self.in_flight += 1
+        self._in_flight_bytes += size_bytes
+        self._added += 1
+        self._added_bytes += size_bytes
+        return True
+
+    def ended(self, size_bytes: int, *, is_stored: bool) -> None:
+        """Record the outcome of an admitted envelope."""
+        self.in_flight -= 1
+        self._in_flight_bytes -= size_bytes
+        if not is_stored:
+            self._added -= 1
+            self._added_bytes -= size_bytes
+
+    def measured(self, count: int, size_bytes: int, has_reader: bool, stored: tuple[int, int]) -> None:
+        """Apply a measurement. `stored` is the value of that property when the measurement began."""
+        if count < self._count:
+            self._stalled_at_s = math.inf
+        self._count, self._bytes, self._has_reader = count, size_bytes, has_reader
+        self._added -= stored[0]
+        self._added_bytes -= stored[1]

@@ -1,0 +1,149 @@
+"""Envelopes that wait because a relay has deferred their destination (rule 10 in protocol/link/DESIGN.md). No I/O.
+
+They are sent again in order, one batch at a time. The batch doubles while the relay accepts it, and shrinks when the
+relay defers it, so little is sent in vain.
+"""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field, replace
+from heapq import heapify, heappop, heappush
+
+from rmb_peer.protocol.link.outcomes import LinkOutcome
+from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope
+
+POSTPONED_MAX, POSTPONED_BYTES_MAX = 32_768, 64 * 1024 * 1024
+"""Limits on the waiting envelopes that no longer count against their owners' limits on messages in flight.
+
+Beyond them a request still waits, and slows its owner. A response is rejected: a remote caller must not have that power.
+"""
+
+BATCH_FIRST, BATCH_MAX = 256, 2048
+"""Envelopes per batch. The maximum is half of a relay's window."""
+
+BATCH_ENTRY_BYTES = 8192
+"""A batch ends early once it has this many bytes for each envelope that it may hold."""
+
+RESENT_BYTES_PER_S = 2 * 1024 * 1024
+"""The rate at which a large envelope is offered again and again."""
+
+
+@dataclass(slots=True)
+class _Backlog:
+    """What waits for one destination.
+
+    Attributes:
+        why: the relay's latest deferral.
+        heap: the waiting envelopes, by sequence number.
+        sent: the envelopes that must end or return before the next batch.
+        resume_at_s: when the next batch may go; `None` if the current one was not deferred.
+        moved: whether an envelope of the current batch has ended.
+    """
+
+    why: LinkOutcome
+    heap: list[tuple[int, OutgoingEnvelope]] = field(default_factory=list)
+    sent: set[OutgoingEnvelope] = field(default_factory=set)
+    batch: int = BATCH_FIRST
+    resume_at_s: float | None = None
+    moved: bool = False
+
+
+class Deferred:
+    """The deferred envelopes of a relay pool.
+
+    Attributes:
+        backlogs: by destination.
+    """
+
+    def __init__(
+        self, send: Callable[[list[OutgoingEnvelope]], None], fail: Callable[[OutgoingEnvelope, LinkOutcome], None]
+    ) -> None:
+        self.backlogs: dict[str, _Backlog] = {}
+        self._send = send
+        self._fail = fail
+        self._held: set[OutgoingEnvelope] = set()
+        self._postponed: set[OutgoingEnvelope] = set()
+        self._postponed_bytes = 0
+
+    def counts(self) -> dict[str, int]:
+        """Return the number of waiting envelopes for each destination."""
+        return {destination: len(one.heap) + len(one.sent) for destination, one in self.backlogs.items()}
+
+    def defer(
+        self, parcel: OutgoingEnvelope, why: LinkOutcome, in_flight: Iterable[OutgoingEnvelope], now_s: float
+    ) -> None:
+        """Keep an envelope that a relay has deferred. `in_flight` are that relay's others for the same destination."""
+        backlog = self.backlogs.setdefault(parcel.destination, _Backlog(why))
+        if backlog.resume_at_s is None:
+            backlog.why, backlog.batch = why, max(1, backlog.batch // 4)
+            backlog.resume_at_s = now_s + why.retry_after_ms / 1000 + len(parcel.data) / RESENT_BYTES_PER_S
+            backlog.sent.update(other for other in in_flight if not other.ended)
+        self.hold(parcel)
+
+    def must_wait(self, parcel: OutgoingEnvelope) -> bool:
+        """Return whether sending this envelope now could overtake a deferred one."""
+        backlog = self.backlogs.get(parcel.destination)
+        if backlog is None or parcel.is_fail_fast:
+            return False
+        return backlog.resume_at_s is not None or (bool(backlog.heap) and backlog.heap[0][0] <= parcel.number)
+
+    def hold(self, parcel: OutgoingEnvelope) -> None:
+        """Add an envelope to the backlog of its destination."""
+        backlog = self.backlogs[parcel.destination]
+        backlog.sent.discard(parcel)
+        if parcel in self._held:  # a copy from a second relay
+            return
+        if parcel not in self._postponed:
+            if len(self._postponed) < POSTPONED_MAX and self._postponed_bytes < POSTPONED_BYTES_MAX:
+                self._postponed.add(parcel)
+                self._postponed_bytes += len(parcel.data)
+                parcel.postponed(backlog.why)
+            elif not parcel.is_request:
+                self._fail(parcel, backlog.why)
+                return
+        self._held.add(parcel)
+        heappush(backlog.heap, (parcel.number, parcel))
+
+    def ended(self, parcel: OutgoingEnvelope) -> None:
+        """Forget an envelope that has its final outcome."""
+        self._held.discard(parcel)
+        if parcel in self._postponed:
+            self._postponed.remove(parcel)
+            self._postponed_bytes -= len(parcel.data)
+        if (backlog := self.backlogs.get(parcel.destination)) is not None and parcel in backlog.sent:
+            backlog.sent.remove(parcel)
+            backlog.moved = True
+
+    def advance(self, destination: str, now_s: float) -> None:
+        """Send the next batch to a destination, if it is due."""
+        backlog = self.backlogs.get(destination)
+        if backlog is None or backlog.sent:
+            return
+        if backlog.resume_at_s is None:
+            backlog.batch = min(2 * backlog.batch, BATCH_MAX)
+        elif now_s < backlog.resume_at_s and not backlog.moved:
+            return
+        batch: list[OutgoingEnvelope] = []
+        left_bytes = backlog.batch * BATCH_ENTRY_BYTES
+        while backlog.heap and len(batch) < backlog.batch and left_bytes > 0:
+            _, parcel = heappop(backlog.heap)
+            if not parcel.ended:
+                self._held.remove(parcel)
+                batch.append(parcel)
+                left_bytes -= len(parcel.data)
+        backlog.sent, backlog.resume_at_s, backlog.moved = set(batch), None, False
+        if batch:
+            self._send(batch)
+        else:
+            del self.backlogs[destination]
+
+    def sweep(self, now_s: float, unix_s: float) -> None:
+        """Fail the envelopes that have expired, and send the batches that are due."""
+        for destination, backlog in tuple(self.backlogs.items()):
+            if expired := sorted(item for item in backlog.heap if item[1].expires_at_s <= unix_s):
+                backlog.heap = [item for item in backlog.heap if item[1].expires_at_s > unix_s]
+                heapify(backlog.heap)
+                reason = f"message has expired while it waited: {backlog.why.reason}; send less, or raise `exp`"
+                for _, parcel in expired:
+                    if not parcel.ended:
+                        self._fail(parcel, replace(backlog.why, reason=reason, retry_after_ms=0))
+            self.advance(destination, now_s)
