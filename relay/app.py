@@ -71,6 +71,7 @@ from relay.monitoring.readiness import Readiness
 from relay.network_start import settled
 from relay.redis_setup import STORE_TIMEOUT_S, RedisSetup, read_earlier_ms, store_relay_details
 from relay.registry.opening import hosts_registry
+from relay.routing.deferral import QueueLoads
 from relay.routing.exchange import Exchange
 from relay.settings.about import about_relay
 from relay.settings.config import RelayConfig, default_domains
@@ -345,6 +346,7 @@ class RelayApp:
             passing=self.passing,
             border=self.network.border if self.network else None,
             tell=self.error_replies.tell_soon,
+            loads=QueueLoads(config.retention, self.mailboxes.size),
         )
         more = self.network.well_known() if self.network else None
         session_log = SessionLog(lambda: len(sessions))

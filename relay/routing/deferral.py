@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING
 
 from relay.delivery.handover import DirectSender
+from relay.federation.outbound.outbox import ENTRY_BYTES
 from relay.mailboxes.retention import Retention
 from relay.routing.queue_load import QueueLoad
 from relay.routing_rules import Refusal, is_foreign
@@ -34,9 +35,6 @@ FORGET_S = 60.0
 
 QUEUES_MAX = 16_384
 """Maximum number of estimated queues, and of one sender's paused destinations. Further ones get no deferrals."""
-
-OUTBOX_ENTRY_BYTES = 100
-"""The overhead that an outbox counts for each entry."""
 
 
 class QueueLoads:
@@ -111,7 +109,7 @@ class Deferrals:
         if exchange.federation is not None and exchange.delivery.session(destination) is None:
             twin = exchange.lookup.peek(destination.twin)
             if isinstance(twin, Twin) and twin.relays and is_foreign(twin, exchange.domains):
-                target, size_bytes = twin, size_bytes + OUTBOX_ENTRY_BYTES
+                target, size_bytes = twin, size_bytes + ENTRY_BYTES
         load = loads.of(exchange, target, now_s)
         if load is None or len(self._paused) >= QUEUES_MAX:
             return False

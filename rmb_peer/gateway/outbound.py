@@ -206,7 +206,7 @@ class Outbound:
         if error is not None:
             self._failed(plan, tracker, 0, error)
         else:
-            self._release_capacity(plan)
+            self._release_capacity(plan, 0)
             self._send(plan, tracker, 0, None)
 
     async def _store_pending(self, requests: Sequence[PendingRequest], hold: SendBarrier) -> None:
@@ -352,14 +352,14 @@ class Outbound:
             envelope.once = once_id(self._uid_key, plan.taken.entry, plan.first_index + index)
             signed, compress = request.signed, request.compress
         self._count(1, len(plan.taken.raw))
-        arrived = partial(self._arrived, plan, tracker, envelope.uid, twin)
-        failed, postponed = partial(self._failed, plan, tracker, index), partial(self._postponed, plan)
+        arrived = partial(self._arrived, plan, tracker, index, envelope.uid, twin)
+        failed, postponed = partial(self._failed, plan, tracker, index), partial(self._postponed, plan, index)
         self._endpoint.send(
             Draft(envelope, arrived, failed, plan.large, hold, postponed, plan.shared, signed, compress=compress)
         )
 
     def _arrived(
-        self, plan: Outgoing, tracker: OutboxEntryTracker, uid: str, twin: int, reached: DeliveryState
+        self, plan: Outgoing, tracker: OutboxEntryTracker, index: int, uid: str, twin: int, reached: DeliveryState
     ) -> None:
         """Finish a successful send to `twin`, and record it in the event log.
 
@@ -367,16 +367,17 @@ class Outbound:
         finished destinations. The outbox entry is deleted when all have finished.
         """
         self._journal.note(uid, str(reached), twin=twin)
-        self._ended(plan, tracker)
+        self._ended(plan, tracker, index)
 
-    def _postponed(self, plan: Outgoing, error: RmbError) -> None:
-        """Record that a relay has temporarily rejected an outgoing response.
+    def _postponed(self, plan: Outgoing, index: int, error: RmbError) -> None:
+        """Record that a relay makes an outgoing message wait.
 
-        The response stays in the outbox and is retried. It no longer counts against the limit on messages in flight.
+        The message stays in the outbox and is retried. It no longer counts against the limit on messages in flight.
         """
-        self._journal.note(plan.envelope.uid, "postponed", twin=plan.envelope.destination.twin, why=str(error))
-        self._release_capacity(plan)
-        plan.postponed = True
+        self._journal.note(plan.uid, "postponed", twin=plan.twin(index), why=str(error))
+        self._release_capacity(plan, index)
+        plan.postponed = plan.postponed or set()
+        plan.postponed.add(index)
 
     def _failed(self, plan: Outgoing, tracker: OutboxEntryTracker, index: int, error: RmbError) -> None:
         twin = plan.twin(index)
@@ -394,17 +395,17 @@ class Outbound:
                     if isinstance(error, MessageTooLarge)
                     else OtherError(f"the service's answer was unusable: {error}")
                 )
-                self._release_capacity(plan)
+                self._release_capacity(plan, index)
                 self._send(self._error_response(plan.taken, receiver, uid, problem), tracker, index, None)
                 return
-        self._ended(plan, tracker)
+        self._ended(plan, tracker, index)
 
-    def _ended(self, plan: Outgoing, tracker: OutboxEntryTracker) -> None:
-        self._release_capacity(plan)
+    def _ended(self, plan: Outgoing, tracker: OutboxEntryTracker, index: int) -> None:
+        self._release_capacity(plan, index)
         tracker.one_ended()
 
-    def _release_capacity(self, plan: Outgoing) -> None:
-        if not plan.postponed:
+    def _release_capacity(self, plan: Outgoing, index: int) -> None:
+        if plan.postponed is None or index not in plan.postponed:
             self._count(-1, -len(plan.taken.raw))
 
     def _count(self, entries: int, size_bytes: int) -> None:

@@ -32,8 +32,8 @@ class Outgoing:
     """Whether this is an error message that tells the remote caller why a service's response could not be sent."""
     shared: SharedPayload | None = None
     """For a request to several twins, a cache of the encrypted payload, so that it is encrypted only once."""
-    postponed: bool = False
-    """Whether a relay has temporarily rejected this response, which then stops counting against the in-flight limit."""
+    postponed: set[int] | None = None
+    """The indices of the copies that a relay makes wait, which then stop counting against the in-flight limit."""
     name: str | None = None
     """The site name to which this part of a request goes; `None` for the part that goes to twin ids."""
     first_index: int = 0

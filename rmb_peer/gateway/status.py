@@ -279,6 +279,7 @@ class StatusCollector:
             "relays": [],
             "in_flight": 0,
             "waiting_for_relay": 0,
+            "waiting_for_receivers": {},
             "workers": None,
             "topics": [],
             "topic_counts": {},
@@ -303,6 +304,7 @@ class StatusCollector:
             fields["refused"] |= {name: arrivals[name] for name in (EXCLUDED, NOT_SHARED) if arrivals[name]}
             fields["in_flight"] = self.parts.outbound.in_flight
             fields["waiting_for_relay"] = pool.pending
+            fields["waiting_for_receivers"] = pool.deferred.counts()
             if self.parts.topics is not None:
                 fields["topics"] = self.parts.topics.status()
                 fields["topic_counts"] = self.parts.topics.counts()
@@ -363,6 +365,8 @@ class StatusCollector:
         lines += family(
             "rmb_gateway_waiting_for_relay", "gauge", "Outgoing messages not yet sent to a relay.", [({}, pending)]
         )
+        slow: list[prometheus.Sample] = [({}, sum(live["waiting_for_receivers"].values()))]
+        lines += family("rmb_gateway_waiting_for_receivers", "gauge", "Outgoing messages that a relay deferred.", slow)
         lines += self.ordered.metrics() if self.ordered else []
         lines += backlog_metrics(self._backlogs, live["at_s"])
         lines += dead_letter_metrics(self._dead_letters)

@@ -14,7 +14,7 @@ from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope
 POSTPONED_MAX, POSTPONED_BYTES_MAX = 32_768, 64 * 1024 * 1024
 """Limits on the waiting envelopes that no longer count against their owners' limits on messages in flight.
 
-Beyond them a request still waits, and slows its owner. A response is rejected: a remote caller must not have that power.
+Beyond them a request still waits, and slows its owner. A response is rejected: a remote caller must not slow it.
 """
 
 BATCH_FIRST, BATCH_MAX = 256, 2048

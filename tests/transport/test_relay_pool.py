@@ -7,6 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from rmb_peer.protocol.link.outcomes import LinkOutcome, OutcomeCode
+from rmb_peer.transport import deferred
 from rmb_peer.transport.health import PROBATION_S_FIRST, SILENT_S_MIN, STUCK_S
 from rmb_peer.transport.inbox import Inbox
 from rmb_peer.transport.outgoing_envelope import DeliveryState, LinkStatus, OutgoingEnvelope
@@ -516,3 +517,48 @@ def test_a_record_may_list_a_relay_by_a_former_name(bed: Bed) -> None:
     bed.pool.set_names("ws://second", {"second", "former"}, {"first"})
     bed.send_to("former", "a", twin=3)
     assert bed.second.carry() == ["a"]
+
+
+DEFERRED = LinkOutcome(OutcomeCode.REFUSED, 0, "slow", 200, deferred=True)
+
+
+@pytest.mark.parametrize("is_lost", [True, False])
+def test_a_failover_does_not_overtake_a_deferred_envelope(bed: Bed, is_lost: bool) -> None:
+    bed.connect_both()
+    bed.send("a", "b")
+    bed.first.carry()
+    bed.first.end("a", how=DEFERRED)
+    bed.send("c")
+    if is_lost:
+        bed.first.lose()
+    else:
+        bed.silence(bed.first)
+    bed.pass_s(2)
+    assert bed.second.carry() == []
+    bed.pass_s(0.1)
+    assert bed.second.carry() == ["a", "b", "c"]
+
+
+def test_a_deferred_envelope_expires_with_the_reason(bed: Bed) -> None:
+    bed.connect_both()
+    bed.send("a", expires_at_s=1001)
+    bed.first.end(*bed.first.carry(), how=DEFERRED)
+    bed.clock.now_s += 1
+    bed.pool.sweep()
+    assert "expired while it waited: slow" in str(bed.endings.all)
+    assert bed.pool.idle and not bed.pool.deferred.counts()
+
+
+def test_beyond_the_memory_limit_a_request_waits_and_a_response_fails(
+    bed: Bed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(deferred, "POSTPONED_MAX", 1)
+    bed.connect_both()
+    postponed: list[LinkOutcome] = []
+    for uid in ("response", "request", "late response"):
+        parcel = bed.endings.parcel(uid)
+        parcel.is_request, parcel.postponed = uid == "request", postponed.append
+        bed.pool.send(parcel)
+    bed.first.end(*bed.first.carry(), how=DEFERRED)
+    assert (postponed, bed.endings.all) == ([DEFERRED], [("late response", DEFERRED)])
+    assert bed.pool.deferred.counts() == {"2": 2}

@@ -103,7 +103,7 @@ _MOVED_MARKER_S = 24 * 3600
 It covers a relay that crashes mid-move and restarts within a day.
 """
 
-_ENTRY_BYTES = 100
+ENTRY_BYTES = 100
 """Bytes added to each envelope's size when an outbox's byte limit is checked, so that empty envelopes count too."""
 
 _PUT, _REMOVE = (KeyedScript(read_lua("relay.federation.outbound", "shares", name)) for name in ("put", "remove"))
@@ -276,7 +276,7 @@ class Outboxes:
         self._puts: Batcher[_Put, int] = batcher_for(
             client,
             self._put_batch,
-            lambda item: len(item.data) + _ENTRY_BYTES,
+            lambda item: len(item.data) + ENTRY_BYTES,
             lambda: OutboxFailed("the relay is shutting down"),
             tag_of=lambda item: item.name,
             full=lambda: OutboxFailed("too much waits for the Redis shard of this outbox"),
@@ -373,7 +373,7 @@ class Outboxes:
             self._bytes_max,
             KEYS_S_MAX,
             marker_s,
-            _ENTRY_BYTES,
+            ENTRY_BYTES,
             int(strict),
             self._share.entries,
             self._share.bytes,
@@ -473,7 +473,7 @@ class Outboxes:
         if ids:
             self._lone.pop(name, None)
             keys = _keys(name) if self._cluster else [*_keys(name), OUTBOX_SHARES]
-            await _wrap_errors(self._calls.run(_REMOVE, keys, [_ENTRY_BYTES, *ids]))
+            await _wrap_errors(self._calls.run(_REMOVE, keys, [ENTRY_BYTES, *ids]))
 
     async def forget_shares(self) -> None:
         """Reset the Redis counters that enforce sender quotas.

@@ -344,7 +344,9 @@ def _run(message: pb.Outcome) -> Run:
         ending = OutcomeCode(message.ending)
     except ValueError:
         raise LinkBroken(f"unknown ending {message.ending}") from None
-    outcome = LinkOutcome(ending, message.code, message.reason[:REASON_BYTES_MAX], message.retry_after_ms, message.deferred)
+    outcome = LinkOutcome(
+        ending, message.code, message.reason[:REASON_BYTES_MAX], message.retry_after_ms, message.deferred
+    )
     return Run(message.first, message.more, outcome)
 
 

@@ -1,0 +1,154 @@
+"""A burst waits at its sender: real relays with small queues, and the relay pool of a gateway."""
+
+import asyncio
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from relay.mailboxes.retention import Retention
+from relay.routing import queue_load
+from relay.routing.queue_load import STALLED_S, QueueLoad
+from rmb_peer.protocol.address import Address
+from rmb_peer.protocol.link.outcomes import LinkOutcome, Window
+from rmb_peer.registry.memory import MemoryRegistry
+from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.transport.inbox import Inbox
+from rmb_peer.transport.relay_pool import RelayPool
+from tests.support.federation import nodes
+from tests.support.gateways import new_identity, running_node
+from tests.support.link_client import LinkClient, link_client
+from tests.support.many_relays import Place, many_relays
+from tests.support.parcels import Endings
+from tests.support.relay import DOMAIN, Directory, relay, request, signer, token
+from tests.support.waiting import until
+
+OFFICE, OTHER = 9, 10
+NARROW = Window(4, 10**6)
+SMALL = Retention(count=40, sender_share=100)
+
+
+class Shop:
+    """A sender that can wait."""
+
+    def __init__(self, url: str, twin: int) -> None:
+        self.twin, self.endings = twin, Endings()
+        self.pool = RelayPool(
+            [url], Inbox(), make_token=lambda: token(Address(twin, None)), clock=time.monotonic, wall_clock=time.time,
+            random=lambda: 0.5, message_bytes_max=10**6, twin=twin,
+        )  # fmt: skip
+
+    def send(self, to: int, count: int, **options: Any) -> list[str]:
+        uids = [f"{self.twin}-{number}" for number in range(count)]
+        for number, uid in enumerate(uids):
+            parcel, envelope = self.endings.parcel(uid, twin=to), request(self.twin, to, uid, **options)
+            envelope.plain = bytes(2000 if number % 5 == 0 else 1)  # a small one fits where a large one does not
+            parcel.data, parcel.is_fail_fast = envelope.SerializeToString(), "tags" in options
+            self.pool.send(parcel)
+        return uids
+
+    async def errors(self) -> list[str]:
+        await until(lambda: self.pool.idle)
+        return [how.reason for _, how in self.endings.all if isinstance(how, LinkOutcome)]
+
+
+@asynccontextmanager
+async def shop(url: str, twin: int) -> AsyncIterator[Shop]:
+    made = Shop(url, twin)
+    task = asyncio.create_task(made.pool.run())
+    try:
+        yield made
+    finally:
+        await end_tasks([task])
+
+
+async def work_off(office: LinkClient, count: int) -> None:
+    for _ in range(count):
+        await office.settle((await office.receive())[0])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("processes", "limits"), [(1, SMALL), (1, Retention(bytes=20_000)), (2, SMALL)])
+async def test_bursts_arrive_in_order_and_delay_nobody_else(tmp_path: Path, processes: int, limits: Retention) -> None:
+    async with (
+        many_relays(tmp_path, processes, 1, 2, OFFICE, OTHER, retention=limits, direct_s_max=0.01) as relays,
+        link_client(Place(relays, 0), OFFICE, window=NARROW, auto=False) as office,
+        link_client(Place(relays, 0), OTHER) as other,
+        shop(relays.apps[0].url, 1) as first,
+        shop(relays.apps[-1].url, 2) as second,
+    ):
+        await office.warm()
+        sent = {one: one.send(OFFICE, 100) for one in (first, second)}
+        assert first.send(OTHER, 3) == await other.receive_uids(3)
+        await until(lambda: all(one.pool.deferred.counts().get("9", 0) > 50 for one in sent))
+        await work_off(office, 200)
+        for one, uids in sent.items():
+            assert await one.errors() == []
+            assert [uid for uid in office.got if uid in uids] == uids
+            assert one.pool.deferred.counts() == {}
+
+
+@pytest.mark.slow
+async def test_a_burst_waits_for_the_outbox_to_another_relay(tmp_path: Path) -> None:
+    async with nodes(tmp_path, 2, entries_max=40) as [a, b]:
+        a.directory.add(1, relays=(a.name,))
+        a.directory.add(OFFICE, relays=(b.name,))
+        async with link_client(b, OFFICE) as office, shop(a.app.url, 1) as one:
+            assert one.send(OFFICE, 1) == await office.receive_uids(1)
+            await until(lambda: a.waiting_is(b.name, 0))
+            uids = one.send(OFFICE, 150)
+            assert await one.errors() == []
+            assert await office.receive_uids(150) == uids
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("why", ["offline", "stalled", "fail-fast"])
+async def test_what_does_not_wait_gets_errors(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, why: str) -> None:
+    monkeypatch.setattr(queue_load, "STALLED_S", 0.1 if why == "stalled" else 3600)
+    async with (
+        relay(tmp_path, Directory(1, OFFICE, OTHER), retention=SMALL, direct_s_max=0.01) as bed,
+        link_client(bed, OFFICE, window=NARROW, auto=False),
+        shop(bed.app.url, 1) as one,
+    ):
+        one.send(OTHER if why == "offline" else OFFICE, 60, **({"tags": why} if why == "fail-fast" else {}))
+        errors = await one.errors()
+        assert len(errors) == 20
+        assert all("mailbox is full" in error for error in errors)
+
+
+@pytest.mark.slow
+async def test_waiting_copies_stay_in_the_outbox_and_leave_the_limit_in_flight(tmp_path: Path) -> None:
+    registry, directory = MemoryRegistry(), Directory()
+    for twin in (1, 2):
+        directory.twins[twin] = await registry.put(signer(str(twin)), frozenset({DOMAIN}), None)
+    identity = new_identity()
+    directory.twins[3] = await registry.put(identity.signer, frozenset({DOMAIN}), identity.public_key)
+    async with (
+        relay(tmp_path, directory, retention=SMALL, direct_s_max=0.01, domains=(DOMAIN, "127.0.0.1")) as bed,
+        link_client(bed, 1, window=NARROW, auto=False) as slow,
+        link_client(bed, 2) as quick,
+        running_node(registry, [bed.app.url], identity=identity, most_format=1) as node,
+    ):
+        for _ in range(80):
+            node.request(1, 2)
+        uids = await quick.receive_uids(80)
+        await until(lambda: node.outbound.in_flight == 0)
+        assert len(node.memory.outbox) >= 40
+        assert node.journal.counts["postponed"] >= 40
+        await work_off(slow, 80)
+        await node.until_idle()
+        assert slow.got == uids
+        assert not node.memory.outbox
+
+
+def test_a_light_sender_passes_a_burst_and_progress_extends_the_wait() -> None:
+    load = QueueLoad(100, 10**6)
+    load.measured(80, 80, True, (0, 0))
+    assert [load.admit(flow, 1, 1, 1.0) for flow in "aab"] == [True, False, True]
+    load.measured(95, 95, True, (0, 0))
+    assert load.admit("a", 1, 1, 1 + STALLED_S)
+    load.measured(94, 94, True, (0, 0))
+    assert not load.admit("a", 1, 1, 2 + STALLED_S)
