@@ -130,7 +130,7 @@ def reply_entry(
     if record.payload_differs:
         extra["payload_differs"] = True
     entry = b"%b,%b" % (entry[:-1], orjson.dumps(extra)[1:])
-    return with_json(entry, body.payload) if record.wants_json else entry
+    return with_json(entry, body.payload) if record.wants_json and response is not None else entry
 
 
 def request_entry(record: Record, *, with_key: bool = True) -> bytes:

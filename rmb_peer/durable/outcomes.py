@@ -33,6 +33,7 @@ from rmb_peer.protocol.errors import MessageTooLarge, NoAnswer
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.queues.base import DeadLetter
 from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.plain_json import with_large_json
 from rmb_peer.registry.guests import no_response
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.lru import Lru
@@ -290,7 +291,8 @@ class Outcomes:
                 change.bury(_letter(await self._spare(name), reason, with_key=report.untaken or not received))
             return change
         if not message.one_way:
-            change.tell(record.reply_to, entry(response=report))
+            value = await with_large_json(entry(response=report), report.payload, self._store.accepts_value)
+            change.tell(record.reply_to, value)
         if wants(record, "finished"):
             change.tell(record.reply_to, entry(stage="finished"))
         change.note("finished" if message.one_way else "answered", source=str(twin))

@@ -21,6 +21,7 @@ from rmb_peer.queues.base import Delivery
 from rmb_peer.queues.durable_fields import KEY_BYTES_MAX
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.keys import LIST_ENTRIES_MAX, PROBE
+from rmb_peer.queues.plain_json import PAYLOAD_BYTES_MAX, with_large_json
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.queues.service_lists import DURABLE_FRACTION, ServiceLists
 from rmb_peer.runtime.logs import event, get_logger
@@ -149,6 +150,9 @@ class Receiver:
         for index, push in enumerate(pushes):
             if not await self._store.accepts_value(len(push.value)):
                 rejections[index], pushes[index] = MessageTooLarge.code, NO_PUSH
+            elif len(push.value) > PAYLOAD_BYTES_MAX:
+                value = await with_large_json(push.value, messages[index].payload, self._has_spare_room)
+                pushes[index] = push._replace(value=value)
         deliveries = [
             Delivery(p.list_name, p.value, (), p.life_s, None, source if p.life_s else 0, p.stays) for p in pushes
         ]
@@ -168,6 +172,9 @@ class Receiver:
             self._counts["durable deferred"] += 1
         if evicted:
             self._note_evicted(source, evicted)
+
+    async def _has_spare_room(self, size_bytes: int) -> bool:
+        return self._lists.has_spare_room(size_bytes) and await self._store.accepts_value(size_bytes)
 
     async def _rejections(self, source: int, messages: Sequence[Message]) -> list[int]:
         """Return for each message the error code with which it is rejected, or 0."""

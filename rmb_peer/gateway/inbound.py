@@ -47,7 +47,7 @@ from rmb_peer.queues.keys import CREDIT_PREFIX, LIST_ENTRIES_MAX, command_list
 from rmb_peer.queues.large_json import encoded, with_dat
 from rmb_peer.queues.messages import incoming_request, incoming_response
 from rmb_peer.queues.overdue_search import LIST_SPARE_S
-from rmb_peer.queues.plain_json import with_json
+from rmb_peer.queues.plain_json import PAYLOAD_BYTES_MAX, with_json, with_large_json
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
@@ -190,6 +190,8 @@ class Inbound:
                 self._for_service(arrival) if arrival.kind == "request" else self._for_client(arrival, next(waiting))
             )
             if delivery is not None and not (arrival.envelope.stream and await self._rejects_stream(arrival)):
+                if len(arrival.payload) > PAYLOAD_BYTES_MAX:
+                    delivery = await self._with_large_json(delivery, arrival)
                 arrivals.append(arrival)
                 deliveries.append(delivery)
         for index, result in enumerate(await self._queues.deliver(deliveries)):
@@ -211,13 +213,16 @@ class Inbound:
             light = self._for_client(arrival, waiting)
         if light is not None and not (arrival.envelope.stream and await self._rejects_stream(arrival)):
             value = await asyncio.to_thread(with_dat, light.value, await in_pieces(encoded(arrival.payload)))
-            delivery = light._replace(value=value)
+            delivery = await self._with_large_json(light._replace(value=value), arrival)
             await self.wait_for_earlier_batches()
             (result,) = await self._queues.deliver([delivery])
             self._delivered(arrival, delivery, result)
             if result is DeliveryResult.TOO_LARGE and isinstance(waiting, PendingRequest):
                 await self._queues.deliver([light._replace(value=_too_large(waiting, arrival))])
         arrival.settle()
+
+    async def _with_large_json(self, one: Delivery, arrival: Arrival) -> Delivery:
+        return one._replace(value=await with_large_json(one.value, arrival.payload, self._queues.has_spare_room))
 
     async def _rejects_stream(self, arrival: Arrival) -> bool:
         """Reject a request for a stream if too many streams are open; return whether it was rejected."""
@@ -267,7 +272,8 @@ class Inbound:
             source=arrival.source,
             command=command,
             expiration_s=envelope.expiration,
-            payload=b"" if arrival.is_large else arrival.payload,
+            payload=arrival.payload,
+            empty_dat=arrival.is_large,
             tags=envelope.tags if envelope.HasField("tags") else None,
             schema=envelope.schema if envelope.HasField("schema") else None,
             timestamp_s=envelope.timestamp,
@@ -312,7 +318,7 @@ class Inbound:
             traceparent=traceparent_of(envelope.traceparent),
             part=0 if waiting.stream else None,
         )
-        if waiting.wants_json and not is_error and not arrival.is_large:
+        if waiting.wants_json and not is_error:
             value = with_json(value, arrival.payload)
         payer, ending = self._extra_answers.payer(waiting, arrival.source.twin), _ending(waiting, arrival)
         return Delivery(waiting.reply_to, value, arrival.marks, arrival.ttl_s, ending, payer, True)

@@ -304,6 +304,10 @@ class LocalQueues(Protocol):
         """Return, for each command, whether a local service has registered it in the Redis set `keys.COMMANDS`."""
         ...
 
+    async def has_spare_room(self, size_bytes: int) -> bool:
+        """Return whether an entry of this size can be stored with room to spare."""
+        return True
+
     async def uid_key(self) -> bytes:
         """Return the 32-byte random key from which request uids are derived, creating it once per database."""
         ...

@@ -7,11 +7,14 @@ anything else, the reply address is extracted so that an error can be returned.
 import json
 import math
 import re
+import reprlib
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
-from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.queues import base64_text
+from rmb_peer.protocol.errors import BadRequest, OtherError
+from rmb_peer.queues import base64_text, json_fields
+from rmb_peer.runtime.quantities import read_whole_duration
 
 NUMBER_CHARS_MAX = 20
 """Maximum length of a JSON string that is converted to an integer. The largest 64-bit integer has this many digits."""
@@ -24,6 +27,9 @@ _VALUE = r"""(["']?)\s*:\s*(?:"((?:[^"\\]|\\.)*)"|'([^'\\]*)'|([0-9]{1,20}))"""
 _BEFORE_A_NAME = ("", "{", ",", " ", "\t", "\r", "\n")
 
 _PADDING = "\ufeff\0 \t\r\n"
+
+_SHORTENED = reprlib.Repr()
+_SHORTENED.maxstring, _SHORTENED.maxdict, _SHORTENED.maxlevel = 1000, 10, 2
 
 Fields = dict[str, Any]
 
@@ -185,6 +191,9 @@ def _integer(_: str, value: Any) -> Any:
 
 
 def _lifetime(name: str, value: Any) -> Any:
+    if isinstance(value, str) and len(value) <= NUMBER_CHARS_MAX and value[-1:].isalpha():
+        with suppress(ValueError):
+            return read_whole_duration(value)
     return math.ceil(value) if isinstance(value, float) and math.isfinite(value) else _integer(name, value)
 
 
@@ -201,10 +210,14 @@ def _base64(_: str, value: Any) -> Any:
 
 
 def _error(name: str, value: Any) -> Any:
-    if value == "":  # older protocols: no error
+    """Convert any `err` to a code and a message. A code that the protocol cannot carry moves into the message."""
+    if value is None or value is False or value == "":  # older protocols: no error
         return None
-    if not isinstance(value, dict):
-        return value
-    message = value.get("message")
+    code, message = (value.get("code"), value.get("message")) if isinstance(value, dict) else (None, value)
     text = readable(message)  # for display only, so a lone surrogate is harmless
-    return {**value, "code": _integer(name, value.get("code")), "message": message if text is None else text}
+    if text is None:
+        text = _SHORTENED.repr(value)
+    if type(number := _integer(name, code)) is int and 0 <= number <= json_fields.U32_MAX:
+        return {"code": number, "message": text}
+    label = readable(code) or ""
+    return {"code": OtherError.code, "message": text if label in text else f"{label}: {text}"}

@@ -13,7 +13,7 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.lifetime import LIFETIME_S_DEFAULT
 from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.protocol.trace_context import traceparent_of
-from rmb_peer.queues import base64_text, json_fields, keys, lenient_json, plain_json
+from rmb_peer.queues import base64_text, json_fields, keys, lenient_json, plain_json, short_form
 from rmb_peer.queues.durable_fields import Durability, durability_of
 from rmb_peer.queues.stream_credit import FIRST_CREDIT
 
@@ -117,8 +117,9 @@ def parse_request(raw: bytes) -> OutgoingRequest:
                 reference=lenient_json.find_text(raw, "ref"),
             ) from None
     try:
-        if _is_short(fields):
-            return _request(lenient_json.request_fields(_long_form(fields, raw)))._replace(wants_json=True)
+        if short_form.is_short(fields):
+            full = short_form.long_form(fields, raw, ver=API_VERSION, exp=LIFETIME_S_DEFAULT, now=0)
+            return _request(lenient_json.request_fields(full))._replace(wants_json=True)
         if "ver" not in fields and fields.get("dat") is None:
             raise BadRequest("`json` is missing: expected the payload, which is any JSON value (null for none)")
         return _request(lenient_json.request_fields(fields))
@@ -146,9 +147,10 @@ def parse_response(raw: bytes) -> OutgoingResponse:
             found = {name: lenient_json.find_text(raw, name) for name in ("ref", "dst")}
             raise MalformedMessage(str(error), responds_to=_responds_to(found)) from None
     try:
-        if _is_short(fields) or (fields.get("dat") is None and fields.get("err")):
-            return _response(lenient_json.response_fields(_long_form(fields, raw)))
-        return _response(lenient_json.response_fields(fields))
+        full = short_form.long_response(fields, raw, ver=API_VERSION, now=0)
+        if full is None and "ver" not in fields and fields.get("dat") is None:
+            raise BadRequest("`json` is missing, and another field is unknown: give the result in `json`, or set `err`")
+        return _response(lenient_json.response_fields(full or fields))
     except BadRequest as error:
         raise MalformedMessage(f"malformed response: {error}", responds_to=_responds_to(fields)) from None
 
@@ -170,12 +172,14 @@ def incoming_request(
     one_way: bool = False,
     key: str | None = None,
     credit_list: str | None = None,
+    empty_dat: bool = False,
     received_s: int | None = None,
 ) -> bytes:
     """Serialise a received request as the JSON that a service pops (spec rmb 5.3).
 
     In addition to the spec's fields, it has `sealed` (whether the payload was encrypted) and, if given, `proof`
     (evidence of the caller's signature), `src_name` (the caller's site name) and the trace context.
+    `empty_dat` leaves `dat` to be filled in by `large_json.with_dat`.
     A small JSON payload is repeated in `json`. `one_way` and `key` are those of a durable message.
     `credit_list` is given if the caller accepts a response in parts.
     `received_s` is the local time. It is written if the sender's clock is ahead, since the lifetime counts from it.
@@ -186,7 +190,7 @@ def incoming_request(
         "src": str(source),
         "cmd": command,
         "exp": expiration_s,
-        "dat": base64_text.encode(payload),
+        "dat": "" if empty_dat else base64_text.encode(payload),
         "tag": tags,
         "ret": REPLY_LIST,
         "shm": schema,
@@ -264,20 +268,6 @@ def relay_error(reference: str | None, code: int, text: str, timestamp_s: int) -
     return incoming_response(
         reference=reference, payload=b"", source="0", schema=None, timestamp_s=timestamp_s, error=(code, text)
     )
-
-
-def _is_short(fields: dict[str, Any]) -> bool:
-    """Return whether a message has the short form. If it has both `dat` and `json`, `dat` is the payload."""
-    return "json" in fields and fields.get("dat") is None
-
-
-def _long_form(fields: dict[str, Any], raw: bytes) -> dict[str, Any]:
-    """Return the fields of a short request or response with defaults, and with the text of `json` as `dat`."""
-    defaults: dict[str, Any] = {"ver": API_VERSION, "exp": LIFETIME_S_DEFAULT, "now": 0}
-    if "json" in fields:
-        payload = plain_json.payload_of(lenient_json.object_text(raw))
-        defaults |= {"dat": base64_text.encode(payload), "shm": plain_json.JSON_SCHEMA}
-    return defaults | {name: value for name, value in fields.items() if value is not None}
 
 
 def _request(fields: dict[str, Any]) -> OutgoingRequest:

@@ -5,16 +5,21 @@ The value's text is copied and never serialised again, so numbers keep their dig
 
 import json
 import re
+from collections.abc import Awaitable, Callable
 from itertools import accumulate
 from typing import NoReturn
 
 import orjson
 
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.queues.json_scan import ALL_BUT_BRACKETS, TooDeep, value_end
 
 JSON_SCHEMA = "application/json"
 
 PAYLOAD_BYTES_MAX = 64 * 1024
+"""Maximum size of a JSON payload that is validated in one step."""
+
+LARGE_BYTES_MAX = 8 * 1024 * 1024
 """Maximum size of a received payload that a program gets in `json` as well as in `dat`."""
 
 DEPTH_MAX = 32
@@ -26,7 +31,8 @@ Some parsers reject a whole message from 64 levels on, even if the program reads
 _FIELD = b',"json":'
 _PUNCTUATION = re.compile(r"[ \t\r\n]*[{:,]?[ \t\r\n]*")
 _STRING = re.compile(rb'"[^"\\]*(?:\\.[^"\\]*)*"')
-_ALL_BUT_BRACKETS = bytes(set(range(256)) - set(b"[]{}"))
+_OMITTED = b',"json_omitted":"%b"}'
+_TOO_LARGE = _OMITTED % b"too_large"
 _ONE_LINE = bytes.maketrans(b"\r\n", b"  ")
 
 
@@ -74,12 +80,39 @@ def may_be_json(schema: str | None) -> bool:
 def with_json(message: bytes, payload: bytes) -> bytes:
     """Append a received payload to a serialised JSON object, as its last field `json`.
 
-    The message is returned unchanged unless the payload is exactly one valid JSON value within the limits. Line breaks
-    between the payload's tokens become spaces, because shell scripts read a message as one line.
+    Unless the payload is exactly one valid JSON value within the limits, `json_omitted` gives the reason instead. Line
+    breaks between the payload's tokens become spaces, because shell scripts read a message as one line.
     """
-    if not 0 < len(payload) <= PAYLOAD_BYTES_MAX or not _any_parser_reads(payload) or _is_too_deep(payload):
-        return message
+    if len(payload) > PAYLOAD_BYTES_MAX:
+        return message[:-1] + _TOO_LARGE
+    if not _any_parser_reads(payload):
+        return message[:-1] + _OMITTED % (b"not_json" if payload else b"empty")
+    if _is_too_deep(payload):
+        return message[:-1] + _OMITTED % b"too_deep"
     return b"".join((message[:-1], _FIELD, payload.translate(_ONE_LINE), b"}"))
+
+
+async def with_large_json(message: bytes, payload: bytes, has_room: Callable[[int], Awaitable[bool]]) -> bytes:
+    """Add the field `json` to a message for which `with_json` has found the payload too large.
+
+    `has_room` returns whether Redis can store an entry of some size.
+    """
+    if not message.endswith(_TOO_LARGE) or len(payload) > LARGE_BYTES_MAX:
+        return message
+    head, payload = memoryview(message)[: -len(_TOO_LARGE)], bytes(payload)
+    try:
+        reason = b"not_json" if payload[await value_end(payload, 0, DEPTH_MAX) :].strip(b" \t\r\n") else None
+    except ValueError as error:
+        reason = b"too_deep" if isinstance(error, TooDeep) else b"not_json"
+    if reason is None and await has_room(len(head) + len(_FIELD) + len(payload) + 1):
+        return b"".join((head, _FIELD, payload.translate(_ONE_LINE), b"}"))
+    return b"".join((head, _OMITTED % (reason or b"no_room")))
+
+
+def size_without_large_json(message: bytes) -> int:
+    """Return the size that a gateway's message would have without the field that `with_large_json` has added."""
+    at = message.find(_FIELD, 0, -PAYLOAD_BYTES_MAX - 2) if len(message) > 2 * PAYLOAD_BYTES_MAX else -1
+    return len(message) if at < 0 else at + 1
 
 
 def _skip_punctuation(text: str, position: int) -> int:
@@ -106,5 +139,5 @@ def _is_one_value(payload: bytes) -> bool:
 def _is_too_deep(value: bytes) -> bool:
     if len(value) <= 2 * DEPTH_MAX or value.count(b"[") + value.count(b"{") <= DEPTH_MAX:
         return False
-    brackets = _STRING.sub(b"", value).translate(None, _ALL_BUT_BRACKETS)
+    brackets = _STRING.sub(b"", value).translate(None, ALL_BUT_BRACKETS)
     return max(accumulate(1 if bracket in b"[{" else -1 for bracket in brackets), default=0) > DEPTH_MAX

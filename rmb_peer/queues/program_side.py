@@ -266,7 +266,8 @@ def read_request(entry: bytes) -> Request:
     """
     return_to: ReturnTo | None = None
     try:
-        fields = _object(entry)
+        size_bytes = plain_json.size_without_large_json(entry)
+        fields = _object(entry if size_bytes == len(entry) else entry[: size_bytes - 1] + b"}")
         reference = json_fields.text(fields, "ref")
         if len(reference) > REFERENCE_CHARS_MAX:
             raise BadRequest(f"`ref` is longer than {REFERENCE_CHARS_MAX} characters")

@@ -152,6 +152,9 @@ class RedisQueues(LocalQueues):
         """Wait until Redis may store responses: it is not full, or has some of the reserve left."""
         await self._retrying.until_done(partial(self.call, "SETRANGE", keys.PROBE, 0, ""))
 
+    async def has_spare_room(self, size_bytes: int) -> bool:
+        return self.service_lists.has_spare_room(size_bytes) and await self._retrying.accepts_value(size_bytes)
+
     async def take(self, count_max: int) -> list[TakenItem]:
         return await self._retrying.until_done(partial(self._taker.take, count_max))
 

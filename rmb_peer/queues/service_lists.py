@@ -15,8 +15,10 @@ from redis import exceptions
 from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, DeliveryResult
+from rmb_peer.queues.plain_json import size_without_large_json
 from rmb_peer.queues.quotas import SenderQuotas, WaitingLimits
 from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.runtime.lru import Lru
 from rmb_peer.store.address import Command
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import pack
@@ -52,6 +54,9 @@ DURABLE_FRACTION = 0.8
 LONG_LIST_FRACTION = 0.7
 """The part of the memory quotas at which a long list pauses, so that a stopped service leaves room for the others."""
 
+LARGE_JSON_FRACTION = 0.2
+"""The part of Redis's room for requests up to which a large payload is repeated in `json`, which no quota counts."""
+
 SCAN_COUNT = 1000
 
 _ROUNDING_S = 1e-6
@@ -78,6 +83,12 @@ class ServiceLists:
         self.share: ShareOf = share_of
         self._measured_s = -math.inf
         self._follows_redis = limits.follows_redis
+        self._charged: Lru[tuple[str, int], int] = Lru(keys.LIST_ENTRIES_MAX)
+        """By list and size, the bytes that were charged for an entry with a large `json`."""
+
+    def has_spare_room(self, size_bytes: int) -> bool:
+        """Return whether an entry of this size leaves Redis far from its `maxmemory`."""
+        return self._quotas.bytes + size_bytes <= self._quotas.redis_bytes_max * LARGE_JSON_FRACTION
 
     async def follow_redis(self) -> None:
         """Keep the total quota below Redis's `maxmemory`, if the limits say so, until cancelled."""
@@ -138,7 +149,9 @@ class ServiceLists:
     def _admit(self, request: Delivery, durable: bool = False) -> int | DeliveryResult:
         if not request.sender:
             return 0
-        name, size_bytes, share = request.list_name, len(request.value), self.share(request.sender)
+        name, size_bytes, share = request.list_name, size_without_large_json(request.value), self.share(request.sender)
+        if size_bytes != len(request.value):
+            self._charged.put((name, len(request.value)), size_bytes)
         refusal = self._quotas.refusal(name, share, size_bytes, DURABLE_FRACTION if durable else 1.0)
         if refusal is None and durable and self._quotas.is_long(name, share):
             refusal = self._quotas.bytes_refusal(share, size_bytes, LONG_LIST_FRACTION)
@@ -173,11 +186,13 @@ class ServiceLists:
         if length:
             self._quotas.pushed(request.list_name, length)
         else:
-            self._quotas.not_pushed(request.list_name, self.share(request.sender), len(request.value))
+            self._quotas.not_pushed(
+                request.list_name, self.share(request.sender), size_without_large_json(request.value)
+            )
 
     def removed(self, name: str, twin: int, size_bytes: int) -> None:
         """Update the quotas after a cancelled request of `twin` was removed from the list `name`."""
-        self._quotas.removed(name, self.share(twin), size_bytes)
+        self._quotas.removed(name, self.share(twin), self._charged.get((name, size_bytes)) or size_bytes)
 
     async def find_earlier(self) -> None:
         """Scan Redis for requests that were queued for services before this gateway started, and count them against the

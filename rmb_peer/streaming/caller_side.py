@@ -12,7 +12,7 @@ from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.queues.base import DamagedRecord, PendingRequest
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.messages import incoming_response, local_error
-from rmb_peer.queues.plain_json import with_json
+from rmb_peer.queues.plain_json import with_json, with_large_json
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.tasks import is_set_within
@@ -168,7 +168,9 @@ class CallerSide:
         if error := self._wire.exclusion(stream.source.twin):
             stream.core.fail(*error)
         core, batch = stream.core, stream.core.take()
-        values = [self._json(stream, request, number, part) for number, part in enumerate(batch.parts, batch.first)]
+        values = [
+            await self._json(stream, request, number, part) for number, part in enumerate(batch.parts, batch.first)
+        ]
         deadline_s = int(time.time()) + request.ttl_s + GRACE_S
         length = await self._store.push(request, batch, values, deadline_s, "last" if batch.is_last else "more")
         if length == NotPushed.POSITION_LOST:
@@ -192,7 +194,7 @@ class CallerSide:
         await self._store.push(request, batch, [local_error(request.reference, *error)], 0, "replace")
         self._note_end(stream, request, batch, error)
 
-    def _json(self, stream: _Stream, request: PendingRequest, number: int, part: StreamPart) -> bytes:
+    async def _json(self, stream: _Stream, request: PendingRequest, number: int, part: StreamPart) -> bytes:
         error = _error_of(part)
         payload = b"" if error else part.payload
         value = incoming_response(
@@ -207,7 +209,9 @@ class CallerSide:
             part=number,
             more=part.more,
         )
-        return with_json(value, payload) if request.wants_json else value
+        if error or not request.wants_json:
+            return value
+        return await with_large_json(with_json(value, payload), payload, self._store.accepts_value)
 
     def _note_end(self, stream: _Stream, request: PendingRequest, batch: Batch, error: tuple[int, str] | None) -> None:
         facts = {"source": str(stream.source), "list": request.reply_to, "parts": stream.core.stored}

@@ -76,6 +76,10 @@ class StreamStore:
         """Close the connection."""
         await self._client.close()
 
+    async def accepts_value(self, size_bytes: int) -> bool:
+        """Return whether Redis accepts an entry of this size."""
+        return await self._redis.accepts_value(size_bytes)
+
     async def push(
         self,
         request: PendingRequest,

@@ -24,6 +24,7 @@ async def test_encrypted_to_encrypted(key_types: tuple[KeyType, KeyType], most_f
     async with scripted_relay() as relay, two_nodes(relay.url, *key_types, most_format=most_format) as (a, b):
         a.request(b.twin.id, tag="t", dat=base64.b64encode(b"ping").decode())
         request = await b.popped("msgbus.test.echo")
+        assert request.pop("json_omitted") == "not_json"
         assert list(request) == ["ver", "ref", "src", "cmd", "exp", "dat", "tag", "ret", "shm", "now", "sealed"]
         assert (request["src"], request["cmd"], request["tag"]) == (str(a.twin.id), "test.echo", "t")
         assert (request["ret"], payload(request)) == ("msgbus.system.reply", b"ping")

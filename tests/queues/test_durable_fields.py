@@ -35,7 +35,7 @@ def test_valid_fields(form: dict[str, Any], fields: dict[str, Any], expected: Du
 @pytest.mark.parametrize(
     ("fields", "text"),
     [
-        *(({"keep": keep}, "`keep` must be a number of seconds") for keep in (0, -1, KEEP_S_MAX + 1, "7d", True)),
+        *(({"keep": keep}, "`keep` must be a number of seconds") for keep in (0, -1, KEEP_S_MAX + 1, "soon", True)),
         *(({"key": key}, "`key` must be a string of 1 to 256 bytes") for key in ("", "é" * 129, [1])),
         ({"one_way": "yes"}, "`one_way` must be true or false"),
         ({"keep": 9, "one_way": False}, "`ret` must name the list"),

@@ -1,13 +1,15 @@
 """The short form of requests and responses, and the field `json` of received messages."""
 
+import asyncio
 import json
+import random
 
 import orjson
 import pytest
 
 from rmb_peer.gateway.envelopes import large_dat
 from rmb_peer.protocol.address import Address
-from rmb_peer.queues import backlog, program_side
+from rmb_peer.queues import backlog, json_scan, plain_json, program_side
 from rmb_peer.queues.base import PendingRequest
 from rmb_peer.queues.messages import MalformedMessage, incoming_request, parse_request, parse_response
 from rmb_peer.queues.plain_json import DEPTH_MAX, PAYLOAD_BYTES_MAX
@@ -97,3 +99,83 @@ def test_a_dat_inside_a_large_value_is_not_the_payload() -> None:
 def test_the_stored_request_remembers_its_form() -> None:
     waiting = PendingRequest("u", None, "answers", 9, (7,), wants_json=True)
     assert backlog.decode(backlog.encode(waiting)) == waiting
+
+
+async def room(size_bytes: int) -> bool:
+    return size_bytes < 1_000_000
+
+
+@pytest.mark.parametrize(
+    ("payload", "reason"),
+    [
+        (b"", "empty"),
+        (b"x", "not_json"),
+        (b"[" * 33 + b"]" * 33, "too_deep"),
+        (b"[" * 70_000, "too_deep"),
+        (VALUES[-1] + b',"src":"1"', "not_json"),
+        (b'"' + b"x" * 500_000 + b'"', "no_room"),
+        (b"1" + b" " * plain_json.LARGE_BYTES_MAX, "too_large"),
+    ],
+    ids=range(7),
+)
+async def test_a_field_says_why_json_is_absent(payload: bytes, reason: str) -> None:
+    entry = orjson.loads(await plain_json.with_large_json(for_service(payload), payload, room))
+    assert (entry["json_omitted"], entry["src"], "json" in entry) == (reason, "7", False)
+
+
+async def test_a_large_value_is_added_in_steps_and_is_not_charged() -> None:
+    payload, steps = json.dumps([{"json": 'a,"]'}] * 10_000, indent=1).encode(), 0
+    task = asyncio.create_task(plain_json.with_large_json(for_service(payload), payload, room))
+    while not task.done():
+        steps += await asyncio.sleep(0, 1)
+    assert steps >= len(payload) // json_scan.STEP_BYTES
+    assert orjson.loads(entry := task.result())["json"] == orjson.loads(payload)
+    assert plain_json.size_without_large_json(entry) == len(for_service(payload, "application/text"))
+    assert program_side.read_request(entry).payload == payload
+
+
+async def test_validation_in_steps_agrees_with_a_parser(monkeypatch: pytest.MonkeyPatch) -> None:
+    chance = random.Random(1)
+    samples = (rb'{"a,":[1,[],{"b":"\\","\"]":[2,3]},"\\\","],"c":{"d":null,"e":-1.5}}', rb'"a,\"b\\"', b" [1,[2],3]")
+    for _ in range(5000):
+        monkeypatch.setattr(json_scan, "STEP_BYTES", chance.randint(2, 20))
+        text = chance.choice(samples)
+        for _ in range(chance.randrange(3)):
+            at = chance.randrange(len(text))
+            text = (
+                text[:at] + bytes(chance.sample(b'[]{},:"\\0 ', chance.randrange(2))) + text[at + chance.randrange(2) :]
+            )
+        try:
+            is_valid = not text[await json_scan.value_end(text, 0, DEPTH_MAX) :].strip()
+        except ValueError:
+            is_valid = False
+        assert is_valid == ("json" in orjson.loads(for_service(text))), text
+
+
+@pytest.mark.parametrize(
+    ("fields", "outcome"),
+    [
+        ({}, b"null"),
+        ({"err": False, "dat": "", "json": 1}, b"1"),
+        ({"more": False}, b""),
+        ({"err": "no stock"}, (500, "no stock")),
+        ({"err": {"message": "no stock"}}, (500, "no stock")),
+        ({"err": {"code": "ENOENT", "message": "no file"}}, (500, "ENOENT: no file")),
+        ({"err": {"code": -32601, "message": "no method"}}, (500, "-32601: no method")),
+        ({"err": {}}, (500, "{}")),
+    ],
+)
+def test_what_handlers_return_is_a_response(fields: dict[str, object], outcome: object) -> None:
+    response = parse_response(orjson.dumps({"ref": "u", "dst": "7"} | fields))
+    assert (response.error or response.payload) == outcome
+
+
+def test_a_misspelt_error_is_no_success() -> None:
+    with pytest.raises(MalformedMessage, match="`json` is missing"):
+        parse_response(b'{"ref":"u","dst":"7","error":"no stock"}')
+
+
+def test_durations_may_have_a_unit() -> None:
+    request = parse_request(short_request(b'1,"keep":"7d","exp":"2m"'))
+    assert request.durability is not None
+    assert (request.durability.keep_s, request.expiration_s) == (7 * 86400, 120)
