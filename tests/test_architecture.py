@@ -42,7 +42,7 @@ LAYERS = {
         testing
         commands former
         gateway remaphore http
-        connections
+        connections apps
         order durable streaming
         px
         bridges gossip sdk

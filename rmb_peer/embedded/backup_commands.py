@@ -142,7 +142,7 @@ def _run(
         if url is not None:
             done = _with_client(url, lambda redis: work(redis, False))
         else:
-            done = asyncio.run(_in_folder(folder, work))
+            done = asyncio.run(with_embedded(folder, work))
     except (LocalError, EmbeddedServerFailed) as error:
         reason = str(error)
     except OSError as error:
@@ -160,7 +160,7 @@ def _run(
     return EXIT_FAILED
 
 
-async def _in_folder(folder: Path, work: "Callable[[Redis, bool], T]") -> T:
+async def with_embedded(folder: Path, work: "Callable[[Redis, bool], T]") -> T:
     """Call `work` with a client of the embedded Redis in `folder`, and return its result.
 
     If that server is not running, it is started just for the call, and `work` gets true as its second argument.

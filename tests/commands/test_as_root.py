@@ -43,6 +43,7 @@ STEPS = {
     # Each has its command, its line, for a server a text that shows its start, and a file that it writes or reads.
     "gateway": [
         ("rmb-peer run", f"{GATEWAY} --data home/a", str(CLOSED), "a/valkey.log"),
+        ("rmb-peer app add", "rmb-peer app add shop --data home/a", "", "a/valkey.log"),
         ("rmb-peer backup", "rmb-peer backup own/b --data home/a", "", "a/valkey.log"),
         ("rmb-peer restore", "rmb-peer restore own/b --data home/b", "", "b/valkey.log"),
     ],
@@ -84,6 +85,7 @@ SAME_CODE = {
     "rmb-peer keys new": "rmb-peer: keys rotate, keys root, topic join",
     "rmb-peer bridge run": "rmb-peer bridge: status, sync, check, confirm, rewind, skip",
     "px certs new": "px certs: add, renew, root, node",
+    "rmb-peer app add": "rmb-peer app: list, remove",
     "px run": "rmb-peer: px",
 }
 

@@ -1,0 +1,47 @@
+"""What an application's login may do in the gateway's Redis, as ACL rules. No I/O."""
+
+from rmb_peer.queues import keys
+from rmb_peer.store.replicas import MARKER
+
+WRITTEN = (
+    keys.LEASES,
+    keys.LEASE_PREFIX + "*",
+    keys.ALIVE_PREFIX + "*",
+    keys.RETRIES,
+    keys.TRIES_PREFIX + "*",
+    keys.LATER,
+    keys.DEAD,
+    keys.COMMANDS,
+    keys.DESCRIPTIONS,
+    keys.CONNECTION_LIST_PREFIX + "*",
+    keys.TAKING_PUBLICATIONS,
+    keys.PROBE,
+    MARKER,
+)
+"""The `rmb:` keys that applications change. The gateway must not trust a key name that it finds in one of them."""
+
+READ = (
+    "rmb:worker-script",
+    keys.STATUS,
+    keys.STATUS_LIVE,
+    keys.NAMES,
+    keys.JOURNAL,
+    keys.CANCELLED,
+    keys.EARLIER,
+    keys.CONNECTION_ADVERT,
+    keys.TAKING_PUBLICATIONS + ":batch",
+)
+"""The `rmb:` keys that applications only read."""
+
+_COMMANDS = (
+    "+@read +@write +@connection +@transaction -@dangerous -@scripting -move -copy -select "
+    "+eval +evalsha +script|load +script|exists +info +role +time +wait"
+)
+
+
+def acl_rules(digest: str, database: int = 0) -> list[str]:
+    """Return the arguments of `ACL SETUSER` after the name, for Redis 7 or Valkey. `digest` is the password's."""
+    own = keys.OWN_PREFIX  # an ACL cannot exclude a prefix, so these patterns match all that differs from it
+    others = [f"{own[:at]}[^{own[at]}]*" for at in range(len(own))] + [own[:at] for at in range(1, len(own))]
+    patterns = [*(f"~{key}" for key in (*others, *WRITTEN)), *(f"%R~{key}" for key in READ)]
+    return ["reset", "resetchannels", "on", f"#{digest}", *patterns, *_COMMANDS.split(), f"+select|{database}"]

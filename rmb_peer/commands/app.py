@@ -1,0 +1,235 @@
+"""`rmb-peer app`: adds, lists and removes the logins with which applications use the gateway's Redis."""
+
+import argparse
+import asyncio
+import grp
+import ipaddress
+import os
+import re
+import secrets
+from collections import Counter
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+from urllib.parse import parse_qsl, urlencode
+
+import orjson
+from redis.connection import parse_url
+
+from rmb_peer.apps.listening import listen, remove_unused
+from rmb_peer.apps.logins import APPLIED, CHANGED, LOGINS, USER_PREFIX, Login, digest_of, read_logins
+from rmb_peer.apps.rights import acl_rules
+from rmb_peer.commands.backup import add_place_flags, place_of
+from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, add_action, complain, make_parser, print_table
+from rmb_peer.commands.shared.store import print_json
+from rmb_peer.embedded.backup_commands import with_embedded
+from rmb_peer.embedded.folder import EmbeddedServerFailed
+from rmb_peer.embedded.valkey import STORE_FOLDER
+from rmb_peer.runtime.address import address_text, parse_address
+from rmb_peer.runtime.ports import free_port
+from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.settings import flag_type, path_type
+from rmb_peer.runtime.unix_socket import SOCKET_PATH_BYTES_MAX
+from rmb_peer.store.library import AWAY, open_synchronous_redis
+from rmb_peer.store.url import normal_url, public_url, socket_url, split_primary
+
+PROG = "rmb-peer app"
+APPLY_S_MAX = 15.0
+_LOOPBACK = "127.0.0.1"
+
+_EPILOG = """\
+examples:
+  rmb-peer app add shop                                     for any user of this machine who has the URL
+  rmb-peer app add shop --listen 172.17.0.1:6380            for containers on Docker's bridge
+  rmb-peer app add shop --socket /srv/rmb/redis.sock --group www-data
+  rmb-peer app list
+  rmb-peer app remove shop
+
+`add` prints only the URL on standard output, and cannot show it again. For a Redis that is not embedded, it also
+prints the ACL command that you must run there.
+
+exit codes:
+  0  done
+  1  failed; the last line gives the reason
+  2  wrong usage
+"""
+
+
+def build_parser() -> argparse.ArgumentParser:
+    """Build the argument parser of `rmb-peer app`."""
+    parser = make_parser(PROG, "Manage the logins with which applications use the gateway's Redis.", _EPILOG)
+    actions = parser.add_subparsers(dest="action", required=True, metavar="ACTION")
+    add = add_action(actions, "add", "create a login, and print its Redis URL", _EPILOG)
+    listing = add_action(actions, "list", "list the logins and their connections", _EPILOG)
+    remove = add_action(actions, "remove", "revoke a login, and end its connections", _EPILOG)
+    for action in (add, remove):
+        action.add_argument("name", type=flag_type(_name), metavar="NAME", help="the application's name")
+    place = add.add_mutually_exclusive_group()
+    text = "where to listen (default: 127.0.0.1, on the port of the other logins or a free one)"
+    place.add_argument("--listen", type=flag_type(_address), metavar="[IP:]PORT", help=text)
+    place.add_argument("--socket", type=path_type, metavar="PATH", help="listen on this Unix socket instead")
+    add.add_argument("--group", type=flag_type(_group), help="name or id of the Unix group that may use the socket")
+    listing.add_argument("--json", action="store_true", help="print only JSON on standard output")
+    for action in (add, listing, remove):
+        add_place_flags(action)
+    return parser
+
+
+def main(argv: list[str]) -> int:
+    """Run `rmb-peer app` and return its exit code; the help lists the codes."""
+    parser = build_parser()
+    arguments = parser.parse_args(argv)
+    if arguments.action == "add" and (arguments.socket is None) != (arguments.group is None):
+        parser.error("--socket and --group must be given together")
+    url, data = place_of(arguments)
+    work = {"add": _add, "list": _list, "remove": _remove}[arguments.action]
+    try:
+        if url is not None:
+            _external(url, arguments)
+        elif (arguments.data or not data.is_absolute()) and not (data / STORE_FOLDER).is_dir():
+            raise ValueError(f"no Redis data in {data}: start the gateway once, or give its directory with --data")
+        else:
+            asyncio.run(with_embedded(data, lambda redis, is_alone: work(redis, arguments, data, is_alone)))
+    except (ValueError, EmbeddedServerFailed, *AWAY) as error:
+        complain(PROG, printable(str(error)))
+        return EXIT_FAILED
+    return EXIT_OK
+
+
+def _add(redis: Any, arguments: argparse.Namespace, data: Path, is_alone: bool) -> None:
+    others, password = read_logins(redis.hgetall(LOGINS)), secrets.token_hex(24)
+    login = Login(arguments.name, digest_of(password.encode()), _choose_address(arguments, others), arguments.group)
+    url = _url(login, password)
+    if not redis.hsetnx(LOGINS, login.name, login.encode()):
+        raise ValueError(f"{login.name} exists: choose another name, or first run `{PROG} remove {login.name}`")
+    try:
+        if is_alone:
+            _try_address(login, data)
+            complain(PROG, "the gateway is not running: the URL works once it is")
+        else:
+            _try_login(login, url, _apply(redis))
+    except BaseException:
+        redis.hdel(LOGINS, login.name)
+        redis.publish(CHANGED, "")
+        raise
+    if login.group is None and not (host := ipaddress.ip_address(parse_address(login.address)[0])).is_loopback:
+        advice = f"; elsewhere, replace {_LOOPBACK} by this host's name" if host.is_unspecified else ""
+        complain(PROG, f"{login.address} has no TLS, so use it only on a network that you trust{advice}")
+    print(url)
+
+
+def _choose_address(arguments: argparse.Namespace, others: list[Login]) -> str:
+    if arguments.socket is None:
+        usual = (one.address for one in others if one.address.startswith(f"{_LOOPBACK}:"))
+        return arguments.listen or next(usual, None) or address_text(_LOOPBACK, free_port())
+    path = str(arguments.socket.absolute())
+    if len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX or not path.isprintable():
+        raise ValueError(f"a socket's path must be printable text of at most {SOCKET_PATH_BYTES_MAX} bytes")
+    if any(one.address == path and one.group != arguments.group for one in others):
+        raise ValueError(f"{path} is for another group: choose another path")
+    return path
+
+
+def _url(login: Login, password: str) -> str:
+    if login.group is not None:
+        return _with_login(socket_url(Path(login.address)), login.user, password)
+    host, port = parse_address(login.address)
+    host = _LOOPBACK if ipaddress.ip_address(host).is_unspecified else host
+    return _with_login(f"redis://{address_text(host, port)}", login.user, password)
+
+
+def _with_login(url: str, user: str, password: str) -> str:
+    return url.replace("://", f"://{user}:{password}@", 1)
+
+
+def _try_address(login: Login, data: Path) -> None:
+    try:
+        listen(login.address, login.group, data).close()
+    except OSError as error:
+        raise ValueError(f"cannot listen on {login.address}: {error.strerror or error}") from None
+    remove_unused(login.address, data)
+
+
+def _try_login(login: Login, url: str, problems: dict[str, str] | None) -> None:
+    if problems is None:
+        raise ValueError("the gateway is starting, or older than 0.5.0: try again, or restart it")
+    hint = "" if login.group is None else ". Under systemd, use a directory in /srv or /var/lib that it can write to"
+    if login.address in problems:
+        raise ValueError(f"the gateway cannot listen on {login.address}: {problems[login.address]}{hint}")
+    try:
+        with open_synchronous_redis(url, answer_s_max=APPLY_S_MAX) as redis:
+            redis.ping()
+    except AWAY as error:
+        raise ValueError(f"the login does not work from here: {str(error).rstrip('.')}{hint}") from None
+
+
+def _apply(redis: Any) -> dict[str, str] | None:
+    """Wait until the gateway has applied the stored logins. Return its problems by address; `None` if none listens."""
+    token = secrets.token_hex(8)
+    with redis.pubsub() as replies:
+        replies.subscribe(APPLIED + token)
+        replies.get_message(timeout=APPLY_S_MAX)  # the confirmation
+        if not redis.publish(CHANGED, token):
+            return None
+        if (reply := replies.get_message(timeout=APPLY_S_MAX)) is None:
+            raise ValueError(f"the gateway has not confirmed the logins within {APPLY_S_MAX:g} s: see its log")
+        return dict(orjson.loads(reply["data"]))
+
+
+def _list(redis: Any, arguments: argparse.Namespace, _data: Path, _is_alone: bool) -> None:
+    problems, users = _apply(redis), Counter(client.get("user") for client in redis.client_list())
+    heads = ("name", "address", "group", "connections", "state")
+    rows = []
+    for one in read_logins(redis.hgetall(LOGINS)):
+        state = "the gateway is not running" if problems is None else problems.get(one.address, "listening")
+        rows.append((one.name, one.address, one.group, users[one.user], state))
+    if arguments.json:
+        print_json([dict(zip(heads, row, strict=True)) for row in rows])
+    else:
+        print_table(heads, [["" if cell is None else printable(str(cell)) for cell in row] for row in rows], {3})
+
+
+def _remove(redis: Any, arguments: argparse.Namespace, _data: Path, _is_alone: bool) -> None:
+    if not redis.hdel(LOGINS, arguments.name):
+        raise ValueError(f"there is no login {arguments.name}: see `{PROG} list`")
+    _apply(redis)
+    redis.acl_deluser(USER_PREFIX + arguments.name)
+    print(f"removed {arguments.name}")
+
+
+def _external(url: str, arguments: argparse.Namespace) -> None:
+    """Say what the administrator of a Redis that is not embedded must run. Nothing connects to that server."""
+    there = f"{public_url(url)} is not a site's embedded Redis (for one, give --config or --data)"
+    if arguments.action == "list":
+        raise ValueError(f"{there}. Its logins begin with {USER_PREFIX} in the output of: ACL USERS")
+    user, password = USER_PREFIX + arguments.name, secrets.token_hex(24)
+    if arguments.action == "remove":
+        raise ValueError(f"{there}. Run this on it and on each replica: ACL DELUSER {user}")
+    if arguments.listen or arguments.socket:
+        raise ValueError(f"{there}, so its own settings decide where it listens")
+    database = parse_url(split_primary(url)[0]).get("db", 0)  # type: ignore[no-untyped-call]
+    line = " ".join(("ACL SETUSER", user, *acl_rules(digest_of(password.encode()), database)))
+    complain(PROG, f"{printable(there)}. Run this on it and on each replica, then ACL SAVE or CONFIG REWRITE:\n{line}")
+    kept = [pair for pair in parse_qsl(normal_url(url).partition("?")[2]) if pair[0] == "db"]
+    print(_with_login(public_url(url), user, password) + (f"?{urlencode(kept)}" if kept else ""))
+
+
+def _name(text: str) -> str:
+    if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}", text):
+        raise ValueError("expected up to 63 letters, digits, dots, hyphens and underscores")
+    return text
+
+
+def _address(text: str) -> str:
+    with suppress(ValueError):
+        host, port = parse_address(text if ":" in text else f":{text}")
+        if port:
+            return address_text(_LOOPBACK if host in ("", "localhost") else str(ipaddress.ip_address(host)), port)
+    raise ValueError("expected a port from 1 to 65535, or an IP address and a port, such as 172.17.0.1:6380")
+
+
+def _group(text: str) -> int:
+    try:
+        return int(text) if re.fullmatch("[0-9]{1,9}", text) else grp.getgrnam(text).gr_gid
+    except KeyError:
+        raise ValueError("this machine has no such group: give its numeric id") from None
