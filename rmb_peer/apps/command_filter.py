@@ -11,7 +11,7 @@ HELD_BYTES_MAX = 4096
 """Maximum size of a command that is held back for inspection. All others pass in pieces, at any size."""
 
 _HEAD = re.compile(rb"\*([1-9]\d{0,8})\r\n(\$([1-9]\d?)\r\n([\w.-]+)\r\n)")
-_HEAD_BEGUN = re.compile(rb"\r?|\*\d{0,9}(\r(\n(\$\d{0,2}(\r(\n[\w.-]{0,99}\r?)?)?)?)?)?")
+_HEAD_BEGUN = re.compile(rb"\r|\*|\*[1-9]\d{0,8}(\r(\n(\$\d{0,2}(\r(\n[\w.-]{0,99}\r?)?)?)?)?)?")
 _SIZE = re.compile(rb"\$(0|[1-9]\d{0,9})\r\n")
 _SIZE_BEGUN = re.compile(rb"(\$\d{0,10}\r?)?")
 _CHANGES_USER = frozenset((b"AUTH", b"HELLO", b"RESET"))

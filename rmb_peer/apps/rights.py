@@ -21,7 +21,7 @@ WRITTEN = (
 """The `rmb:` keys that applications change. The gateway must not trust a key name that it finds in one of them."""
 
 READ = (
-    "rmb:worker-script",
+    keys.WORKER_SCRIPT,
     keys.STATUS,
     keys.STATUS_LIVE,
     keys.NAMES,

@@ -114,7 +114,7 @@ class Session:
 
 
 async def _become(login: Login, password: bytes, replies: asyncio.StreamReader, to_redis: asyncio.StreamWriter) -> None:
-    """Give a new connection the login's rights. The user is created each time, because Redis forgets it at a restart."""
+    """Give a new connection the login's rights. The user is created each time: Redis forgets it at a restart."""
     create = map(str.encode, ("ACL", "SETUSER", login.user, *acl_rules(login.digest)))
     await _send(to_redis, _packed(*create) + _packed(b"AUTH", login.user.encode(), password))
     for _ in range(2):

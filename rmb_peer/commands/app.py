@@ -40,8 +40,8 @@ _LOOPBACK = "127.0.0.1"
 _EPILOG = """\
 examples:
   rmb-peer app add shop                                     for any user of this machine who has the URL
-  rmb-peer app add shop --listen 172.17.0.1:6380            for containers on Docker's bridge
-  rmb-peer app add shop --socket /srv/rmb/redis.sock --group www-data
+  rmb-peer app add till --listen 0.0.0.0:6380               also for containers and other hosts
+  rmb-peer app add site --socket redis.sock --group $(id -g)
   rmb-peer app list
   rmb-peer app remove shop
 

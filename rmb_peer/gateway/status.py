@@ -138,6 +138,7 @@ class StatusCollector:
         store_clock: Callable[[], Awaitable[float]] | None = None,
         rollbacks: Callable[[], int] = int,
         call: Call | None = None,
+        app_problems: dict[str, str] | None = None,
     ) -> None:
         """Create the collector of the gateway's status, metrics and readiness.
 
@@ -152,7 +153,9 @@ class StatusCollector:
             store_clock: Unix seconds on the Redis server.
             rollbacks: returns how often Redis has lost data since startup.
             call: runs a Redis command, to read the waiting durable messages.
+            app_problems: by address, why the gateway does not listen there for applications now.
         """
+        self._app_problems = app_problems
         self.parts: GatewayComponents | None = None
         self.ordered: OrderedLists | None = None
         self.streams: Streams | None = None
@@ -269,6 +272,7 @@ class StatusCollector:
             "group_problems": [{"text": text, "advice": advice} for text, advice in self.group_problems()],
             "access": self.access(),
             "relays_problem": self.relays_problem(),
+            "app_problems": dict(self._app_problems or {}),
             "pins_problem": self.pins_problem,
             "bao_engine": chosen_engine_name() or "none yet",  # chosen when a bridge first needs it
             "last_error": None if error is None else {"at_s": error[0], "text": error[1]},

@@ -7,7 +7,7 @@ import re
 from dataclasses import dataclass
 
 from rmb_peer.queues.durable_fields import KEEP_S_MAX
-from rmb_peer.queues.keys import LEASE_PREFIX, lease_list
+from rmb_peer.queues.keys import LEASE_PREFIX, OWN_PREFIX, lease_list
 from rmb_peer.queues.program_side import Request, ReturnTo, UnreadableRequest, answer_json, read_request
 
 PAUSE_S_FIRST, PAUSE_S_MAX = 1.0, 60.0
@@ -168,7 +168,7 @@ def _read(entry: bytes) -> tuple[Request | None, ReturnTo | None]:
 
 
 def _give_up(return_to: ReturnTo | None, sent_at_s: int, now_s: int, code: int, text: str) -> GiveUp:
-    if return_to is None:
+    if return_to is None or return_to.reply_list.startswith(OWN_PREFIX):  # an application can write the entry
         return GiveUp(None, sent_at_s, text, "", b"")
     answer = answer_json(return_to, payload=b"", schema=None, now_s=now_s, error=(code, text))
     return GiveUp(return_to.reference, sent_at_s, text, return_to.reply_list, answer)

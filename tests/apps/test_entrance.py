@@ -27,6 +27,8 @@ from tests.support.requests import entry
 from tests.support.services import valkey
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 
 class Site:
     def __init__(self, server, admin):
