@@ -88,6 +88,10 @@ def network_of(parser: argparse.ArgumentParser, flags: Any) -> NetworkSettings:
     Raises:
         SystemExit, WrongSetting: another flag contradicts them.
     """
+    if flags.join == "":
+        parser.error(
+            "--join is empty: give the output of `rmb-relay invite --relay`, or remove it after the first start"
+        )
     given = [flag for flag in ("network", "join", "join_file") if getattr(flags, flag)]
     is_tls_unset, ports = getattr(flags, "is_tls_unset", False), getattr(flags, "default_ports", None)
     if not given:

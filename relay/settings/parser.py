@@ -20,6 +20,8 @@ from rmb_peer.runtime.settings import Settings, merge_layers, path_type, read_fl
 CONFIG_VARIABLE = "RMB_RELAY_CONFIG"
 
 _NOT_SETTINGS = frozenset({"config", "help", "version"})
+_NEVER_BLANK = ("network", "join", "join-file")
+"""Settings whose blank value is an error, because ignoring it would start an open relay."""
 _REPEATABLE = ("_AppendAction", "_ExtendAction", "Several")
 
 
@@ -135,7 +137,7 @@ def _words(parser: argparse.ArgumentParser, settings: Mapping[str, Any]) -> list
 
 def _words_of(name: str, action: argparse.Action, value: Any) -> list[str]:
     flag = f"--{name}"
-    if not isinstance(action.default, Path):  # for a directory, an empty string means the current one
+    if name not in _NEVER_BLANK and not isinstance(action.default, Path):  # an empty directory is the current one
         value = _without_blanks(value)
     if value is None:
         return []

@@ -65,3 +65,11 @@ def test_an_invitation_given_as_a_file_name_is_not_shown():
     with pytest.raises(WrongSetting, match="holds an invitation instead of a path") as raised:
         parse_arguments(["--join-file", FOR_RELAY], raises=True)
     assert FOR_RELAY not in str(raised.value)
+
+
+@pytest.mark.parametrize("name", ["network", "join", "join-file"])
+def test_an_empty_value_does_not_start_an_open_relay(name, tmp_path):
+    (config := tmp_path / "relay.toml").write_text(f'{name} = " "\n')
+    for flag in (f"--{name}=", f"--config={config}"):
+        with pytest.raises(WrongSetting, match=f"--{name}"):
+            parse_arguments([flag], raises=True)
