@@ -66,7 +66,8 @@ port. At a member, an invitation updates the relay's address.
 exit codes:
   {EXIT_OK}  success: the test message was delivered
   {EXIT_FAILED}  the relay denied access, or the files cannot be written
-  {EXIT_USAGE}  the invitation is invalid, the name is taken, or the directory has another identity, registry or owner
+  {EXIT_USAGE}  the invitation is invalid, the name is taken, or the directory has another identity, registry or owner;
+     or the Redis is unsuitable or another site's
   {EXIT_TIMEOUT}  the relay does not respond, or asks to try again later
 """
 
@@ -103,6 +104,7 @@ def build_parser() -> argparse.ArgumentParser:
         action="store_true",
         help="use an embedded Redis without a TCP port, so that other users of this machine cannot reach it",
     )
+    parser.add_argument("--take-over", action="store_true", help="accept a Redis database that another site has used")
     parser.add_argument(
         "--offline",
         action="store_true",
@@ -141,7 +143,7 @@ def main(argv: list[str]) -> int:
                 site.save(arguments.name or (None if site.before or invitation.network_key else invitation.name))
                 print(json.dumps({"config": str(site.file)}) if arguments.json else site.file)
                 return EXIT_OK
-            enrolment = accept(site, invitation, arguments.name)
+            enrolment = accept(site, invitation, arguments.name, take_over=arguments.take_over)
             found = report.summary(site.file, load_site(site.file), invitation.relay, enrolment)
     except JoinFailed as error:
         complain(PROG, str(error))

@@ -84,6 +84,7 @@ def _status(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
 def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
     from rmb_peer.inspection.health import is_locked_out
+    from rmb_peer.inspection.persistence import persistence_text
     from rmb_peer.inspection.store_reader import clock_text, span_text
 
     identity, live = status["identity"], status["live"]
@@ -123,6 +124,7 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
         },
         "last error": f"{clock_text(last_error['at_s'])} {error_text}" if "at_s" in last_error else "none",
         "store": store_problem or "accepts writes",
+        "persistence": persistence_text(status["persistence"]),
         **({"store lost data": f"{lost} since the start"} if (lost := live.get("store_rollbacks")) else {}),
         **({"registry": str(registry)} if (registry := live.get("registry_problem")) else {}),
         **({"wrong clock": str(clock)} if (clock := live.get("clock_problem")) else {}),

@@ -20,6 +20,7 @@ from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.endpoint.stored_relays import relay_finder
 from rmb_peer.endpoint.workers.pool import Workers, open_workers
 from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.database_owner import check_owner
 from rmb_peer.gateway.deadlines import Deadlines
 from rmb_peer.gateway.http import listening
 from rmb_peer.gateway.known_commands import KnownCommands
@@ -204,9 +205,11 @@ class Gateway:
         self._stop.set()
 
     async def _open_store(self, stack: AsyncExitStack) -> SiteStore:
-        if self._standby is None:
-            return await stack.enter_async_context(open_store(self._config, self._stop, None))
-        return await stack.enter_async_context(self._standby.active_store(self._config, self._stop, self._step_down))
+        config, stop, standby = self._config, self._stop, self._standby
+        check = partial(check_owner, config, self._identity.account, self._registry)
+        if standby is None:
+            return await stack.enter_async_context(open_store(config, stop, None, check_owner=check))
+        return await stack.enter_async_context(standby.active_store(config, stop, self._step_down, check_owner=check))
 
     async def _run_once(self) -> None:
         async with AsyncExitStack() as stack:
@@ -254,6 +257,7 @@ class Gateway:
                     self.twin = await self._unless_stopped(own_record.find())
                 await self._unless_stopped(cache.load_exclusions())
                 collector.exclusion = OwnStanding(self.twin.id, own_record, cache.exclusions).problem
+                await self._unless_stopped(self._yield_to_older(store))
                 await self._unless_stopped(queues.announce(self._status(self.twin)))
                 await self._serve(store, cache, own_record, self.twin, collector, workers)
             except Stopped:
@@ -445,7 +449,7 @@ class Gateway:
         if failure is not None and self._standby is not None:
             self._step_down()  # the standby then reports the other gateway
         elif failure is not None:
-            self._failure = failure
+            self._failure, self._replaced = failure, True
             self.stop()
 
     async def _unless_stopped(self, step: Coroutine[Any, Any, T]) -> T:

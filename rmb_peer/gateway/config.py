@@ -153,6 +153,7 @@ class GatewayConfig:
     redis_replicas: int | None = None
     configured_relays_only: bool = field(default=False, kw_only=True)
     own_sites: str | None = field(default=None, kw_only=True)
+    take_over: bool = field(default=False, kw_only=True)
 
     @property
     def relay_names(self) -> frozenset[str]:

@@ -233,6 +233,7 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
         Setting(
             "standby", _SWITCH, "share the Redis with other gateways that have this flag: one is active, the rest wait"
         ),
+        Setting("take_over", _SWITCH, "use another site's Redis database, and send its waiting messages as this site"),
     ),
     "relays and registry": (
         Setting("relay", _RELAYS, "1 to 4 relays, preferred first (default ws://localhost:8080)", variable="RMB_RELAY"),

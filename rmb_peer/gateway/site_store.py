@@ -4,7 +4,7 @@ import asyncio
 import logging
 import os
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
@@ -17,6 +17,7 @@ from rmb_peer.gateway.status import StatusCollector
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.queues.connection import connect
 from rmb_peer.queues.instance_guard import TIMEOUT_S, AnotherGateway, InstanceGuard, describe, gateway_client_name
+from rmb_peer.queues.instance_key import InstanceKey
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.keys import FORMAT
 from rmb_peer.queues.lease_events import LeaseEvent, listen
@@ -29,9 +30,13 @@ from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.data_format import check_format
 from rmb_peer.store.errors import Refused
 from rmb_peer.store.fence import Fence
+from rmb_peer.store.full import Call
 from rmb_peer.store.library import open_redis
 from rmb_peer.store.server import when_confirmed
 from rmb_peer.store.url import is_embedded, public_url
+
+OwnerCheck = Callable[[str, Call], Awaitable[None]]
+"""Reads a database, given its URL and a client, and raises `OtherError` if it is another site's."""
 
 _LOG = get_logger("gateway")
 
@@ -49,12 +54,14 @@ class SiteStore:
         queues: the interface to the gateway's Redis lists.
         guard: detects other gateways.
         fence: the fence of a gateway that runs with `--standby`.
+        instance: detects other gateways if `guard` cannot.
     """
 
     url: str
     queues: RedisQueues
     guard: InstanceGuard
     fence: Fence | None
+    instance: InstanceKey | None = None
 
     def address(self) -> StoreAddress:
         """Return the address for further `StoreClient`s."""
@@ -77,8 +84,10 @@ class SiteStore:
         )
 
     async def older_gateway(self) -> AnotherGateway | None:
-        """Return the error to stop with, if another gateway connected to this Redis database first."""
+        """Return the error to stop with, if another gateway connected to this database first or has taken it."""
         try:
+            if self.instance is not None and await self.instance.is_replaced():
+                return AnotherGateway("it started while this one was silent")
             older = await self.guard.older()
         except RedisError:
             return None  # Redis is unavailable; other tasks log that
@@ -125,11 +134,13 @@ async def connect_site(url: str, name: str | None = None, fence: Fence | None = 
 
 
 @asynccontextmanager
-async def open_store(config: GatewayConfig, stop: asyncio.Event, fence: Fence | None) -> AsyncIterator[SiteStore]:
+async def open_store(
+    config: GatewayConfig, stop: asyncio.Event, fence: Fence | None, *, check_owner: OwnerCheck | None = None
+) -> AsyncIterator[SiteStore]:
     """Connect to Redis for the duration of the block.
 
     Raises:
-        OtherError: Redis cannot be used, or another gateway uses it.
+        OtherError: Redis cannot be used, another gateway uses it, or `check_owner` fails.
         Stopped: `stop` was set first.
     """
     name = gateway_client_name(os.urandom(8)) if fence is None else fence.client_name
@@ -147,10 +158,15 @@ async def open_store(config: GatewayConfig, stop: asyncio.Event, fence: Fence | 
                 follows_redis=config.waiting_bytes_max == GatewayConfig().waiting_bytes_max,
             ),
         )
+        instance = InstanceKey(queues.call)
 
         async def check() -> None:
             await guard.wait_until_gone(TIMEOUT_S if fence is None else 0.0)
+            await instance.wait_until_free(guard.is_listed)
+            if check_owner is not None:
+                await check_owner(url, queues.call)
             await check_format(redis, FORMAT, "Redis")
+            await instance.take()
             await await_workers(redis, is_embedded=is_embedded(config.redis))
 
         async def prepare() -> None:
@@ -162,10 +178,11 @@ async def open_store(config: GatewayConfig, stop: asyncio.Event, fence: Fence | 
 
         try:
             await unless_stopped(prepare(), stop)
-            yield SiteStore(url, queues, guard, fence)
+            yield SiteStore(url, queues, guard, fence, instance)
             if is_embedded(config.redis):
                 await let_workers_finish(redis)
         finally:
+            await instance.release()
             await queues.close()
 
 

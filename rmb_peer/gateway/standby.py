@@ -13,7 +13,7 @@ from redis.exceptions import RedisError
 
 from rmb_peer.endpoint.candidate import Candidate
 from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.gateway.site_store import RedisUnavailable, SiteStore, connect_site, open_store
+from rmb_peer.gateway.site_store import OwnerCheck, RedisUnavailable, SiteStore, connect_site, open_store
 from rmb_peer.gateway.standby_key import KeyCheck, OpenRegistry
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.ss58 import encode_account
@@ -78,7 +78,12 @@ class Standby:
 
     @asynccontextmanager
     async def active_store(
-        self, config: GatewayConfig, stop: asyncio.Event, on_lost: Callable[[], None]
+        self,
+        config: GatewayConfig,
+        stop: asyncio.Event,
+        on_lost: Callable[[], None],
+        *,
+        check_owner: OwnerCheck | None = None,
     ) -> AsyncIterator[SiteStore]:
         """Wait for the lease, and hold it and a Redis behind its fence for the duration of the block.
 
@@ -86,6 +91,7 @@ class Standby:
             config: the gateway's settings.
             stop: ends the wait.
             on_lost: called if the lease is lost or must be handed over; it must set `stop` and end the block soon.
+            check_owner: see `open_store`.
 
         Raises:
             Stopped: `stop` was set first.
@@ -95,7 +101,7 @@ class Standby:
             async with AsyncExitStack() as stack:
                 fence = await stack.enter_async_context(self._term(stop, on_lost))
                 try:
-                    store = await stack.enter_async_context(open_store(config, stop, fence))
+                    store = await stack.enter_async_context(open_store(config, stop, fence, check_owner=check_owner))
                 except (RedisUnavailable, AnotherGateway) as error:
                     event(_LOG, logging.WARNING, "cannot take over; going back to standby", reason=str(error))
                 else:

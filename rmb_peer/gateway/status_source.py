@@ -12,6 +12,7 @@ from rmb_peer.gateway.offered_commands import read_offered
 from rmb_peer.gateway.status import StatusProvider
 from rmb_peer.gateway.status_tables import Activity
 from rmb_peer.gateway.status_view import SERIES, numbers_of, view_of
+from rmb_peer.inspection.persistence import read_persistence
 from rmb_peer.inspection.recent_messages import recent_messages
 from rmb_peer.inspection.search import traces_of, uids_of
 from rmb_peer.inspection.store_reader import Queue, StoreReader
@@ -21,6 +22,7 @@ from rmb_peer.monitoring.status_page.view import View
 from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.library import open_synchronous_redis
+from rmb_peer.store.server import NOT_PERSISTENT
 
 FOUND_MAX = 20
 """Maximum number of messages that a search on the status page shows, newest first."""
@@ -92,6 +94,8 @@ class GatewaySource:
             store = StoreReader(redis)
             try:
                 queues, problem = store.queues(), store.problem()
+                if problem is None and read_persistence(redis)["durable_at_risk"]:
+                    problem = NOT_PERSISTENT
             except RedisError:
                 return None, None, None  # the gateway's own status reports the Redis error
             try:

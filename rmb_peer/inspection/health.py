@@ -11,6 +11,7 @@ from rmb_peer.runtime.durations import span_text
 from rmb_peer.store.advice import advice_if_full
 from rmb_peer.store.fenced_lease import Member
 from rmb_peer.store.handover import member_problems
+from rmb_peer.store.server import NOT_PERSISTENT, PERSISTENCE_ADVICE
 
 STUCK_S = 25.0
 """Seconds after which a waiting message is a problem. Ages are rounded, so this reports all that have waited 30 s."""
@@ -51,6 +52,8 @@ def site_problems(status: Mapping[str, Any], queues: Iterable[Queue]) -> list[Pr
         found.append(Problem("gateway", "The gateway has not begun to connect to its relays", "see its log"))
     members = [Member(**gateway) for gateway in status["gateways"]]
     found += (Problem("standby", *problem) for problem in member_problems(members, "gateway"))
+    if status.get("persistence", {}).get("durable_at_risk"):
+        found.append(Problem("disk", f"Redis {NOT_PERSISTENT}", PERSISTENCE_ADVICE))
     live = status["live"] if status["running"] else {}
     live = {**live, "dead_letters": status.get("dead_letters")}  # read from Redis, so also known without a gateway
     return [*found, *gateway_problems(live, status["store_problem"]), *stuck_queues(queues)]

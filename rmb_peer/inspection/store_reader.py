@@ -15,6 +15,7 @@ from rmb_peer.durable import keys as durable_keys
 from rmb_peer.durable.backlog import Backlog, WaitingMessage, find_message, read_backlog
 from rmb_peer.inspection.dead_stream import NO_TARGET, DeadStream
 from rmb_peer.inspection.durable_messages import reason_text, site_text
+from rmb_peer.inspection.persistence import read_persistence
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.ids import request_uid
 from rmb_peer.protocol.site_names import is_site_label
@@ -395,6 +396,7 @@ class StoreReader:
             "identity": identity,
             "live": live,
             "store_problem": store_problem,
+            "persistence": read_persistence(self._redis),
             "durable": [asdict(queue) for queue in self.durable_queues()],
             "dead_letters": self.dead_totals().summary(),
             "depths": {queue.name: queue.entries for queue in self._own_depths(now_s)},

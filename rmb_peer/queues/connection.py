@@ -15,13 +15,12 @@ from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.errors import Refused, is_refusal, reason_of
 from rmb_peer.store.fence import Fence
 from rmb_peer.store.library import open_redis
-from rmb_peer.store.server import ask_server, when_confirmed
+from rmb_peer.store.server import IN_CLUSTER_MODE, NOT_PERSISTENT, PERSISTENCE_ADVICE, ask_server, when_confirmed
 from rmb_peer.store.url import public_url
 
 CONNECTIONS_MAX = 8
 """Maximum number of pooled connections of the Redis client that `connect` returns."""
 
-_CLUSTER = "it is in cluster mode, where a gateway cannot work: use a Redis or Valkey without it"
 _LOG = get_logger("queues")
 
 
@@ -62,10 +61,10 @@ async def connect(url: str, client_name: str | None = None, fence: Fence | None 
 
 async def _why_unfit(redis: Redis) -> str | None:
     server = await ask_server(redis, ANSWER_S_MAX)
-    if server.is_cluster:
-        return _CLUSTER
-    if server.too_old is not None:
-        return server.too_old
+    if server.unfit_for_gateway is not None:
+        return server.unfit_for_gateway
+    if server.lacks_persistence:
+        event(_LOG, logging.WARNING, f"Redis {NOT_PERSISTENT}", advice=PERSISTENCE_ADVICE)
     if server.eviction is not None:
         event(_LOG, logging.WARNING, f"Redis {server.eviction}")
     return await when_confirmed(lambda: _hidden_cluster(redis))
@@ -79,5 +78,5 @@ async def _hidden_cluster(redis: Redis) -> str | None:
             await redis.eval("return 0", 2, "rmb:status", "rmb:format")
         except exceptions.ResponseError as error:
             if isinstance(error, exceptions.ClusterCrossSlotError):
-                return _CLUSTER
+                return IN_CLUSTER_MODE
     return None

@@ -52,7 +52,11 @@ def gateway_client_name(random_bytes: bytes) -> str:
 
 
 class InstanceGuard:
-    """A detector of other gateways connected to the same Redis database."""
+    """A detector of other gateways connected to the same Redis database.
+
+    Attributes:
+        is_listed: whether `older` has found this gateway's own connections. If not, `instance_key` does this job.
+    """
 
     def __init__(self, redis: Redis, own_name: str, fenced: bool = False) -> None:
         """Create the guard without querying Redis.
@@ -62,6 +66,7 @@ class InstanceGuard:
             own_name: see `gateway_client_name`.
             fenced: ignore gateways with `--standby`, because this one holds the lease and its fence stops them.
         """
+        self.is_listed = False
         self._redis = redis
         self._own_name = own_name
         self._fenced = fenced
@@ -96,7 +101,7 @@ class InstanceGuard:
         """Look for an older gateway on this Redis database: one that connected before this gateway did.
 
         If there is one, return the `CLIENT LIST` entries of all other gateways. Otherwise return an empty list. If
-        Redis denies CLIENT LIST, return an empty list and warn once.
+        Redis denies CLIENT LIST, return an empty list and log that once.
 
         Raises:
             exceptions.RedisError: Redis is unavailable.
@@ -107,17 +112,13 @@ class InstanceGuard:
             answer: Any = await self._redis.client_list()
         except exceptions.ResponseError as error:  # NOPERM, or an unknown command at some hosts
             self._can_list_clients = False
-            event(
-                _LOG,
-                logging.WARNING,
-                "cannot see whether another gateway uses this Redis database: CLIENT LIST is refused",
-                reason=str(error),
-            )
+            event(_LOG, logging.INFO, "CLIENT LIST is denied: a second gateway is detected by a key", reason=str(error))
             return []
         clients: list[dict[str, str]] = answer
         own = [client for client in clients if client.get("name") == self._own_name]
         if not own:
-            return []  # just disconnected; the next check decides
+            return []  # Redis denies connection names, or hides its clients
+        self.is_listed = True
         current = next((client for client in own if client.get("cmd", "").startswith("client")), own[0])
         rivals = [
             client

@@ -172,6 +172,9 @@ STATUS_LIVE = "rmb:status:live"
 GATEWAY_CLIENT_PREFIX = "rmb-gateway-"
 """Prefix of a gateway's connection names in CLIENT LIST, by which two gateways on one database detect each other."""
 
+INSTANCE = "rmb:instance"
+"""String. The running gateway as JSON, only if Redis denies it CLIENT; see `instance_key.py`."""
+
 ACTIVE_CLIENT_PREFIX = GATEWAY_CLIENT_PREFIX + "lease-"
 """Prefix of the connection names of an active gateway that runs with `--standby`. A waiting one has no such name."""
 

@@ -28,6 +28,11 @@ VERSION_MIN = (6, 2)
 RETRY_S_FIRST, RETRY_S_MAX = 0.1, 2.0
 """Range of the retry delay while the server loads its data, which can take minutes."""
 
+IN_CLUSTER_MODE = "it is in cluster mode, where a gateway cannot work: use a Redis or Valkey without it"
+
+NOT_PERSISTENT = "has no append-only file, so durable messages are not durable: a crash of Redis can lose them"
+PERSISTENCE_ADVICE = "redis-cli CONFIG SET appendonly yes, and the same in its configuration file"
+
 T = TypeVar("T")
 
 _NOT_READY = "Redis is not ready, waiting for it"
@@ -46,6 +51,7 @@ class StoreServer:
         eviction: a warning if the server may evict keys; see `eviction_problem`.
         replicas: how many replicas are connected to it.
         is_replica: whether it is itself a replica.
+        lacks_persistence: whether it reports that it has no append-only file.
     """
 
     version: str = ""
@@ -53,6 +59,12 @@ class StoreServer:
     eviction: str | None = None
     replicas: int = 0
     is_replica: bool = False
+    lacks_persistence: bool = False
+
+    @property
+    def unfit_for_gateway(self) -> str | None:
+        """Why no gateway can use the server, if so."""
+        return IN_CLUSTER_MODE if self.is_cluster else self.too_old
 
     @property
     def too_old(self) -> str | None:
@@ -76,6 +88,15 @@ async def ask_server(redis: Redis, answer_s_max: float = ANSWER_S_MAX) -> StoreS
         for warning in setup_warnings(server.replicas, address.replicas, address.primary):
             event(_LOG, logging.WARNING, f"Redis {warning}")
     return server
+
+
+def blocking_server(redis: Any) -> StoreServer:
+    """Return the version and mode of a blocking client's server, as far as it allows INFO. This does not wait."""
+    try:
+        info = redis.info()
+    except exceptions.ResponseError as error:
+        return StoreServer(is_cluster="cluster mode" in str(error))  # a cluster rejects SELECT
+    return StoreServer(str(info.get("redis_version") or ""), bool(info.get("cluster_enabled")))
 
 
 async def check_shard_replicas(primaries: Sequence[StoreAddress], timeout_s: float) -> None:
@@ -166,4 +187,5 @@ def _server_of(hello: Any, info: Any) -> StoreServer:
         eviction=eviction_problem(fields),
         replicas=int(replicas) if (replicas := fields.get("connected_slaves", "")).isdecimal() else 0,
         is_replica=greeting.get(b"role") == b"replica",
+        lacks_persistence=fields.get("aof_enabled") == "0",
     )

@@ -82,13 +82,14 @@ async def test_a_gateway_that_lost_its_machine_is_cut_off(url: str, monkeypatch:
 @pytest.mark.parametrize("rule", ["-client|list", "-client", "-@connection"])
 async def test_a_store_that_shows_no_clients_is_used(url: str, rule: str, caplog: pytest.LogCaptureFixture) -> None:
     """Many hosts refuse CLIENT LIST, some all of CLIENT; that is said once."""
+    caplog.set_level("INFO", "rmb")
     admin: Any = Redis.from_url(url)
     await admin.execute_command("ACL", "SETUSER", "few", "on", ">x", "~*", "+@all", rule)
     client = await connect(url.replace("://", "://few:x@"), FIRST)
     rivals = InstanceGuard(client, FIRST)
     await rivals.wait_until_gone()
     assert await rivals.older() == []
-    assert caplog.text.count("cannot see whether another gateway uses this Redis database") == 1
+    assert caplog.text.count("CLIENT LIST is denied") == 1
     await client.aclose()
     await admin.aclose()
 
@@ -100,6 +101,7 @@ async def test_a_refusal_without_a_code(caplog: pytest.LogCaptureFixture) -> Non
         async def client_list(self) -> None:
             raise exceptions.ResponseError("unknown command 'CLIENT|LIST'")
 
+    caplog.set_level("INFO", "rmb")
     redis: Any = Hosted()
     assert await InstanceGuard(redis, FIRST).older() == []
-    assert "cannot see whether another gateway uses this Redis database" in caplog.text
+    assert "CLIENT LIST is denied" in caplog.text

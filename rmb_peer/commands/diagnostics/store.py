@@ -15,6 +15,7 @@ from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.inspection.health import DENY_RULES, is_locked_out, site_problems
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.queues import keys
 from rmb_peer.store.advice import advice_if_full
 from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.errors import reason_of
@@ -23,7 +24,7 @@ from rmb_peer.store.handover import member_problems
 from rmb_peer.store.library import open_synchronous_redis
 from rmb_peer.store.replica_setting import split_replicas
 from rmb_peer.store.replicas import replica_problem, setup_warnings
-from rmb_peer.store.server import StoreServer, eviction_problem
+from rmb_peer.store.server import PERSISTENCE_ADVICE, StoreServer, eviction_problem
 from rmb_peer.store.url import public_url, split_primary
 from rmb_peer.store.watch import SentinelWatch, place_name, sentinels_of, watch_of
 
@@ -52,6 +53,13 @@ def gateway_runs(url: str) -> bool:
         return False
 
 
+def has_owner(url: str) -> bool:
+    """Return whether a gateway has ever used the Redis database at `url`."""
+    with suppress(RedisError), open_synchronous_redis(url, answer_s_max=ANSWER_S_MAX) as redis:
+        return bool(redis.exists(keys.OWN_RECORD, keys.STATUS))
+    return False
+
+
 def examine_store(config: GatewayConfig) -> Iterator[Finding]:
     """Check the gateway's Redis and yield the findings."""
     url, embedded = store_url(config), config.redis.startswith("embedded")
@@ -69,7 +77,7 @@ def examine_store(config: GatewayConfig) -> Iterator[Finding]:
                 )
             return
         try:
-            yield from _server(redis, public_url(url))
+            yield from examine_server(redis, public_url(url))
             yield from _replicas(redis, url)
             yield from _sentinels(url)
             yield from _gateway(StoreReader(redis))
@@ -77,7 +85,8 @@ def examine_store(config: GatewayConfig) -> Iterator[Finding]:
             yield wrong("store", reason_of(error), "see the requirements in docs/operations/redis.md")
 
 
-def _server(redis: Redis, shown: str) -> Iterator[Finding]:
+def examine_server(redis: Redis, shown: str) -> Iterator[Finding]:
+    """Check the version, memory policy and persistence of the server whose URL is `shown`."""
     info = _info(redis)
     version = str(info.get("valkey_version") or info.get("redis_version") or "")
     if (too_old := StoreServer(str(info.get("redis_version") or "")).too_old) is not None:
@@ -95,7 +104,7 @@ def _server(redis: Redis, shown: str) -> Iterator[Finding]:
     if "aof_enabled" not in info:
         yield doubtful("disk", "Redis does not report whether it persists data", "ask its operator")
     elif not info["aof_enabled"]:
-        advice = "redis-cli CONFIG SET appendonly yes, and the same in its configuration file"
+        advice = PERSISTENCE_ADVICE
         text = "a Redis crash loses all writes since its last snapshot"
         if info.get("connected_slaves"):
             text += ", also on the replicas if it restarts before a failover"
@@ -154,7 +163,7 @@ def _gateway(store: StoreReader) -> Iterator[Finding]:
     else:
         yield doubtful("gateway", "none runs on this Redis", START)
     for problem in site_problems(status, store.waiting_queues()):
-        if problem.what != "store" and (status["running"] or problem.what != "gateway"):  # those are reported above
+        if problem.what not in ("store", "disk") and (status["running"] or problem.what != "gateway"):  # see above
             is_error = problem.stops_delivery or problem.what == DENY_RULES
             yield (wrong if is_error else doubtful)(problem.what, printable(problem.text), problem.advice)
     if not is_locked_out(status) and (gateways := store.gateways()):

@@ -4,11 +4,13 @@ import asyncio
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 from rmb_peer.commands.joining.directory import SiteDirectory
 from rmb_peer.commands.joining.enrolment import Enrolment, enrol
 from rmb_peer.commands.joining.network import enrol_in_network
+from rmb_peer.commands.joining.store_check import check_store
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_TIMEOUT, EXIT_USAGE
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.protocol.errors import BadRequest, LocalError, OtherError
@@ -28,10 +30,12 @@ class JoinFailed(Exception):
         self.code = code
 
 
-def accept(site: SiteDirectory, invitation: Invitation, name: str | None) -> Enrolment:
-    """Join the invitation's relay or network, and save the site's files. Raises the errors of `enrol`."""
+def accept(site: SiteDirectory, invitation: Invitation, name: str | None, *, take_over: bool = False) -> Enrolment:
+    """Join the relay or network, and save the site's files. Raises the errors of `check_store` and `enrol`."""
     with site.config.trust().applied():
-        return asyncio.run((enrol_in_network if invitation.network_key else enrol)(site, invitation, name))
+        warnings = asyncio.run(check_store(site, take_over))
+        joined = asyncio.run((enrol_in_network if invitation.network_key else enrol)(site, invitation, name))
+    return replace(joined, store_warnings=tuple(warnings.items()))
 
 
 @contextmanager

@@ -84,7 +84,9 @@ class SiteDirectory:
         self.before = load_site(self.file) if self.file.exists() else None
         if self.before is None:
             redis = redis or (PRIVATE_REDIS if invitation.network_key else None)
-            self._text = new_config(invitation, redis or ports.choose_redis(_redis_of_neighbours(folder)))
+            is_new_key = not (saved or secret or (folder / MNEMONIC).exists())
+            redis = redis or ports.choose_redis(_redis_of_neighbours(folder), is_new_key=is_new_key)
+            self._text = new_config(invitation, redis)
         else:
             with as_owner(folder):
                 self._text = read_text_file(self.file, CONFIG_BYTES_MAX)

@@ -34,6 +34,7 @@ class Enrolment:
         is_registry_public: whether the registry listed its twins to a request without credentials.
         network: the name of the named network, if it is one.
         groups: the site's groups in that network.
+        store_warnings: the topic and text of each warning about the site's Redis.
     """
 
     twin: int
@@ -43,6 +44,7 @@ class Enrolment:
     is_registry_public: bool = False
     network: str | None = None
     groups: Sequence[str] = ()
+    store_warnings: tuple[tuple[str, str], ...] = ()
 
 
 async def enrol(site: SiteDirectory, invitation: Invitation, name: str | None) -> Enrolment:

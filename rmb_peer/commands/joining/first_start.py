@@ -93,9 +93,9 @@ def joined_site(flags: Mapping[str, Any], environment: Mapping[str, str], mnemon
                         site = SiteDirectory(
                             folder, invitation, redis, is_named=named is not None, secret=secret, settings=settings
                         )
-                        if secret is None and not (folder / MNEMONIC).exists():
+                        if secret is None and not config.take_over and not (folder / MNEMONIC).exists():
                             _check_store_is_unused(site.config, config.data if "data" in kept else folder / STORE)
-                        _join(site, invitation, config.name)
+                        _join(site, invitation, config)
                 except JoinFailed as error:
                     if error.code != EXIT_TIMEOUT:
                         raise
@@ -110,8 +110,8 @@ def _check_owner(file: Path, *, is_named: bool) -> None:
         raise BadRequest(f"{reason}: start in a directory of your own, or name the site with --config if you trust it")
 
 
-def _join(site: SiteDirectory, invitation: Invitation, name: str | None) -> None:
-    joined = accept(site, invitation, name)
+def _join(site: SiteDirectory, invitation: Invitation, config: GatewayConfig) -> None:
+    joined = accept(site, invitation, config.name, take_over=config.take_over)
     text = f"joined; keep a copy of {site.file.with_name(MNEMONIC)}, the site's identity"
     event(_LOG, logging.INFO, text, twin=joined.twin, site=joined.name, network=joined.network)
     for note in joined.notes:

@@ -10,17 +10,18 @@ REDIS_PORT = 6379
 """Redis's default port. If it is in use on localhost, `join` assumes that a Redis server runs there."""
 
 
-def choose_redis(used: Collection[str]) -> str:
+def choose_redis(used: Collection[str], *, is_new_key: bool = False) -> str:
     """Return the `redis` setting for a new site: the default port if no other site has it, else a server of its own.
 
-    `used` holds the `redis` settings of other sites, which may not be running.
+    `used` holds the `redis` settings of other sites, which may not be running. A site with a new key also avoids
+    a database that a gateway has used.
     """
-    from rmb_peer.commands.diagnostics.store import gateway_runs
+    from rmb_peer.commands.diagnostics.store import gateway_runs, has_owner
 
     local = f"redis://localhost:{REDIS_PORT}"
     if {"embedded", f"embedded:{REDIS_PORT}", local}.isdisjoint(used):
         if is_free(REDIS_PORT):
             return "embedded"
-        if not gateway_runs(local):
+        if not (gateway_runs(local) or (is_new_key and has_owner(local))):
             return local
     return f"embedded:{free_port()}"

@@ -34,7 +34,7 @@ def summary(file: Path, config: GatewayConfig, relay: str, enrolment: Enrolment)
         "deny": list(config.deny),
         "keep": [str(path) for path in keep if path is not None],
         "notes": list(enrolment.notes),
-        "warnings": _warnings(config, relay, enrolment),
+        "warnings": _warnings(config, relay, enrolment) | dict(enrolment.store_warnings),
     }
 
 

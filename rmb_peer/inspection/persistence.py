@@ -1,0 +1,48 @@
+"""Whether a site's Redis keeps its data in a crash, and whether durable messages depend on that."""
+
+from typing import Any
+
+from redis.exceptions import ResponseError
+
+from rmb_peer.durable import keys as durable_keys
+from rmb_peer.queues import keys
+from rmb_peer.store.replicas import REPLICAS_FIELD
+
+IN_USE_S = 7 * 24 * 3600
+"""Seconds for which durable messages count as in use after a site has exchanged one."""
+
+
+def read_persistence(redis: Any) -> dict[str, bool | None]:
+    """Return `append_only` (`None` if Redis does not say), `replicated` and `durable_at_risk`, with a blocking client.
+
+    Required replicas count as persistence, because some managed services offer nothing else.
+    """
+    try:
+        enabled = redis.info("persistence").get("aof_enabled")
+    except ResponseError:
+        enabled = None
+    replicated = bool(redis.hexists(keys.STATUS, REPLICAS_FIELD))
+    return {
+        "append_only": None if enabled is None else bool(enabled),
+        "replicated": replicated,
+        "durable_at_risk": enabled == 0 and not replicated and _uses_durable(redis),
+    }
+
+
+def persistence_text(persistence: dict[str, bool | None]) -> str:
+    """Describe a result of `read_persistence`."""
+    if persistence["append_only"] is None:
+        return "unknown: Redis does not report it"
+    if persistence["append_only"]:
+        return "append-only file"
+    effect = (
+        "only replicas protect durable messages" if persistence["replicated"] else "durable messages are not durable"
+    )
+    return f"no append-only file, so {effect}"
+
+
+def _uses_durable(redis: Any) -> bool:
+    since_s = redis.time()[0] - IN_USE_S
+    if redis.exists(durable_keys.DESTINATIONS, durable_keys.AWAITED_DEADLINES, durable_keys.OWED_DEADLINES):
+        return True
+    return any(redis.zcount(key, since_s, "+inf") for key in (durable_keys.SENDERS, durable_keys.RECEIVERS))

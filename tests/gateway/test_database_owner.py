@@ -1,0 +1,67 @@
+"""Which keys and registries count as the owner of a Redis database."""
+
+from contextlib import nullcontext
+from dataclasses import replace
+
+import pytest
+
+from rmb_peer.durable.keys import DESTINATIONS
+from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.database_owner import check_owner
+from rmb_peer.protocol.errors import OtherError
+from rmb_peer.protocol.ss58 import encode_account
+from rmb_peer.protocol.twin import FormerRoot, Twin, WorkingKey
+from rmb_peer.queues import keys
+from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.registry.memory import MemoryRegistry
+from rmb_peer.registry.persistent_cache import encode_twin
+from rmb_peer.registry.urls import network_url
+from tests.commands.conftest import redis as redis
+from tests.commands.conftest import redis_url as redis_url
+
+ROOT, WORKING, NEW = b"r" * 32, b"w" * 32, b"n" * 32
+STORED = Twin(7, ROOT, frozenset(), None, keys=(WorkingKey(WORKING, 1, 2, b"e" + bytes(64)),))
+STRANGER = Twin(7, NEW, frozenset(), None)
+PRODUCTION, STAGING = network_url(b"p" * 32), network_url(b"s" * 32)
+
+
+@pytest.fixture
+def check(redis, redis_url):
+    async def run(account, *answers, registry=None):
+        """Each of `answers` is the record for one lookup, or `None` for an outage. All must be used."""
+        left = list(answers)
+
+        def opened(_relays):
+            if (twin := left.pop(0)) is None:
+                raise RegistryUnavailable("offline")
+            return nullcontext(MemoryRegistry([twin]))
+
+        await check_owner(GatewayConfig(registry=registry), account, opened, redis_url, redis.execute_command)
+        assert not left
+
+    return run
+
+
+async def test_a_site_keeps_its_database_when_its_keys_or_registry_change(redis, check):
+    await redis.set(keys.OWN_RECORD, encode_twin(STORED, "https://old.example.org"))
+    await redis.lpush(keys.LOCAL_REQUESTS, "{}")
+    await check(ROOT, registry="https://new.example.org")
+    await check(WORKING, registry=PRODUCTION)
+    await check(NEW, None, replace(STRANGER, id=8, roots=(FormerRoot(ROOT, b""),)), registry=PRODUCTION)
+    await redis.set(keys.OWN_RECORD, encode_twin(STORED, PRODUCTION))
+    with pytest.raises(OtherError, match="of another network"):
+        await check(ROOT, registry=STAGING)
+
+
+@pytest.mark.parametrize(
+    "waiting", [("XADD", keys.OUTBOX, "*", "q"), ("SADD", DESTINATIONS), ("LPUSH", keys.PUBLICATIONS)]
+)
+async def test_another_key_gets_only_an_idle_database(redis, check, waiting, caplog):
+    await redis.hset(keys.STATUS, mapping={"twin": 7, "account": encode_account(ROOT)})
+    await redis.xadd(keys.OUTBOX, {"q": ""}, maxlen=0, approximate=False)
+    await check(NEW, None)
+    await check(NEW, STRANGER)
+    assert "taking over" in caplog.text
+    await redis.execute_command(*waiting, "1")
+    with pytest.raises(OtherError, match=r"belongs to twin 7.*--take-over"):
+        await check(NEW, STRANGER)
