@@ -6,7 +6,7 @@
 --   (each: id), number of keys of large entries among them (each: name), then for each delivery:
 --   list, value, expiry of the marks, mark or "", second mark or "", mode: "1" to dead-letter it if the push fails, "0" not
 --   to, or "p" if the value is the name of a one-element list, which is moved or deleted,
---   or "x" to reject it because Redis is full, unless it is a duplicate,
+--   or "x" to reject it because Redis is full, unless it is a duplicate, or "l" for "0" without the length limit,
 --   completion: "" none, "a" a response, "e" a local error; its uid, twin ("" if the only one), seconds to accept more,
 --   for a request: minimum TTL of its service's list, or -1 for no expiry; otherwise 0
 -- Returns: for each delivery 0 delivered, 1 duplicate, 2 full, 3 late, 4 caller gone, 5 rejected, or the Redis error text;
@@ -113,7 +113,7 @@ local function deliver(list, value, ttl, mark, second, or_bury, how, uid, twin, 
   local length = or_bury == "p" and push_parcel(list, value) or redis.pcall("LPUSH", list, value)
   if type(length) == "table" then
     problem = redis.pcall("GET", list) == GONE and 4 or length.err
-  elseif length > entries_max then
+  elseif length > entries_max and or_bury ~= "l" then
     problem = 2
   elseif how == "a" and not answer(uid, twin, kept) then
     problem = 3

@@ -49,6 +49,18 @@ Expired lists no longer count against the quotas. The check runs in memory, and 
 SHORT_SHARE = 0.02
 """The part of a sender's quota up to which its entries in one list count as small."""
 
+BURST_S = 30.0
+"""Seconds of work for its service up to which a list takes a sender's requests beyond that sender's share of entries.
+
+It bounds how long a burst delays other callers. Those are admitted up to twice this backlog.
+"""
+
+STOPPED_S = 2.0
+"""Seconds without a pop after which the limits on a list's entries apply again."""
+
+RATE_S_MIN, RATE_S_MAX = 0.25, 5.0
+"""The shortest and longest period over which a service's rate is averaged."""
+
 HOUR_S = 3600
 
 
@@ -80,6 +92,8 @@ class _ServiceList:
         in_flight: how many of the newest entries are still being pushed.
         of_twin: the number of entries per sender.
         bytes_of_twin: their charged bytes.
+        popped, since_s: how many entries services have popped since that time, while the list had a backlog.
+        popped_at_s: when a pop was last noticed.
     """
 
     until_s: float = 0.0
@@ -87,6 +101,15 @@ class _ServiceList:
     of_twin: dict[int, int] = field(default_factory=dict)
     in_flight: int = 0
     bytes_of_twin: dict[int, int] = field(default_factory=dict)
+    popped: float = 0.0
+    since_s: float = 0.0
+    popped_at_s: float = 0.0
+
+    def note_pops(self, count: int, now_s: float) -> None:
+        """Update the service's rate."""
+        self.popped, self.popped_at_s = self.popped + count, now_s
+        if now_s - self.since_s > RATE_S_MAX:
+            self.popped, self.since_s = self.popped * RATE_S_MAX / (now_s - self.since_s), now_s - RATE_S_MAX
 
 
 class SenderQuotas:
@@ -103,6 +126,7 @@ class SenderQuotas:
         self._lists: OrderedDict[str, _ServiceList] = OrderedDict()
         self._of_twin: dict[int, int] = {}
         self._added = 0
+        self._now_s = 0.0  # of the last `add` or `to_measure`, one of which precedes each measurement
         self._marks: dict[int, Counter[int]] = {}
         """Bytes charged to each sender's quota for deduplication keys: by the hour of their expiry, then by sender
         twin.
@@ -138,6 +162,13 @@ class SenderQuotas:
             return DeliveryResult.SHARE_USED
         return DeliveryResult.NO_ROOM if self.bytes and self.bytes + size_bytes > self._bytes_max * fraction else None
 
+    def drains_within(self, name: str, seconds: float, now_s: float) -> bool:
+        """Return whether a service is popping the list `name` fast enough to empty it within `seconds`."""
+        found = self._lists.get(name)
+        if found is None or now_s - found.popped_at_s >= STOPPED_S:
+            return False
+        return len(found.entries) < seconds * found.popped / max(now_s - found.since_s, RATE_S_MIN)
+
     def is_long(self, name: str, twin: int) -> bool:
         """Return whether the entries of `twin` in the list `name` use a notable part of its memory quota."""
         found = self._lists.get(name)
@@ -152,6 +183,7 @@ class SenderQuotas:
             the list's required time to live in seconds; infinite if expired requests are kept.
         """
         self._added += 1
+        self._now_s = now_s
         if self._added % FORGET_EVERY == 0:
             for _ in self._sweep(2 * FORGET_EVERY, now_s):
                 pass
@@ -207,6 +239,9 @@ class SenderQuotas:
             for twin, size_bytes in found.entries[:taken]:
                 self._count(found, twin, -size_bytes)
             del found.entries[:taken]
+            found.note_pops(taken, self._now_s)
+        if found is not None and length <= 1:  # idle time says nothing about the service's rate
+            found.popped, found.since_s = 0, self._now_s
 
     def found(self, name: str, length: int, size_bytes: int, until_s: float, expires: bool = True) -> None:
         """Account for the requests that an earlier gateway run left in the service list `name`.
@@ -233,6 +268,7 @@ class SenderQuotas:
         refunded to their senders' quotas.
         """
         names: list[str] = []
+        self._now_s = now_s
         for name in self._sweep(OVERDUE_AT_ONCE, now_s):
             if self._lists[name].entries:
                 names.append(name)

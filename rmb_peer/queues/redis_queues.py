@@ -289,11 +289,13 @@ class RedisQueues(LocalQueues):
         arguments = self._outcome_arguments(letters, entries, large_entries) if letters or entries else [*_NO_ENDINGS]
         large = bool(letters) and any(len(letter.raw) >= LARGE_BYTES for letter in letters)
         parcels = []
+        draining = self.service_lists.draining(deliveries)
         for delivery, life_s in zip(deliveries, lives_s, strict=True):
             is_parcel = len(delivery.value) >= large_values.LARGE_BYTES and not bury_failed
             if is_parcel:
                 parcels.append(len(arguments) + 1)  # the index of its value
-            arguments += _arguments_of(delivery, b"p" if is_parcel else b"1" if bury_failed else b"0")
+            mode = b"p" if is_parcel else b"1" if bury_failed else b"l" if delivery.list_name in draining else b"0"
+            arguments += _arguments_of(delivery, mode)
             arguments.append(life_s)
             large = large or len(delivery.value) >= LARGE_BYTES
         if bury_failed:  # errors and dead letters replace what they are about

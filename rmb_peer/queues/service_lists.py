@@ -16,7 +16,7 @@ from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, DeliveryResult
 from rmb_peer.queues.plain_json import size_without_large_json
-from rmb_peer.queues.quotas import SenderQuotas, WaitingLimits
+from rmb_peer.queues.quotas import BURST_S, SenderQuotas, WaitingLimits
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.store.address import Command
@@ -155,9 +155,12 @@ class ServiceLists:
         refusal = self._quotas.refusal(name, share, size_bytes, DURABLE_FRACTION if durable else 1.0)
         if refusal is None and durable and self._quotas.is_long(name, share):
             refusal = self._quotas.bytes_refusal(share, size_bytes, LONG_LIST_FRACTION)
+        now_s = time.monotonic()
+        may_burst = refusal is not None and not durable and not request.stays
+        if may_burst and self._quotas.drains_within(name, min(request.ttl_s, BURST_S), now_s):
+            refusal = self._quotas.bytes_refusal(share, size_bytes, 1.0)
         if refusal is not None:
             return refusal
-        now_s = time.monotonic()
         until_s = math.inf if request.stays else now_s + request.ttl_s
         life_s = self._quotas.add(name, share, size_bytes, until_s, now_s, marks=not durable)
         return max(1, math.ceil(life_s - _ROUNDING_S)) if life_s < math.inf else NO_END
@@ -177,6 +180,11 @@ class ServiceLists:
         for name, length in zip(names, answers, strict=False):
             self._quotas.measured(name, length)
         return [bool(seen) for seen in answers[len(names) :]]
+
+    def draining(self, deliveries: Sequence[Delivery]) -> set[str]:
+        """Return the lists of these requests that may exceed `LIST_ENTRIES_MAX`, since a service works them off."""
+        names = {one.list_name for one in deliveries if one.sender and not one.stays}
+        return {name for name in names if self._quotas.drains_within(name, 2 * BURST_S, time.monotonic())}
 
     def pushed(self, request: Delivery, length: int) -> None:
         """Update the quotas after an attempt to push `request` to its service's list.

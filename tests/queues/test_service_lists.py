@@ -6,6 +6,7 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -196,3 +197,23 @@ async def test_a_full_redis_keeps_dead_letters_of_other_sites_only_within_the_re
         await queues.dead_letters.trim()
         assert 0 < kept <= 6
         assert int(await redis.hget(keys.DEAD_TOTALS, "dropped:memory")) == 12 - kept
+
+
+@pytest.mark.slow
+async def test_the_list_of_a_working_service_takes_a_burst(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Beyond both limits on entries, but only for what the service will reach in time, and until it stops."""
+    now_s = 100.0
+    monkeypatch.setattr(service_lists, "time", SimpleNamespace(monotonic=lambda: now_s))
+    async with setup(tmp_path) as (queues, redis, _):
+        await queues.deliver([request("a", 7, b"x") for _ in range(2500)])
+        await redis.rpop("msgbus.a", 350)
+        now_s += 1
+        results = await queues.deliver([request("a", 7, b"x") for _ in range(8400)])
+        assert results == [DELIVERED] * 8350 + [SHARE_USED] * 50
+        assert await redis.llen("msgbus.a") == 350 * 30 > keys.LIST_ENTRIES_MAX
+        assert await queues.deliver([request("a", 8)]) == [DELIVERED]
+        await redis.rpop("msgbus.a", 400)
+        now_s += 1
+        assert await queues.deliver([request("a", 7, ttl_s=5), request("a", 7)]) == [SHARE_USED, DELIVERED]
+        now_s += 2
+        assert await queues.deliver([request("a", 7), request("a", 8)]) == [SHARE_USED, DeliveryResult.FULL]
