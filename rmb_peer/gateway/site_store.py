@@ -5,12 +5,13 @@ import logging
 import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass, field
 
 from redis.asyncio import Redis
 from redis.exceptions import RedisError
 
+from rmb_peer.apps.entrance import Entrance
 from rmb_peer.embedded.valkey import FSYNC_NOT_APPLIED, EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.status import StatusCollector
@@ -54,6 +55,7 @@ class SiteStore:
         queues: the interface to the gateway's Redis lists.
         guard: detects other gateways.
         fence: the fence of a gateway that runs with `--standby`.
+        app_problems: by address, why the gateway does not listen there for applications.
         instance: detects other gateways if `guard` cannot.
     """
 
@@ -61,6 +63,7 @@ class SiteStore:
     queues: RedisQueues
     guard: InstanceGuard
     fence: Fence | None
+    app_problems: dict[str, str] = field(default_factory=dict, kw_only=True)
     instance: InstanceKey | None = None
 
     def address(self) -> StoreAddress:
@@ -81,6 +84,7 @@ class SiteStore:
             store_clock=queues.store_time_s,
             rollbacks=lambda: queues.rollbacks.count,
             call=queues.call,
+            app_problems=self.app_problems,
         )
 
     async def older_gateway(self) -> AnotherGateway | None:
@@ -144,7 +148,7 @@ async def open_store(
         Stopped: `stop` was set first.
     """
     name = gateway_client_name(os.urandom(8)) if fence is None else fence.client_name
-    async with _server(config, stop) as url:
+    async with _server(config, stop) as (url, app_problems):
         redis = await unless_stopped(connect_site(url, name, fence), stop)
         guard = InstanceGuard(redis, name, fenced=fence is not None)
         queues = RedisQueues(
@@ -178,7 +182,7 @@ async def open_store(
 
         try:
             await unless_stopped(prepare(), stop)
-            yield SiteStore(url, queues, guard, fence, instance)
+            yield SiteStore(url, queues, guard, fence, instance, app_problems=app_problems)
             if is_embedded(config.redis):
                 await let_workers_finish(redis)
         finally:
@@ -187,12 +191,12 @@ async def open_store(
 
 
 @asynccontextmanager
-async def _server(config: GatewayConfig, stop: asyncio.Event) -> AsyncIterator[str]:
-    """Yield the URL of the gateway's Redis, running the embedded server meanwhile if it is configured."""
+async def _server(config: GatewayConfig, stop: asyncio.Event) -> AsyncIterator[tuple[str, dict[str, str]]]:
+    """Yield the URL of the gateway's Redis and `Entrance.problems`. An embedded server runs meanwhile."""
     if not is_embedded(config.redis):
         if config.redis_fsync == "always":
             event(_LOG, logging.WARNING, FSYNC_NOT_APPLIED)
-        yield config.redis
+        yield config.redis, {}
         return
     try:
         starting = EmbeddedValkey.start(
@@ -202,8 +206,11 @@ async def _server(config: GatewayConfig, stop: asyncio.Event) -> AsyncIterator[s
     except (EmbeddedServerFailed, OSError) as error:
         raise OtherError(str(error)) from None
     keeper = asyncio.create_task(embedded.keep_running())
-    try:
-        yield embedded.url
-    finally:
-        await embedded.stop()
-        await keeper
+    async with AsyncExitStack() as after_redis:
+        try:
+            entrance = Entrance(embedded.folder)
+            await after_redis.enter_async_context(entrance.opened())
+            yield embedded.url, entrance.problems
+        finally:
+            await embedded.stop()
+            await keeper

@@ -84,6 +84,9 @@ def gateway_problems(live: Mapping[str, Any], store_problem: str | None) -> Iter
         )
     for group in _objects(live.get("group_problems")):
         yield Problem("groups", str(group.get("text")), str(group.get("advice")))
+    for address, reason in (live.get("app_problems") or {}).items():
+        advice = "remove that cause, or give them another address: see `rmb-peer app list`"
+        yield Problem("applications", f"Applications cannot connect to {address}: {reason}", advice)
     if problem := live.get("name_problem"):
         advice = "ask the network's operator" if live.get("network") else "choose another --name"
         yield Problem("name", f"The name {live.get('name')} is not registered: {problem}", advice)

@@ -68,6 +68,8 @@ class Letter:
 
         It is `None` for a message from another gateway that only its sender can resend.
         """
+        if self.list_name.startswith(keys.OWN_PREFIX):  # an application can write dead letters
+            return None
         return {"request": keys.LOCAL_REQUESTS, "response": keys.LOCAL_REPLIES}.get(
             self.kind if not self.list_name else "", self.list_name or None
         )
