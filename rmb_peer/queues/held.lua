@@ -1,9 +1,16 @@
 -- Identifies the requests that live workers hold.
 -- KEYS: pairs of a lease list and its worker's heartbeat
--- Returns: for each pair, the SHA-1 of the start of the newest entry, which has its id; or ""
-local digests = {}
+-- Returns: for each pair, a digest of each entry, the oldest first; none if the worker is silent.
+--          A digest is the SHA-1 of the entry's start, which has its id.
+local ENTRIES_MAX, HEAD_BYTES = 16, 1024
+local found = {}
 for at = 1, #KEYS, 2 do
-  local entry = redis.call("EXISTS", KEYS[at + 1]) == 1 and redis.pcall("LINDEX", KEYS[at], 0)
-  digests[#digests + 1] = type(entry) == "string" and redis.sha1hex(entry:sub(1, 1024)) or ""
+  local one = {}
+  for age = 1, redis.call("EXISTS", KEYS[at + 1]) * ENTRIES_MAX do
+    local entry = redis.pcall("LINDEX", KEYS[at], -age)
+    if type(entry) ~= "string" then break end
+    one[#one + 1] = redis.sha1hex(entry:sub(1, HEAD_BYTES))
+  end
+  found[#found + 1] = one
 end
-return digests
+return found

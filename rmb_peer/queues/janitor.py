@@ -79,13 +79,15 @@ _LOG = get_logger("leases")
 class _Abandoned:
     """A request that a dead worker left unfinished, with the decision to retry or dead-letter it.
 
-    The request is the newest entry of the Redis list `lease`. `life_s` is its remaining lifetime.
+    The request is the newest entry of the Redis list `lease`, or the oldest if it `is_stranded` at a live worker.
+    `life_s` is its remaining lifetime.
     """
 
     lease: LeaseList
     digest: str
     fate: TryAgain | GiveUp
     life_s: int
+    is_stranded: bool
 
 
 class Janitor:
@@ -181,8 +183,8 @@ class Janitor:
                 await self._redis.expire(keys.ALIVE_PREFIX + worker, int(LEASE_S_MAX))
         return [lease for lease in announced if left_s[lease.worker] == _NO_SUCH_KEY]
 
-    async def _inspect(self, lease: LeaseList, now_s: int) -> _Abandoned | None:
-        entry = await cast(Awaitable[bytes | None], self._redis.lindex(lease.list_name, 0))
+    async def _inspect(self, lease: LeaseList, now_s: int, *, is_stranded: bool = False) -> _Abandoned | None:
+        entry = await cast(Awaitable[bytes | None], self._redis.lindex(lease.list_name, -1 if is_stranded else 0))
         if entry is None:
             await self._forget(keys=[keys.LEASES, lease.list_name, keys.ALIVE_PREFIX + lease.worker])
             return None
@@ -191,7 +193,7 @@ class Janitor:
         setting = await cast(Awaitable[Any], self._redis.hget(keys.RETRIES, lease.command))
         tries = _number(failed, 0) + 1
         fate = leases.fate(entry, tries, _number(setting, RETRIES_DEFAULT), now_s)
-        return _Abandoned(lease, digest, fate, await self._life_s(entry, now_s))
+        return _Abandoned(lease, digest, fate, await self._life_s(entry, now_s), is_stranded)
 
     async def _life_s(self, entry: bytes, now_s: int) -> int:
         if await cast(Awaitable[bytes | None], self._redis.hget(keys.STATUS, keys.KEEP_OVERDUE_FIELD)) == b"1":
@@ -200,9 +202,9 @@ class Janitor:
         return leases.life_s(entry, now_s, int(until_ms) // 1000 if until_ms and until_ms.isdigit() else 0)
 
     async def _end_lease(self, item: _Abandoned, now_s: int) -> bool:
-        lease, fate = item.lease, item.fate
+        lease, fate, by = item.lease, item.fate, "stranded" if item.is_stranded else "lease"
         done = await self._reclaim_entry(
-            lease.command, fate, now_s, held_in=lease.list_name, by="lease", identity=item.digest,
+            lease.command, fate, now_s, held_in=lease.list_name, by=by, identity=item.digest,
             alive=keys.ALIVE_PREFIX + lease.worker, tries_key=keys.TRIES_PREFIX + item.digest, life_s=item.life_s,
         )  # fmt: skip
         if done:
@@ -260,7 +262,7 @@ class Janitor:
         `held_in` is the Redis key that holds the request. If `by` is "lease", that key is a dead worker's list,
         `identity` is the request's SHA-1 and `alive` is the worker's heartbeat key. If `by` is "pause", that key is the
         sorted set of delayed retries, and `identity` is the request's member in that set. `tries_key` counts the
-        request's failed attempts.
+        request's failed attempts. "stranded" is like "lease", for a live worker.
 
         Return the result of `reclaim.lua`, or `None` if Redis rejects the call because a key has the wrong type.
         """

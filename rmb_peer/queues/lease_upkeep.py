@@ -1,7 +1,8 @@
-"""What only the gateway does for workers with leases: it stores their script, and covers its own restarts."""
+"""What only the gateway does for workers with leases: their script, stranded requests, and its own restarts."""
 
 import asyncio
 import logging
+import re
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -13,6 +14,7 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.janitor import RECONNECT_S, Janitor, announced_leases, extend_heartbeats
 from rmb_peer.queues.leases import LeaseList
 from rmb_peer.queues.scripts import script_source
+from rmb_peer.queues.stranded import StrandedRequests
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.full import call_despite_full
 from rmb_peer.store.library import AWAY
@@ -22,6 +24,9 @@ FINISH_S_MAX = 25.0
 
 With 5 s to send and 20 s for Redis to stop, this fits into the 60 s that the units, Compose and the chart allow.
 """
+
+_EXEMPT = re.compile(rb"script|awaited|checks|\S+ \d+")
+"""Heartbeat values of workers that strand nothing, the SDK's "host pid" included, or that have yet to reconnect."""
 
 _POLL_S, _READ_S_MAX = 0.2, 3.0
 _HELD = script_source("held.lua")
@@ -64,16 +69,45 @@ async def let_workers_finish(redis: Redis) -> None:
 
 
 async def _held(redis: Redis, leases: Sequence[LeaseList]) -> set[tuple[LeaseList, bytes]]:
-    """Return the lease lists of live workers that are not empty, each with a digest of its newest entry."""
+    return {(lease, digest) for lease, digests in (await _digests(redis, leases)).items() for digest in digests}
+
+
+async def _digests(redis: Redis, leases: Sequence[LeaseList]) -> dict[LeaseList, list[bytes]]:
+    """Return digests of the entries of each list, the oldest first; none if its worker is silent."""
     names = [name for lease in leases for name in (lease.list_name, keys.ALIVE_PREFIX + lease.worker)]
-    digests = await redis.register_script(_HELD)(keys=names) if names else []
-    return {(lease, digest) for lease, digest in zip(leases, digests, strict=True) if digest}
+    return dict(zip(leases, await redis.register_script(_HELD)(keys=names) if names else [], strict=True))
 
 
 class GatewayJanitor(Janitor):
-    """The janitor that runs in a gateway."""
+    """The janitor of a gateway, which also recovers the requests that live workers have stranded."""
+
+    def __init__(self, redis: Redis, stranded: StrandedRequests) -> None:
+        super().__init__(redis)
+        self._stranded = stranded
+        self._may_list_clients = True
 
     async def sweep(self) -> int:
         """Restore the workers' script if Redis has lost it, and run one pass."""
         await publish_script(self._redis)
-        return await super().sweep()
+        return await super().sweep() + await self._recover_stranded()
+
+    async def _recover_stranded(self) -> int:
+        leases = await announced_leases(self._redis)
+        beats = await self._redis.mget([keys.ALIVE_PREFIX + lease.worker for lease in leases]) if leases else []
+        judged = [lease for lease, beat in zip(leases, beats, strict=True) if beat and not _EXEMPT.fullmatch(beat)]
+        lists, count = await _digests(self._redis, judged), 0
+        clients = await self._clients()
+        for lease in self._stranded.look({one: lists.get(one) for one in leases}, clients, time.monotonic()):
+            now_s = int((await self._redis.time())[0])
+            item = await self._inspect(lease, now_s, is_stranded=True)
+            if item and (await _digests(self._redis, [lease]))[lease][:1] == lists[lease][:1]:
+                count += await self._end_lease(item, now_s)
+        return count
+
+    async def _clients(self) -> list[dict[str, str]]:
+        database = str(self._redis.connection_pool.connection_kwargs.get("db", 0))
+        try:
+            clients = await self._redis.client_list() if self._may_list_clients else []
+        except ResponseError:
+            self._may_list_clients, clients = False, []
+        return [client for client in clients if client.get("db") == database]

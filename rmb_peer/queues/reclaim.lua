@@ -1,7 +1,7 @@
 -- Requeues, delays or dead-letters an entry whose worker is dead or whose retry delay has passed.
 -- KEYS: the entry's location (lease list or retry set), heartbeat, queue, retry set, attempt counter, dead letters, reply list
--- ARGV: held by: "lease" or "pause"
---       its identity there: SHA-1 of the newest entry of the lease list, or the member of the retry set
+-- ARGV: held by: "lease", "pause", or "stranded" for the oldest entry of a live worker's lease list
+--       its identity there: SHA-1 of that entry or else the newest of the lease list, or the member of the retry set
 --       action: "queue", "wait" or "bury"
 --       attempts, expiry of the counter; due time, command, retry set limit; reason, dead letter group, error response
 --       for a member of the retry set: the offset of the entry in it, from 1
@@ -16,11 +16,11 @@ redis.call("XLEN", KEYS[6])
 redis.call("LLEN", KEYS[7])
 
 local entry
-if by == "lease" then
-  if redis.call("EXISTS", KEYS[2]) == 1 then return 0 end
-  entry = redis.call("LINDEX", KEYS[1], 0)
+if by ~= "pause" then
+  if by == "lease" and redis.call("EXISTS", KEYS[2]) == 1 then return 0 end
+  entry = redis.call("LINDEX", KEYS[1], by == "lease" and 0 or -1)
   if not entry or redis.sha1hex(entry) ~= identity then return 0 end
-  redis.call("LPOP", KEYS[1])
+  redis.call(by == "lease" and "LPOP" or "RPOP", KEYS[1])
 else
   if redis.call("ZREM", KEYS[1], identity) == 0 then return 0 end
   entry = string.sub(identity, tonumber(ARGV[12]))
@@ -32,7 +32,7 @@ if action == "bury" then
   if ARGV[11] ~= "" then redis.call("LPUSH", KEYS[7], ARGV[11]) end
   return 1
 end
-if by == "lease" then redis.call("SET", KEYS[5], ARGV[4], "EX", ARGV[5]) end
+if by ~= "pause" then redis.call("SET", KEYS[5], ARGV[4], "EX", ARGV[5]) end
 if action == "wait" and redis.call("ZCARD", KEYS[4]) < tonumber(ARGV[8]) then
   local now = redis.call("TIME")
   local number = now[1] .. string.format("%06d", now[2]) -- keeps identical entries distinct

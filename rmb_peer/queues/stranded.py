@@ -1,0 +1,94 @@
+"""Recognizes requests that lie in a live worker's lease list without its knowledge. No I/O.
+
+A library that repeats BLMOVE after a lost reply strands the first request. That looks like a long job, so time alone
+proves nothing: the worker must be seen to finish a newer request, or to wait for one, in the same slot.
+
+Of a blocked command, Redis shows only the total size of its arguments. So a slot counts as waiting only if there is a
+connection of that size for every slot of a similar size, beyond those of other programs before the request came.
+"""
+
+import math
+from collections import Counter, deque
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+
+from rmb_peer.queues.keys import GATEWAY_CLIENT_PREFIX, command_list
+from rmb_peer.queues.leases import LeaseList
+
+WAIT_S_MAX = 22
+"""Seconds after which a blocked connection proves nothing, since its client may be gone. Workers wait for 20 s."""
+
+DOUBT_S = 600
+"""Seconds after which the status reports a request that may be either stranded or in progress."""
+
+_WORD_BYTES = {"blmove": len("BLMOVERIGHTLEFT"), "brpoplpush": len("BRPOPLPUSH")}
+_TIMEOUT_BYTES_MAX = len("20.0")
+_LOOKS = 12
+
+
+@dataclass(slots=True)
+class _Held:
+    """A lease list's entries, and what is known since its oldest was first seen."""
+
+    digests: list[bytes]
+    since_s: float
+    other_waiters: float
+    waits_since_s: float = math.inf
+
+
+class StrandedRequests:
+    """Compares successive looks at the lease lists.
+
+    Attributes:
+        doubtful: the lists whose oldest request has been there for `DOUBT_S`.
+    """
+
+    def __init__(self) -> None:
+        self.doubtful: list[LeaseList] = []
+        self._held: dict[LeaseList, _Held] = {}
+        self._earlier: deque[tuple[Counter[int], Counter[int]]] = deque(maxlen=_LOOKS)
+
+    def look(
+        self, lists: Mapping[LeaseList, list[bytes] | None], clients: list[dict[str, str]], now_s: float
+    ) -> list[LeaseList]:
+        """Return the lists whose oldest request is stranded.
+
+        Args:
+            lists: all lease lists with digests of their entries, the oldest first; `None` for those not to be judged.
+            clients: the entries of CLIENT LIST for this database.
+            now_s: monotonic seconds.
+        """
+        slots = Counter(map(_size, lists))
+        waiting = _waiters(client for client in clients if int(client.get("idle", 0)) <= WAIT_S_MAX)
+        before, self._held, stranded = self._held, {}, []
+        for lease, digests in lists.items():
+            if not digests:
+                continue
+            size, held = _size(lease), before.get(lease)
+            if held is None or held.digests[0] != digests[0]:
+                others = [max(0, waiters[size] - idle[size]) for waiters, idle in self._earlier]
+                held = _Held(digests, now_s, max(others) if len(others) > 1 else math.inf)  # the first look is early
+            similar = sum(slots[size + apart] for apart in range(1 - _TIMEOUT_BYTES_MAX, _TIMEOUT_BYTES_MAX))
+            waits = waiting[size] >= similar + held.other_waiters
+            held.waits_since_s = min(held.waits_since_s, now_s) if waits else math.inf
+            if not set(held.digests) <= set(digests) or now_s - held.waits_since_s > WAIT_S_MAX + 2:
+                stranded.append(lease)
+            held.digests, self._held[lease] = digests, held
+        self._earlier.append((_waiters(clients), Counter(_size(lease) for lease in lists if lists[lease] == [])))
+        self.doubtful = [lease for lease, held in self._held.items() if now_s - held.since_s >= DOUBT_S]
+        return stranded
+
+
+def _waiters(clients: Iterable[dict[str, str]]) -> Counter[int]:
+    """Count the connections that block in a move, under each size that their two keys can have."""
+    return Counter(
+        int(client.get("argv-mem", 0)) - _WORD_BYTES[client["cmd"]] - timeout_bytes
+        for client in clients
+        if client.get("cmd") in _WORD_BYTES and "b" in client.get("flags", "")
+        if not client.get("name", "").startswith(GATEWAY_CLIENT_PREFIX)
+        for timeout_bytes in range(1, _TIMEOUT_BYTES_MAX + 1)
+    )
+
+
+def _size(lease: LeaseList) -> int:
+    return len((command_list(lease.command) + lease.list_name).encode())
