@@ -121,6 +121,7 @@ class StatusCollector:
         group_problems: returns a text and advice for each doubtful group in the settings.
         access: returns who may call what; see `LiveRules.exposure`.
         relays_problem: returns why the site cannot follow the relays of its network, if so.
+        doubtful_leases: returns the lease lists whose request may be stranded.
         pins_problem: says that the pinned keys have started again at a new address.
         state: "starting", "running", "stopping" or "stopped".
     """
@@ -164,6 +165,7 @@ class StatusCollector:
         self.group_problems: Callable[[], list[tuple[str, str]]] = list
         self.access: Callable[[], dict[str, Any] | None] = lambda: None
         self.relays_problem: Callable[[], str | None] = lambda: None
+        self.doubtful_leases: Callable[[], list[str]] = list
         self.pins_problem: str | None = None
         self.state = "starting"
         self._queues = queues
@@ -273,6 +275,7 @@ class StatusCollector:
             "access": self.access(),
             "relays_problem": self.relays_problem(),
             "app_problems": dict(self._app_problems or {}),
+            "doubtful_leases": self.doubtful_leases(),
             "pins_problem": self.pins_problem,
             "bao_engine": chosen_engine_name() or "none yet",  # chosen when a bridge first needs it
             "last_error": None if error is None else {"at_s": error[0], "text": error[1]},

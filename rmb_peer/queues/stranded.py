@@ -72,8 +72,9 @@ class StrandedRequests:
             waits = waiting[size] >= similar + held.other_waiters
             held.waits_since_s = min(held.waits_since_s, now_s) if waits else math.inf
             if not set(held.digests) <= set(digests) or now_s - held.waits_since_s > WAIT_S_MAX + 2:
-                stranded.append(lease)
-            held.digests, self._held[lease] = digests, held
+                stranded.append(lease)  # and forget it: the same slot may take it again
+            else:
+                held.digests, self._held[lease] = digests, held
         self._earlier.append((_waiters(clients), Counter(_size(lease) for lease in lists if lists[lease] == [])))
         self.doubtful = [lease for lease, held in self._held.items() if now_s - held.since_s >= DOUBT_S]
         return stranded

@@ -53,9 +53,12 @@ async def test_a_request_that_a_newer_one_overtook_is_requeued(site, beat, recov
     await site.hold(entry(ref="second"), beat)
     assert await site.sweeps(3) == 0  # it may be working on either
     await site.redis.lset(LEASE, 0, third := entry(ref="third"))
-    assert await site.sweeps(3) == recovered
+    assert await site.sweeps(1) == recovered
     assert await site.redis.lrange("msgbus.x", 0, -1) == [first] * recovered
     assert await site.redis.lindex(LEASE, 0) == third
+    await site.redis.delete(LEASE, "msgbus.x")
+    await site.hold(first, beat)
+    assert await site.sweeps(3) == 0  # now it works on that request
 
 
 async def test_a_worker_that_waits_again_gets_its_request_back_and_keeps_it(site):
