@@ -25,6 +25,7 @@ from rmb_peer.queues.lease_events import LeaseEvent, listen
 from rmb_peer.queues.lease_upkeep import GatewayJanitor, await_workers, let_workers_finish
 from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.queues.redis_queues import RedisQueues
+from rmb_peer.queues.stranded import StrandedRequests
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import unless_stopped
 from rmb_peer.store.address import StoreAddress
@@ -57,6 +58,7 @@ class SiteStore:
         fence: the fence of a gateway that runs with `--standby`.
         app_problems: by address, why the gateway does not listen there for applications.
         instance: detects other gateways if `guard` cannot.
+        stranded: what the janitor knows of the requests that live workers hold.
     """
 
     url: str
@@ -65,6 +67,7 @@ class SiteStore:
     fence: Fence | None
     app_problems: dict[str, str] = field(default_factory=dict, kw_only=True)
     instance: InstanceKey | None = None
+    stranded: StrandedRequests = field(default_factory=StrandedRequests)
 
     def address(self) -> StoreAddress:
         """Return the address for further `StoreClient`s."""
@@ -73,7 +76,7 @@ class SiteStore:
     def collector(self, journal: Journal) -> StatusCollector:
         """Return a status collector that writes to this Redis."""
         queues = self.queues
-        return StatusCollector(
+        collector = StatusCollector(
             queues=queues,
             journal=journal,
             why_refused=queues.why_refused,
@@ -86,6 +89,8 @@ class SiteStore:
             call=queues.call,
             app_problems=self.app_problems,
         )
+        collector.doubtful_leases = lambda: [lease.list_name for lease in self.stranded.doubtful]
+        return collector
 
     async def older_gateway(self) -> AnotherGateway | None:
         """Return the error to stop with, if another gateway connected to this database first or has taken it."""
@@ -108,7 +113,7 @@ class SiteStore:
         redis = self.open()
         unsubscribe = listen(note)
         try:
-            await GatewayJanitor(redis).run()
+            await GatewayJanitor(redis, self.stranded).run()
         finally:
             unsubscribe()
             await redis.aclose()

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.queues import keys, lease_upkeep
 from rmb_peer.queues.lease_upkeep import GatewayJanitor
 from rmb_peer.queues.stranded import StrandedRequests
@@ -82,3 +83,7 @@ async def test_a_long_job_is_only_reported_whoever_else_waits(site, earlier_swee
     await site.redis.delete(LEASE)
     await site.sweeps(1)
     assert site.stranded.doubtful == []
+
+
+def test_the_status_names_a_doubtful_lease():
+    assert any(LEASE in problem.text for problem in gateway_problems({"doubtful_leases": [LEASE]}, None))
