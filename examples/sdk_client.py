@@ -1,6 +1,6 @@
-"""A client with the Python SDK: asks several twins at the same time and prints each answer as it comes.
+"""A client with the Python SDK: asks several sites at the same time and prints each answer as it comes.
 
-    python sdk_client.py redis://HOST:PORT TWIN[,TWIN...] COMMAND [JSON]
+    RMB_REDIS=URL python sdk_client.py SITE[,SITE...] COMMAND [JSON]
 
 Exit code: 0 all answered, 1 some did not, 2 wrong usage.
 """
@@ -19,13 +19,13 @@ def show(outcome: Outcome, done: int, total: int) -> None:
 
 
 def main(arguments: list[str]) -> int:
-    if len(arguments) not in (3, 4):
-        print("usage: python sdk_client.py redis://HOST:PORT TWIN[,TWIN...] COMMAND [JSON]", file=sys.stderr)
+    if len(arguments) not in (2, 3):
+        print("usage: RMB_REDIS=URL python sdk_client.py SITE[,SITE...] COMMAND [JSON]", file=sys.stderr)
         return 2
-    redis_url, twins, command = arguments[:3]
-    payload = json.loads(arguments[3]) if len(arguments) == 4 else None
-    with SyncClient(redis_url) as client:
-        calls = Call.each(map(int, twins.split(",")), command, payload)
+    sites, command = arguments[:2]
+    payload = json.loads(arguments[2]) if len(arguments) == 3 else None
+    with SyncClient() as client:
+        calls = Call.each([int(site) if site.isdigit() else site for site in sites.split(",")], command, payload)
         endings = client.call_many(calls, timeout_s=30, progress=show)
     return 0 if all(isinstance(ending, Answer) for ending in endings) else 1
 

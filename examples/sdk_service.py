@@ -1,17 +1,15 @@
 """A service with the Python SDK: `calc.add` adds numbers, `calc.divide` divides them. Loses nothing when it is killed.
 
-    python sdk_service.py redis://HOST:PORT
+    RMB_REDIS=URL python sdk_service.py
 
 Ctrl-C ends it: what is in hand is finished first.
 """
 
-import sys
-
 from rmb_peer.sdk import Request, Service, ServiceError
 
 
-def make(redis_url: str) -> Service:
-    service = Service(redis_url)
+def make() -> Service:
+    service = Service()
 
     @service.command("calc.add", concurrency=4)
     async def add(request: Request) -> float:
@@ -28,6 +26,4 @@ def make(redis_url: str) -> Service:
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 2:
-        sys.exit("usage: python sdk_service.py redis://HOST:PORT")
-    make(sys.argv[1]).run()
+    make().run()

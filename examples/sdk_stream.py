@@ -1,7 +1,7 @@
 """A streamed response with the Python SDK: `countdown` yields numbers, and the client prints each as it arrives.
 
-    python sdk_stream.py serve redis://HOST:PORT
-    python sdk_stream.py call redis://HOST:PORT SITE NUMBER
+    RMB_REDIS=URL python sdk_stream.py serve
+    RMB_REDIS=URL python sdk_stream.py call SITE NUMBER
 
 Ctrl-C in the client cancels the handler.
 """
@@ -22,14 +22,14 @@ async def countdown(request: Request) -> AsyncIterator[int]:
         print(f"the countdown for twin {request.twin} has ended", flush=True)
 
 
-def serve(redis_url: str) -> None:
-    service = Service(redis_url)
+def serve() -> None:
+    service = Service()
     service.add("countdown", countdown, concurrency=8)
     service.run()
 
 
-def call(redis_url: str, site: str, start: str) -> None:
-    with SyncClient(redis_url) as client:
+def call(site: str, start: str) -> None:
+    with SyncClient() as client:
         for part in client.stream(int(site) if site.isdigit() else site, "countdown", int(start)):
             print(part.json(), flush=True)
 
@@ -37,12 +37,12 @@ def call(redis_url: str, site: str, start: str) -> None:
 if __name__ == "__main__":
     try:
         match sys.argv[1:]:
-            case ["serve", redis_url]:
-                serve(redis_url)
-            case ["call", redis_url, site, start]:
-                call(redis_url, site, start)
+            case ["serve"]:
+                serve()
+            case ["call", site, start]:
+                call(site, start)
             case _:
-                sys.exit("usage: python sdk_stream.py serve REDIS_URL | call REDIS_URL SITE NUMBER")
+                sys.exit("usage: RMB_REDIS=URL python sdk_stream.py serve | call SITE NUMBER")
     except (RmbSdkError, ValueError) as error:
         sys.exit(f"sdk_stream.py: {error}")
     except KeyboardInterrupt:

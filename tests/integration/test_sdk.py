@@ -112,12 +112,12 @@ net = tidy_network()
 async def test_the_examples_of_the_sdk(net: Network) -> None:
     """Client and service through two gateways, and a direct client that asks and answers."""
     a, b = net.sites
-    async with example(sys.executable, str(EXAMPLES / "sdk_service.py"), b.store.url):
-        client = [sys.executable, str(EXAMPLES / "sdk_client.py"), a.store.url]
-        ended = await run(*client, f"{b.twin}", "calc.add", "[1, 2, 3.5]")
+    async with example(sys.executable, str(EXAMPLES / "sdk_service.py"), RMB_REDIS=b.store.url):
+        client = [sys.executable, str(EXAMPLES / "sdk_client.py")]
+        ended = await run(*client, f"{b.twin}", "calc.add", "[1, 2, 3.5]", RMB_REDIS=a.store.url)
         assert (ended.code, ended.err) == (0, "")
         assert ended.out.decode().startswith(f"1/1 twin {b.twin}: 6.5 in ")
-        ended = await run(*client, f"{b.twin},4711", "calc.divide", "[1, 0]")
+        ended = await run(*client, f"{b.twin},4711", "calc.divide", "[1, 0]", RMB_REDIS=a.store.url)
         assert (ended.code, ended.out) == (1, b"")
         assert f"twin {b.twin}: 1 cannot be divided by 0 (code 422)" in ended.err
         assert "twin 4711: unknown twin id '4711' (code 103)" in ended.err

@@ -26,8 +26,8 @@ net = tidy_network()
 async def test_the_example(net: Network) -> None:
     a, b = net.sites
     program = (sys.executable, str(EXAMPLES / "sdk_stream.py"))
-    async with example(*program, "serve", b.store.url):
-        ended = await run(*program, "call", a.store.url, str(b.twin), "3")
+    async with example(*program, "serve", RMB_REDIS=b.store.url):
+        ended = await run(*program, "call", str(b.twin), "3", RMB_REDIS=a.store.url)
     assert (ended.code, ended.out, ended.err) == (0, b"3\n2\n1\n", "")
 
 

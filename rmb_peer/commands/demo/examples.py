@@ -1,4 +1,4 @@
-"""Example client commands for a running network. Each uses its own reply list, so they can run in any order.
+"""Example client commands for a running network. Each call has a new reply list, so none gets another's response.
 
 The tests run each of them.
 """
@@ -13,7 +13,9 @@ from rmb_peer.runtime.interpreter import PACKAGES, PYTHON
 
 PAYLOAD = b"hello"
 LIFETIME_S = 30
-WAIT_S = 10
+WAIT_S = LIFETIME_S + 10
+"""Longer than the lifetime, so that the gateway's error arrives and no response stays behind."""
+_NEW_LIST = "ret=answers.$$.$RANDOM"
 PYTHON_COMMAND = shlex.quote(sys.executable) if sys.path[0] == PACKAGES else shlex.join(PYTHON)
 """The shell command that starts Python in the demo's examples.
 
@@ -48,24 +50,26 @@ def _request(twin: int | str, command: str, reply_list: str) -> dict[str, object
 
 
 def _redis_cli(host: str, port: int, twin: int | str, command: str) -> str:
-    request = json.dumps({"cmd": command, "dst": twin, "json": PAYLOAD.decode(), "ret": "answers.cli"})
+    fields = {"cmd": command, "dst": twin, "json": PAYLOAD.decode(), "ret": "'$ret'", "exp": LIFETIME_S}
     cli = f"redis-cli -h {host} -p {port}"
-    return f"{cli} LPUSH msgbus.system.local '{request}'\n{cli} BLPOP answers.cli {WAIT_S}"
+    return f"{_NEW_LIST}\n{cli} LPUSH msgbus.system.local '{json.dumps(fields)}'\n{cli} BRPOP $ret {WAIT_S}"
 
 
 def _python(host: str, port: int, twin: int | str, command: str) -> str:
-    request = _request(twin, command, "answers.python")
+    request = _request(twin, command, "answers.")
     return f"""{PYTHON_COMMAND} - <<'END'
-import base64, json, redis
+import base64, json, uuid, redis
 r = redis.Redis("{host}", {port}, socket_timeout={2 * WAIT_S})
-r.lpush("msgbus.system.local", json.dumps({json.dumps(request)}))
-_, answer = r.blpop("answers.python", {WAIT_S})
+request = {json.dumps(request)}
+request["ret"] += uuid.uuid4().hex
+r.lpush("msgbus.system.local", json.dumps(request))
+_, answer = r.brpop(request["ret"], {WAIT_S})
 print(base64.b64decode(json.loads(answer)["dat"]).decode())
 END"""
 
 
 def _bash(host: str, port: int, twin: int | str, command: str) -> str:
-    request = json.dumps(_request(twin, command, "answers.bash")).replace('"', r"\"")  # quoted for Redis' inline form
-    return rf"""exec 3<>/dev/tcp/{host}/{port}
-printf '%s\r\n' 'LPUSH msgbus.system.local "{request}"' 'BLPOP answers.bash {WAIT_S}' >&3
+    request = json.dumps(_request(twin, command, "'$ret'")).replace('"', r"\"")  # quoted for Redis' inline form
+    return rf"""{_NEW_LIST}; exec 3<>/dev/tcp/{host}/{port}
+printf '%s\r\n' 'LPUSH msgbus.system.local "{request}"' "BRPOP $ret {WAIT_S}" >&3
 head -n 6 <&3 | tail -n 1 | sed 's/.*"dat":"\([^"]*\)".*/\1/' | base64 -d; echo; exec 3>&-"""

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from redis.asyncio import Redis
 
-from rmb_peer.commands.demo.examples import examples
+from rmb_peer.commands.demo.examples import WAIT_S, examples
 from rmb_peer.queues.messages import parse_request
 from tests.support.gateway_script import response, scripted_gateway
 from tests.support.processes import ROOT, environment
@@ -49,24 +49,20 @@ async def run_example(text: str, path: str) -> tuple[int, str]:
 @pytest.mark.slow
 @pytest.mark.parametrize("tool", ["rmb-peer", "redis-cli", "python", "bash"])
 async def test_each_example_gets_its_answer(tmp_path: Path, tool: str) -> None:
-    """Pasted into a shell, it ends well and prints the answer."""
+    """Pasted into a shell, it ends well and prints the answer. Each call has a new list, and outwaits its request."""
     async with (
         valkey(tmp_path / "valkey", port=0) as (server, _),
         Redis.from_url(server.url, socket_timeout=None) as redis,
-        scripted_gateway(redis, _echo),
+        scripted_gateway(redis, _echo) as seen,
     ):
-        code, out = await run_example(examples(server.url, 2, "echo")[tool], path_with_redis_cli(tmp_path / "bin"))
+        text, path = examples(server.url, 2, "echo")[tool], path_with_redis_cli(tmp_path / "bin")
+        await run_example(text, path)
+        code, out = await run_example(text, path)
+    assert seen[0]["ret"] != seen[1]["ret"]
+    assert tool == "rmb-peer" or seen[0]["exp"] < WAIT_S
     assert code == 0
     if tool == "redis-cli":
         answer = json.loads(out.splitlines()[-1])
         assert (base64.b64decode(answer["dat"]), answer["src"]) == (b'"hello"', "2")
     else:
         assert out == "hello\n"
-
-
-def test_examples_do_not_share_their_lists() -> None:
-    """Each waits on a list of its own, so that none takes another's answer."""
-    texts = examples("redis://127.0.0.1:1", 2, "echo")
-    assert set(texts) == {"rmb-peer", "redis-cli", "python", "bash"}
-    lists = [text.split("answers.")[1].split('"')[0] for name, text in texts.items() if name != "rmb-peer"]
-    assert len(set(lists)) == len(lists) == 3
