@@ -67,7 +67,7 @@ async def test_a_change_is_announced_by_a_relay_that_did_not_make_it(net):
 
 
 async def test_a_relay_that_cannot_read_its_digests_makes_its_sites_poll(net, polling, monkeypatch):
-    async def unavailable(_store):
+    async def unavailable(*_):
         raise RegistryUnavailable("Redis is down")
 
     pump = await net.site("pump", metered=True, allow=("@admins:*",))
