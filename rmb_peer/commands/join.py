@@ -97,7 +97,7 @@ def build_parser() -> argparse.ArgumentParser:
         "--redis",
         metavar="URL",
         help="Redis of a new site (default: private in a named network; else the one on port 6379 unless another site "
-        "has it, else embedded)",
+        "has it, else embedded). At an existing site, embedded[:PORT] changes the port of its embedded Redis",
     )
     redis.add_argument(
         "--private-redis",

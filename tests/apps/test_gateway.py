@@ -56,7 +56,7 @@ async def test_the_commands_need_no_more_rights(gateway, tmp_path):
             (f"commands {twin}", b"web"),
             ("peers", b"online"),
         ):
-            ended = await run_here(main, *line.split(), env=env)
+            ended = await run_peer(*line.split(), env=env)
             assert (ended.code, shown in ended.out) == (0, True), (line, ended)
         listener = await start_peer("topic", "listen", "news", "--last", "1", "--count", "1", env=env)
         await stack.enter_async_context(background(listener))

@@ -29,12 +29,19 @@ services:
       start_interval: 2s
       interval: 30s
 
-  # Replace it by your own service.
+  # It shares the gateway's user and volume, with the site's identity. For your own service, see `app` below.
   echo:
     <<: *site
     command: [rmb-peer, serve, echo, --, cat]
     depends_on:
       gateway: {condition: service_healthy}
+
+  # A service from any image, under any user, and without the volume. docs/operations/docker.md shows how to get app.env.
+  # app:
+  #   image: your-image
+  #   user: "1000"
+  #   env_file: app.env  # RMB_REDIS=redis://app-shop:PASSWORD@gateway:6380
+  #   restart: unless-stopped
 
 volumes:
   data:

@@ -60,7 +60,7 @@ class SiteDirectory:
         *, is_named: bool = True, private_redis: bool = False, secret: str | None = None,
         settings: Mapping[str, Value] | None = None,
     ) -> None:  # fmt: skip
-        """Read the directory, if it exists. `redis` applies only to a new site; `saved` is a mnemonic file to adopt.
+        """Read the directory, if it exists. `redis` is the wanted setting; `saved` is a mnemonic file to adopt.
 
         `is_named` says that the user chose `folder`; otherwise no other user may be able to change it. With
         `private_redis`, the site's Redis is an embedded one without a TCP port. `secret` is a mnemonic to adopt, and
@@ -93,9 +93,7 @@ class SiteDirectory:
         self._settings = parse_toml(self._text) if self.before is None else read_config_file(self.file)
         self._changes: dict[str, Value] = dict(settings or {})
         self._dropped: set[str] = set()
-        self._change(
-            self._relay_settings() | self._network_setting() | (self._private_redis() if private_redis else {})
-        )
+        self._change(self._relay_settings() | self._network_setting() | self._redis_setting(redis))
         self._ticket_file = (self.before and self.before.relay_ticket_file) or folder / TICKET
         with as_owner(folder):
             self._tickets = self._read_tickets()
@@ -167,17 +165,18 @@ class SiteDirectory:
                 "site directory with --folder if you trust that user"
             )
 
-    def _private_redis(self) -> dict[str, Value]:
-        """Return the setting that closes the TCP port of an existing site's embedded Redis, which keeps its data."""
-        if self.before is None or self.before.redis == PRIVATE_REDIS:
+    def _redis_setting(self, redis: str | None) -> dict[str, Value]:
+        """Return the setting that changes the TCP port of an existing site's embedded Redis, which keeps its data."""
+        if self.before is None or not redis or redis in (self.before.redis, self._settings.get("redis")):
             return {}
-        if not is_embedded(self.before.redis):
+        if not (is_embedded(self.before.redis) and is_embedded(redis)):
+            place = self.before.data if is_embedded(self.before.redis) else public_url(self.before.redis)
+            settings = f'redis = "{redis}" and data = "{STORE}"' if is_embedded(redis) else "`redis`"
             raise BadRequest(
-                f"this site keeps its data in {public_url(self.before.redis)}. To move it to a private Redis, stop the "
-                f'gateway, run `rmb-peer backup`, set redis = "{PRIVATE_REDIS}" and data = "{STORE}" in {self.file}, '
-                "and run `rmb-peer restore`"
+                f"this site keeps its data in {place}. To use another Redis, stop the gateway and set {settings} in "
+                f"{self.file}. To take the data along, run `rmb-peer backup` before that, and `rmb-peer restore` after"
             )
-        return {"redis": PRIVATE_REDIS}
+        return {"redis": redis}
 
     def _relay_settings(self) -> dict[str, Value]:
         """Return the `relay` and `relay-pin` settings with the invitation's relay, if they change."""

@@ -81,6 +81,7 @@ def lines(found: dict[str, Any], round_trip_s: float) -> dict[str, str]:
         "registry": f"{', '.join(found['registry']) or 'chosen by the relay'}; it is trusted for each twin's key",
         "who may call you": f"{callers}; `allow` in the configuration changes this",
         "Redis for programs": found["redis"],
+        "connect an app": found["start"].replace("rmb-peer", "rmb-peer app add NAME", 1),
         "status page": found["status_page"],
         "its password is in": found["status_page"] and found.get("status_token_file"),
         "site directory": str(directory),

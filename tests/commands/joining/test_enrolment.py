@@ -105,6 +105,8 @@ async def test_join_warns_about_open_defaults_and_offers_a_private_redis(tmp_pat
         with (tmp_path / "a/gateway.toml").open("a") as file:
             file.write('allow = ["2:*"]\n')
         assert await warned(public, "a", "--private-redis") == ["registry"]
+        assert await warned(public, "a", "--redis", f"embedded:{CLOSED}") == ["redis", "registry"]
+        assert "rmb-peer backup" in await warned(public, "a", "--redis", f"redis://127.0.0.1:{CLOSED}")
 
         closed = await invitation("r2", "--admission", "ticket", "--registry-read", "members")
         assert await warned(closed, "b", "--redis", f"redis://127.0.0.1:{CLOSED}") == ["redis"]
