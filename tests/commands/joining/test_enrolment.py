@@ -109,9 +109,9 @@ async def test_join_warns_about_open_defaults_and_offers_a_private_redis(tmp_pat
         assert "rmb-peer backup" in await warned(public, "a", "--redis", f"redis://127.0.0.1:{CLOSED}")
 
         closed = await invitation("r2", "--admission", "ticket", "--registry-read", "members")
-        assert await warned(closed, "b", "--redis", f"redis://127.0.0.1:{CLOSED}") == ["redis"]
+        assert await warned(closed, "b", "--redis", f"redis://127.0.0.1:{CLOSED}") == ["redis", "store"]
         assert "rmb-peer backup" in await warned(closed, "b", "--private-redis")
-        assert await warned(closed, "c", "--redis", f"redis://:password@127.0.0.1:{CLOSED}") == []
+        assert await warned(closed, "c", "--redis", f"redis://:password@127.0.0.1:{CLOSED}") == ["store"]
         assert await warned(closed, "rmb-gateway", "--private-redis") == []
 
         monkeypatch.chdir(tmp_path)
