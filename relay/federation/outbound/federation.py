@@ -164,7 +164,8 @@ class Federation:
     ) -> "asyncio.Future[int]":
         try:
             name = self._candidates.choose(twin, self._now_s())
-            payers = "" if self.relays.takes(name) and not self._is_crowded() else self._payers(data)
+            takes = self.relays.takes(name) or self.relays.is_busy(name)
+            payers = "" if takes and not self._is_crowded() else self._payers(data)
             if self._border is not None:
                 payers = self._border.payer(data) or payers  # a guest's envelope, on its way to an own relay
             self._check_capacity(name, len(data), payers)
@@ -242,7 +243,7 @@ class Federation:
         """
         name = self._candidates.choose(twin, self._now_s())
         (view,) = await self._outboxes.look([name])
-        return view.count, view.size_bytes if view.count else 0, self.relays.works(name)
+        return view.count, view.size_bytes if view.count else 0, self.relays.works(name) or self.relays.is_busy(name)
 
     def pace_s(self, depth: int) -> float:
         """Return the seconds to delay a client whose envelope was just queued in an outbox of `depth` envelopes.

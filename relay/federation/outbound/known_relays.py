@@ -26,6 +26,9 @@ ANSWERED_MAX = 10_000
 
 _UNKNOWN = RelayHealth()
 
+BUSY_FAILURES_MAX = 3
+"""Consecutive rejections by a full mailbox, five seconds apart, up to which its relay counts as merely busy."""
+
 
 @dataclass(slots=True)
 class Unproven:
@@ -146,6 +149,12 @@ class KnownRelays:
     def takes(self, name: str) -> bool:
         """Return whether relay `name` has accepted an envelope before, is not paused, and is not currently failing."""
         return self.has_answered(name) and self.works(name)
+
+    def is_busy(self, name: str) -> bool:
+        """Return whether a relay that worked a moment ago fails only because a receiver's mailbox is full."""
+        health = self._health(name)
+        is_recent = 0 < health.failures <= BUSY_FAILURES_MAX and not self._paused(name)
+        return is_recent and self.has_answered(name) and "mailbox is full" in health.error
 
     def works(self, name: str) -> bool:
         """Return whether relay `name` is usable.

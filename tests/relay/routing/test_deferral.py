@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from relay.mailboxes.base import LIMITS
 from relay.mailboxes.retention import Retention
 from relay.routing import queue_load
 from relay.routing.queue_load import STALLED_S, QueueLoad
@@ -102,6 +103,26 @@ async def test_a_burst_waits_for_the_outbox_to_another_relay(tmp_path: Path) -> 
             uids = one.send(OFFICE, 150)
             assert await one.errors() == []
             assert await office.receive_uids(150) == uids
+
+
+@pytest.mark.slow
+async def test_a_burst_waits_for_a_mailbox_at_another_relay(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(LIMITS, "count", (LIMITS["count"][0], 1))
+    async with nodes(tmp_path, 2, entries_max=40) as [a, b]:
+        await b.stop()
+        await b.start(retention=SMALL, direct_s_max=0.01)
+        a.directory.add(1, relays=(a.name,))
+        a.directory.add(OFFICE, relays=(b.name,))
+        async with link_client(b, OFFICE, window=NARROW, auto=False) as office, shop(a.app.url, 1) as one:
+            one.send(OFFICE, 1)
+            await work_off(office, 1)
+            await until(lambda: a.waiting_is(b.name, 0))
+            uids = one.send(OFFICE, 120)
+            await until(lambda: a.fails(b.name) > 0)
+            while office.got[-1] != uids[-1]:
+                await work_off(office, 1)
+            assert await one.errors() == []
+            assert list(dict.fromkeys(office.got)) == uids  # the receiving gateway drops copies
 
 
 @pytest.mark.slow
