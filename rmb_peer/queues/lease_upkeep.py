@@ -6,6 +6,7 @@ import re
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import Any
 
 from redis.asyncio import Redis
 from redis.exceptions import ResponseError
@@ -93,7 +94,7 @@ class GatewayJanitor(Janitor):
 
     async def _recover_stranded(self) -> int:
         leases = await announced_leases(self._redis)
-        beats = await self._redis.mget([keys.ALIVE_PREFIX + lease.worker for lease in leases]) if leases else []
+        beats: Any = await self._redis.mget([keys.ALIVE_PREFIX + lease.worker for lease in leases]) if leases else []
         judged = [lease for lease, beat in zip(leases, beats, strict=True) if beat and not _EXEMPT.fullmatch(beat)]
         lists, count = await _digests(self._redis, judged), 0
         clients = await self._clients()

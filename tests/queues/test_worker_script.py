@@ -1,8 +1,11 @@
 """The script that workers in any language fetch from Redis, on a real Valkey."""
 
+import hashlib
+
 import pytest
 from redis.exceptions import ResponseError
 
+from rmb_peer.apps.rights import acl_rules
 from rmb_peer.queues import keys
 from rmb_peer.queues.janitor import Janitor
 from rmb_peer.queues.lease_upkeep import publish_script
@@ -44,6 +47,8 @@ async def test_every_command_can_be_repeated_and_a_backlog_stays_in_order(redis)
 
 @pytest.mark.parametrize("place", ["msgbus.x", "rmb:lease:other:1:x", keys.LATER])
 async def test_a_late_finish_counts_and_withdraws_the_copy(redis, place):
+    await redis.execute_command("ACL", "SETUSER", "app", *acl_rules(hashlib.sha256(b"secret").hexdigest()))
+    await redis.auth("secret", "app")  # an application's rights are enough
     await redis.lpush("msgbus.x", request := entry())
     await outlast(redis, "slow")
     if place == keys.LATER:
