@@ -73,7 +73,7 @@ def path_with_redis_cli(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 async def test_the_worker_in_bash_answers_and_may_be_killed(tmp_path: Path, path_with_redis_cli: str) -> None:
     """With plain Redis commands: answers once, and what it had when it was killed goes to the next one."""
     async with valkey(tmp_path / "store", port=0) as (server, _), patient(server.url) as redis:
-        worker = ("bash", str(EXAMPLES / "lease_worker.sh"), f"127.0.0.1:{server.port}")
+        worker = ("bash", str(ROOT / "tests/support/lease_worker.sh"), f"127.0.0.1:{server.port}")
         async with example(*worker, PATH=path_with_redis_cli) as process:
             await redis.lpush("msgbus.size", entry(b"it's", tag="it's \\", cmd="size"))
             assert value(await answered(redis)) == 4

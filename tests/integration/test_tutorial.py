@@ -13,6 +13,7 @@ from string import Template
 import pytest
 
 from rmb_peer.embedded.seaweed import ACCESS_KEY
+from tests.commands.demo.test_examples import path_with_redis_cli
 from tests.support.ports import server_port
 from tests.support.processes import ROOT, environment
 from tests.support.s3 import s3_server
@@ -41,11 +42,11 @@ class Machines:
 
     def __init__(self, root, s3):
         self.root = root
-        path = os.pathsep.join((sysconfig.get_path("scripts"), os.environ["PATH"]))
+        path = os.pathsep.join((sysconfig.get_path("scripts"), path_with_redis_cli(root / "bin")))
         relays = {name: f"127.0.0.1:{server_port()}" for name in ("RELAY", "RELAY_2", "RELAY_3")}
         login = {"AWS_ENDPOINT_URL": s3.url, "AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": s3.secret_key}
         self.variables = environment(PATH=path, HOME=str(root), AWS_EC2_METADATA_DISABLED="true", **relays, **login)
-        self.started = []
+        self.started, self.app_port = [], server_port()
 
     async def check(self, machine, line):
         """Run a line, and check what its comment promises. With `soon`, repeat it until then."""
@@ -69,7 +70,7 @@ class Machines:
         pytest.fail(f"{machine}: {terminals[-1]}")
 
     async def run(self, machine, line, may_fail=False):
-        """Run a command until it ends or is ready, and return its terminal. A second gateway replaces the first."""
+        """Run a command until it ends or is ready, and return its terminal."""
         command, _, comment = line.partition("    # ")
         directory = self.root / machine
         directory.mkdir(exist_ok=True)
@@ -81,23 +82,22 @@ class Machines:
         ]:
             if not (directory / file.name).exists():
                 shutil.copy(file, directory)
-        if command == "rmb-peer":
-            await self.stop(machine, command)
+        command = command.replace(" app add ", f" app add --listen {self.app_port} ")
         domain = re.match(r"rmb-relay .*--domain (\S+)", command)
         flags = f" --listen {domain[1]}" if domain else ""
         log = self.root / f"{len(self.started)}-{machine}.log"
         terminal = await Terminal.start(command + flags, directory, self.variables, log)
-        self.started.append((machine, command, terminal))
+        self.started.append((machine, terminal))
         if "keeps" in comment:
             await terminal.until(next(text for key, text in READY.items() if line.startswith(key)))
         else:
             assert may_fail or await terminal.end() == 0, f"{machine}: {terminal}"
         return terminal
 
-    async def stop(self, machine=None, command=None):
+    async def stop(self, machine=None):
         """Press Ctrl-C in the matching terminals, newest first."""
-        for its_machine, its_command, terminal in reversed(self.started):
-            if machine in (None, its_machine) and command in (None, its_command):
+        for its_machine, terminal in reversed(self.started):
+            if machine in (None, its_machine):
                 await terminal.stop()
 
 

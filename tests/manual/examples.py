@@ -25,7 +25,8 @@ REASONS = {
     "Docker": r"^docker compose | > \.env$",
     "Kubernetes": r"^(docker|kubectl|helm) |(^|\n)(gateway|relay):",
     "systemd": r"service (install|remove)|&& systemctl ",
-    "downloads packages": r"pip install|\"github\.com/",
+    "downloads packages": r"pip install",
+    "copy of an example": r"^// ",  # tests/workers runs it
     "takes minutes": r"python -m (tests\.|pytest)",
     "reverse proxy": r"reverse_proxy|proxy_pass",
     "iroh relay": r"--iroh-relay",

@@ -72,8 +72,7 @@ EXIT_CODES = {r"bao repair .*--plan": 1}
 """Where the documented exit code is not 0."""
 
 PRINTS = {
-    r"B[LR]POP answers": '"hello"',
-    r"store\.blpop": "{'hello': 'world'}",
+    r"BRPOP answers": '"hello"',
     r"^curl .*articles": "in stock",
     r"^remaphore -r": "right,0,done",
 }

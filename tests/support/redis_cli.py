@@ -1,4 +1,4 @@
-"""A stand-in for `redis-cli [-h HOST] [-p PORT] [COMMAND ARGS...]`, for machines without one. The server is real.
+"""A stand-in for `redis-cli [-h HOST] [-p PORT] [-u URL] [COMMAND ARGS...]`, for machines without one.
 
 Without a command it reads them from standard input, one on each line, words separated by blanks or in single quotes.
 """
@@ -19,10 +19,11 @@ def words(line: str) -> list[str]:
 
 def main(arguments: list[str]) -> None:
     """Send commands and print the replies as redis-cli does in a pipe."""
-    flags = {"-h": "127.0.0.1", "-p": "6379"}
+    flags = {"-h": "127.0.0.1", "-p": "6379", "-u": ""}
     while arguments and arguments[0] in flags:
         flags[arguments[0]], arguments = arguments[1], arguments[2:]
-    client: Any = Redis(flags["-h"], int(flags["-p"]), socket_timeout=None, single_connection_client=True)
+    url = flags["-u"] or f"redis://{flags['-h']}:{flags['-p']}"
+    client: Any = Redis.from_url(url, socket_timeout=None, single_connection_client=True)
     commands = [arguments] if arguments else [words(line) for line in sys.stdin]
     connection = client.connection  # below the client's own parsing, which EXEC alone would confuse
     for command in commands:

@@ -21,6 +21,7 @@ _WHOLLY_SLOW = re.compile(r"^pytestmark = [^#\n]*pytest\.mark\.(slow|long_simula
 
 SLOW_FIRST = (
     "manual",
+    "workers",
     "direct/test_on_loopback.py",
     "integration/test_tutorial.py",
     "integration/combinations",

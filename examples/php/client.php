@@ -1,0 +1,35 @@
+<?php
+// Calls a command at a site, and prints the result.
+require __DIR__ . '/connect.php';
+
+function call(string $dst, string $cmd, mixed $json, int $exp = 30): mixed {
+    $ret = 'answers.' . bin2hex(random_bytes(16));
+    $redis = connect();
+    $request = json_encode(compact('cmd', 'dst', 'json', 'ret', 'exp'), JSON_THROW_ON_ERROR);
+    $redis->lPush('msgbus.system.local', $request) ?: throw new Exception((string) $redis->getLastError());
+    for ($deadline = time() + $exp + 10; time() < $deadline; ) {
+        try {
+            $popped = ($redis ??= connect())->brPop([$ret], 2);
+        } catch (RedisException) {
+            $popped = $redis = null;
+            sleep(1);
+        }
+        if (!$popped) continue;
+        $response = json_decode($popped[1], flags: JSON_THROW_ON_ERROR);
+        if ($response->err) throw new Exception("error {$response->err->code}: {$response->err->message}");
+        if (!property_exists($response, 'json')) throw new Exception('the result is not in `json`: decode `dat`');
+        return $response->json;
+    }
+    throw new Exception('no response: is the gateway running?');
+}
+
+if ($argc !== 4 || !getenv('RMB_REDIS')) {
+    error_log('usage: RMB_REDIS=URL php client.php SITE COMMAND JSON');
+    exit(2);
+}
+try {
+    echo json_encode(call($argv[1], $argv[2], json_decode($argv[3], flags: JSON_THROW_ON_ERROR))), "\n";
+} catch (Exception $error) {
+    error_log($error->getMessage());
+    exit(1);
+}

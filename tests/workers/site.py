@@ -1,0 +1,191 @@
+"""A real site with an embedded Redis, which programs reach as another user, through a proxy that injects faults."""
+
+import asyncio
+import json
+import os
+import re
+import shlex
+import signal
+import sys
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from itertools import count
+
+from redis.asyncio import Redis
+
+from rmb_peer.embedded.valkey import url_in
+from tests.support.ports import server_port
+from tests.support.processes import environment
+from tests.support.tcp_proxy import TcpProxy
+from tests.support.terminal import Terminal
+from tests.support.waiting import NEVER_S, until
+
+LEASE_S = 5
+QUEUE = "msgbus.upper"
+OTHER_USER = "setpriv --reuid 65534 --regid 65534 --clear-groups env " if os.geteuid() == 0 else ""
+"""Only root can change the user."""
+
+_PYTHON = f"{shlex.quote(sys.executable)} -m"
+_UNFINISHED = f"return #redis.call('KEYS', 'rmb:lease:*') + redis.call('EXISTS', '{QUEUE}', 'rmb:later')"
+_LOGS = count()
+
+
+class FaultyLine(TcpProxy):
+    """Each fault is set to a text, and strikes where that text passes, in upper or lower case.
+
+    Attributes:
+        lose_replies_with: for each item, the connection breaks instead of delivering one reply that has it.
+        lose_reply_to: Redis runs the next command that has it, and the connection breaks instead of the reply.
+        down_at: the line goes `down` instead of delivering the next command that has it.
+    """
+
+    def __init__(self, target):
+        super().__init__(target)
+        self.repair()
+
+    def repair(self):
+        self.lose_replies_with, self.lose_reply_to, self.down_at, self.down = [], None, None, False
+        self.lost, self._doomed = 0, None
+
+    async def to_server(self, data, connection):
+        if self.down_at and self.down_at in data.lower():
+            self.down, self.down_at = True, None
+        if self.down:
+            connection.abort()
+            raise ConnectionError
+        if self.lose_reply_to and self.lose_reply_to in data.lower():
+            self._doomed, self.lose_reply_to = connection, None
+        return data
+
+    async def to_client(self, data, connection):
+        if self.lose_replies_with and self.lose_replies_with[-1] in data.lower():
+            self.lose_replies_with.pop()
+        elif connection is not self._doomed:
+            return data
+        self.lost += 1
+        connection.abort()
+        raise ConnectionError
+
+
+async def _start(line, directory):
+    return await Terminal.start(f"{_PYTHON} {line}", directory, environment(), directory / f"{next(_LOGS)}.log")
+
+
+async def _run(line, directory):
+    terminal = await _start(line, directory)
+    assert await terminal.end() == 0, str(terminal)
+    return terminal.output
+
+
+async def kill(terminal):
+    with suppress(ProcessLookupError):
+        if terminal.runs:
+            os.killpg(terminal.process.pid, signal.SIGKILL)
+    await terminal.end()
+
+
+@asynccontextmanager
+async def relay(root):
+    address = f"127.0.0.1:{server_port()}"
+    terminal = await _start(f"relay --network acme --domain {address} --listen {address}", root)
+    try:
+        await terminal.until("listening")
+        yield
+    finally:
+        await terminal.stop()
+
+
+class Site:
+    """Joins the relay in `root`, and calls its own worker by name. Programs run in `directory`."""
+
+    def __init__(self, root, name, worker_command, directory, renews=True):
+        self.renews = renews
+        self.name, self.home, self.worker_command, self.directory = name, root / name, worker_command, directory
+        self.workers, self._programs, self._jobs = [], [], count()
+
+    async def __aenter__(self):
+        self.home.mkdir()
+        invitation = re.search(r"rmbjoin\S+", await _run(f"relay invite --for {self.name} --once", self.home.parent))[0]
+        await _run(f"rmb_peer join {invitation}", self.home)
+        port = server_port()
+        login = re.search(r"redis://\S+@", await _run(f"rmb_peer app add shop --listen {port}", self.home))[0]
+        async with AsyncExitStack() as stack:
+            self.line = await stack.enter_async_context(FaultyLine(port))
+            self.url = f"{login}127.0.0.1:{self.line.port}"
+            self.redis = Redis.from_url(url_in(self.home / "rmb-gateway/store"), socket_timeout=None)
+            await stack.enter_async_context(self.redis)
+            stack.push_async_callback(self._stop)
+            await self.start_gateway()
+            self._stack = stack.pop_all()
+        return self
+
+    async def __aexit__(self, *_):
+        await self._stack.aclose()
+
+    async def _stop(self):
+        await asyncio.gather(*map(kill, self._programs))
+        await self.gateway.stop()
+
+    async def start_gateway(self):
+        await self.redis.connection_pool.disconnect()
+        self.gateway = await _start("rmb_peer", self.home)
+        await self.gateway.until("now connected")
+
+    async def start(self, command):
+        variables = environment(RMB_REDIS=self.url, LEASE_SECONDS=str(LEASE_S), LC_ALL="C.UTF-8")
+        log = self.home / f"{next(_LOGS)}.log"
+        self._programs.append(terminal := await Terminal.start(OTHER_USER + command, self.directory, variables, log))
+        return terminal
+
+    async def start_worker(self):
+        if not self.workers or not self.workers[-1].runs:
+            self.workers.append(await self.start(self.worker_command))
+
+    async def kill_worker(self):
+        await kill(self.workers[-1])
+        self.line.cut()
+
+        async def is_connected():  # a wait that Redis still holds would move the next request
+            return any(client["user"] == "app-shop" for client in await self.redis.client_list())
+
+        await until(is_connected, equals=False)
+
+    async def until(self, condition):
+        """Wait for an async condition, and fail at once if the worker ends."""
+        await self.workers[-1].until(condition)
+
+    async def send(self, job, seconds=0, text=None, **fields):
+        payload = {"id": job, "text": text or job, "seconds": seconds}
+        request = {"cmd": "upper", "dst": self.name, "json": payload, "ret": f"answers.{job}", "exp": NEVER_S}
+        await self.redis.lpush("msgbus.system.local", json.dumps(request | fields))
+
+    def runs(self, prefix):
+        """The ids of the jobs that a handler has begun, in order."""
+        return re.findall(rf"(?m)^job ({prefix}.*)$", "".join(worker.output for worker in self.workers))
+
+    async def begun(self, job):
+        await self.workers[-1].until(f"job {job}\n")
+
+    async def outcomes(self, job):
+        """The result or the error code of each response."""
+        responses = map(json.loads, await self.redis.lrange(f"answers.{job}", 0, -1))
+        return [one["err"]["code"] if one["err"] else one.get("json") for one in responses]
+
+    async def round_trip(self):
+        await self.send(job := f"probe-{next(self._jobs)}")
+        await self.until(lambda: self.outcomes(job))
+
+    async def settle(self):
+        """Wait until no further run or response can come. Requests and responses each travel in order."""
+
+        async def is_idle():
+            return await self.redis.eval(_UNFINISHED, 0) == 0
+
+        await self.round_trip()
+        await self.until(is_idle)
+        await self.round_trip()
+
+    async def expect(self, job, runs=1, result=None):
+        await self.settle()
+        assert len(self.runs(job)) == runs, f"the handler ran {len(self.runs(job))} times instead of {runs}"
+        outcomes = await self.outcomes(job)
+        assert outcomes == [result or job.upper()], f"the caller got {outcomes!r:.200}"

@@ -1,0 +1,155 @@
+"""The workers and clients of examples/, with their real libraries. The languages run side by side, one at each site."""
+
+import asyncio
+import json
+import os
+import shlex
+import shutil
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+
+from tests.support.processes import ROOT, environment
+from tests.support.terminal import Terminal
+from tests.workers import checks
+from tests.workers.checks import CHECKS, failure_of
+from tests.workers.site import OTHER_USER, Site, relay
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+
+
+@dataclass(frozen=True)
+class Language:
+    """Shell lines. `probe` succeeds if the toolchain is installed, where the user who needs it can run it."""
+
+    probe: str
+    build: str
+    worker: str
+    client: str
+    renews: bool = True
+
+
+_QUICK_START = "-XX:TieredStopAtLevel=1"
+_JAVA = f"java {_QUICK_START} -XX:-UsePerfData -cp '.:target/dependency/*'"
+LANGUAGES = {
+    "node": Language(f"type npm && {OTHER_USER}node -v", "npm ci --no-audit", "node worker.mjs", "node client.mjs"),
+    "go": Language("go version", "CGO_ENABLED=0 go build -trimpath -o bin/ ./...", "bin/worker", "bin/client"),
+    "java": Language(
+        f"type mvn javac && {OTHER_USER}java -version",
+        f"MAVEN_OPTS={_QUICK_START} mvn -q -B && javac -J{_QUICK_START} -cp 'target/dependency/*' *.java",
+        f"{_JAVA} Worker",
+        f"{_JAVA} Client",
+    ),
+    "php": Language(f"{OTHER_USER}php --ri redis", "true", "php worker.php", "php client.php", renews=False),
+}
+NAIVE_FAILURES = {
+    checks.lost_reply_with_the_request: "the handler ran 0 times instead of 1",
+    checks.failing_handler: "ended",
+    checks.backlog_in_order: "the handler ran ['backlog-19', 'backlog-18'",
+    checks.job_longer_than_its_lease: "the lease was not renewed",
+    checks.kill_9: "the handler ran 1 times instead of 2",
+}
+
+
+async def call(client, site, job, text="5 €", seconds=0):
+    payload = json.dumps({"id": job, "text": text, "seconds": seconds}, ensure_ascii=False)
+    return await site.start(f"{client} {site.name} upper {shlex.quote(payload)}")
+
+
+async def client_reconnects_and_prints_the_result(client, site):
+    await site.kill_worker()
+    terminal = await call(client, site, "called", 'a "b" €')
+
+    async def waiting():
+        return {
+            one["id"] for one in await site.redis.client_list() if (one["user"], one["cmd"]) == ("app-shop", "brpop")
+        }
+
+    async def waits_again():
+        return (now := await waiting()) and not now & before
+
+    await terminal.until(waiting)
+    before = await waiting()
+    site.line.cut()
+    await terminal.until(waits_again)
+    await site.start_worker()
+    assert await terminal.end() == 0, str(terminal)
+    assert json.loads(terminal.output.splitlines()[-1]) == 'A "B" €'
+    assert site.runs("called") == ["called"]
+
+
+async def client_does_not_send_twice(client, site):
+    site.line.lose_reply_to = b"sent-once"
+    terminal = await call(client, site, "sent-once")
+    assert await terminal.end() == 1, str(terminal)
+    await site.settle()
+    assert site.runs("sent-once") == ["sent-once"]
+
+
+async def client_reports_errors(client, site):
+    terminal = await call(client, site, "wrong", text=[1])
+    assert await terminal.end() == 1 and "error 500: " in terminal.output, str(terminal)
+    terminal = await site.start(client)
+    assert await terminal.end() == 2 and "usage: " in terminal.output, str(terminal)
+
+
+CLIENT_CHECKS = (client_reconnects_and_prints_the_result, client_does_not_send_twice, client_reports_errors)
+
+
+async def examine(root, name, directory):
+    """Return the failure, or None, of each check. Without the toolchain, return None."""
+    source = "node" if name == "naive" else name
+    language = LANGUAGES[source]
+    shutil.copytree(ROOT / "examples" / source, directory)
+    shell = partial(Terminal.start, directory=directory, variables=environment(), log=root / f"{name}.log")
+    if await (await shell(language.probe)).end() != 0:
+        return None
+    steps = {one: partial(one, language.client) for one in CLIENT_CHECKS} | {one: one for one in CHECKS}
+    if name == "naive":
+        shutil.copy(Path(__file__).with_name("naive.mjs"), directory / "worker.mjs")
+        steps = {one: one for one in NAIVE_FAILURES}
+    build = await shell(f"{language.build} && chmod -R a+rX ..")
+    async with Site(root, name, language.worker, directory, language.renews) as site:
+        assert await build.process.wait() == 0, str(build)
+        return {check: await failure_of(step, site) for check, step in steps.items()}
+
+
+@pytest.fixture(scope="module")
+def failures(tmp_path_factory):
+    """A function from a language to the results of its checks."""
+    root, names = tmp_path_factory.mktemp("workers"), (*LANGUAGES, "naive")
+
+    async def examine_one(name):
+        with TemporaryDirectory() as public:  # another user cannot enter pytest's directories
+            return await examine(root, name, Path(public) / name)
+
+    async def examine_all():
+        async with relay(root):
+            return await asyncio.gather(*map(examine_one, names), return_exceptions=True)
+
+    results = dict(zip(names, asyncio.run(examine_all()), strict=True))
+
+    def of(name):
+        if results[name] is None:
+            end = pytest.fail if os.environ.get("REQUIRE_TOOLCHAINS") else pytest.skip
+            end(f"no toolchain for {name}: see .ci/toolchains")
+        if isinstance(results[name], BaseException):
+            raise results[name]
+        return results[name]
+
+    return of
+
+
+@pytest.mark.parametrize("check", [*CHECKS, *CLIENT_CHECKS])
+@pytest.mark.parametrize("language", LANGUAGES)
+def test_the_example_passes(failures, language, check):
+    if failure := failures(language)[check]:
+        pytest.fail(failure, pytrace=False)
+
+
+@pytest.mark.parametrize("check", NAIVE_FAILURES)
+def test_a_naive_worker_fails(failures, check):
+    assert NAIVE_FAILURES[check] in str(failures("naive")[check])
