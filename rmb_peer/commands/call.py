@@ -33,6 +33,7 @@ from rmb_peer.runtime.settings import flag_type
 
 if TYPE_CHECKING:
     from rmb_peer.sdk.calls import Answer, Call, Outcome
+    from rmb_peer.sdk.client import Client
     from rmb_peer.sdk.errors import CallError, NoAnswer
     from rmb_peer.sdk.streams import Stream
 
@@ -47,6 +48,7 @@ examples:
   rmb-peer call lisbon rmb.version
   rmb-peer call 7 echo '{"hello": "world"}'
   rmb-peer call 7,8,9 zos.system.version --timeout 10
+  rmb-peer call @shops stock.count 17
   rmb-peer call 7 store @photo.jpg --schema image/jpeg
   date | rmb-peer call 7 echo - --raw
   rmb-peer call lisbon backup.fetch --stream > backup.tar
@@ -54,10 +56,10 @@ examples:
 DATA is the payload itself, - for standard input, or @FILE. Without DATA the payload is empty.
 
 One destination: the payload is printed unchanged (a newline is added to text that has none; --raw adds nothing).
-Several: one line per response, `SOURCE<tab>PAYLOAD`, in order of arrival.
+Several, or a group: one line per response, `SOURCE<tab>PAYLOAD`, in order of arrival.
 --json: one object per line: src, shm, dat (base64), payload (the JSON value or text, null for other bytes), err, ms;
 also src_name if the responding site has a name. A timeout is a line with err.code 408, and with twin, name, uid,
-last_seen, last_seen_s and explanation, each null if unknown.
+last_seen, last_seen_s and explanation, each null if unknown. An error has its destination in dst.
 
 --stream: the parts of one destination's response are written as they arrive: unchanged to a pipe or file, as safe text
 to a terminal, or one line each with --json. --timeout applies to each part. Only exit code 0 means that the output is
@@ -79,7 +81,7 @@ def build_parser() -> argparse.ArgumentParser:
     parser = make_parser(PROG, "Send a request through the gateway on this Redis and print the response.", _EPILOG)
     add_request_arguments(
         parser,
-        "site name or twin id, or several separated by commas",
+        "site name or twin id, or several separated by commas, or @GROUP",
         "command to call, such as zos.system.version",
         "tag of the request; `fail-fast` asks relays not to store it",
     )
@@ -103,7 +105,8 @@ def build_parser() -> argparse.ArgumentParser:
 def main(argv: list[str]) -> int:
     """Run `rmb-peer call` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
-    if arguments.stream and len(arguments.twin) > 1:
+    arguments.group = arguments.twin[0] if str(arguments.twin[0]).startswith("@") else None
+    if arguments.stream and _are_several(arguments):
         complain(PROG, "--stream needs exactly one destination")
         return EXIT_USAGE
     try:
@@ -160,7 +163,8 @@ async def _call(arguments: argparse.Namespace, call: "Call") -> int:
             if arguments.stream:
                 await _print_stream(client.stream_call(call, timeout_s=arguments.timeout), arguments, report)
             else:
-                async with contextlib.aclosing(client.outcomes([call], timeout_s=arguments.timeout)) as outcomes:
+                calls = await _to_members(client, call, arguments, report) if arguments.group else [call]
+                async with contextlib.aclosing(client.outcomes(calls, timeout_s=arguments.timeout)) as outcomes:
                     async for outcome in outcomes:
                         client.cancel_abandoned = False  # a closed pipe must not cancel the other destinations
                         report.add(outcome)
@@ -170,6 +174,27 @@ async def _call(arguments: argparse.Namespace, call: "Call") -> int:
 
                 await verify_causes(client, report.missing, call.command)
     return report.exit_code()
+
+
+def _are_several(arguments: argparse.Namespace) -> bool:
+    return len(arguments.twin) > 1 or arguments.group is not None
+
+
+async def _to_members(client: "Client", call: "Call", arguments: argparse.Namespace, report: "_Report") -> list["Call"]:
+    """Return a call for each member of the group, and put the members in its place in `arguments`."""
+    from copy import copy
+
+    from rmb_peer.sdk.errors import CallError
+
+    try:
+        arguments.twin = await client.members(arguments.group)
+    except CallError as error:
+        report.add(CallError(error.text, code=error.code))
+        return []
+    calls = [copy(call) for _ in arguments.twin]
+    for one, site in zip(calls, arguments.twin, strict=True):
+        one.twins = (site,)
+    return calls
 
 
 async def _print_stream(stream: "Stream", arguments: argparse.Namespace, report: "_Report") -> None:
@@ -214,7 +239,7 @@ class _Report:
             if self._arguments.json:
                 _print_json(outcome, None)
             else:
-                _print_payload(outcome, called=self._arguments.twin, raw=self._arguments.raw)
+                _print_payload(outcome, self._arguments)
             return
         if self._arguments.json:
             _print_json(None, outcome)
@@ -236,7 +261,7 @@ class _Report:
             if self._arguments.json:
                 _print_json(None, error)
             if error.uid is not None:
-                site = f"{error.name or f'twin {error.twin}'}: " if len(self._arguments.twin) > 1 else ""
+                site = f"{error.name or f'twin {error.twin}'}: " if _are_several(self._arguments) else ""
                 complain(PROG, printable(f"{site}{error.explanation}; see `rmb-peer where {error.uid}`"))
         if self._failed:
             return EXIT_FAILED
@@ -248,7 +273,9 @@ class _Report:
         if isinstance(error, BadAnswer):
             complain(PROG, printable(error.text))
         else:
-            complain(PROG, f"{_origin(error)}: error {error.code}: {printable(error.text)}")
+            site = error.name or error.twin if error.source in ("", "0") and _are_several(self._arguments) else None
+            about = f" (for {site})" if site else ""
+            complain(PROG, f"{_origin(error)}: error {error.code}: {printable(error.text)}{about}")
             if isinstance(error, RelayError) and error.advice:
                 complain(PROG, error.advice)
 
@@ -277,6 +304,8 @@ def _json_line(answer: "Answer | None", error: "CallError | None") -> bytes:
     }
     if (name := answer.name if answer else error.name if error else None) and source not in ("", "0"):
         fields["src_name"] = json.dumps(name)
+    if error and (site := error.name or error.twin):
+        fields["dst"] = json.dumps(site)
     if isinstance(error, NoAnswer):
         known = ("twin", "name", "uid", "last_seen", "last_seen_s", "explanation")
         fields |= {key: json.dumps(getattr(error, key)) for key in known}
@@ -284,12 +313,12 @@ def _json_line(answer: "Answer | None", error: "CallError | None") -> bytes:
     return f"{{{line}}}\n".encode()
 
 
-def _print_payload(answer: "Answer", called: list[int | str], raw: bool) -> None:
+def _print_payload(answer: "Answer", arguments: argparse.Namespace) -> None:
     out = sys.stdout.buffer
-    if raw:
+    if arguments.raw:
         out.write(answer.payload)
-    elif len(called) > 1:
-        source = answer.name if answer.name in called else answer.source
+    elif _are_several(arguments):
+        source = answer.name if answer.name in arguments.twin else answer.source
         out.write(f"{printable(source or '')}\t{one_line(answer.payload)}\n".encode())
     elif sys.stdout.isatty():
         _print_on_terminal(answer)

@@ -44,7 +44,7 @@ states:
   silent   no response before the timeout
   unknown  the request could not be delivered; the note says why
 
---json: one object: peers (twin, name, state, rtt_ms, version, denied, own, detail), next_after, problem.
+--json: one object: peers (twin, name, state, rtt_ms, version, denied, own, detail, groups), next_after, problem.
 
 exit codes:
   0  listed, whatever the states
@@ -106,7 +106,10 @@ def _peers(client: "SyncClient", arguments: argparse.Namespace) -> int:
     if arguments.json:
         print_json(asdict(page))
     else:
-        print_table(("name", "twin", "state", "rtt", "note"), [_row(peer) for peer in page.peers], numbers={1, 3})
+        rows = [("name", "twin", "state", "rtt", "groups", "note"), *map(_row, page.peers)]
+        if not any(peer.groups for peer in page.peers):
+            rows = [(*row[:4], row[5]) for row in rows]
+        print_table(rows[0], rows[1:], numbers={1, 3})
         if page.next_after is not None:
             complain(PROG, f"there are more sites: add --after {page.next_after}")
     if page.problem is not None:
@@ -118,5 +121,6 @@ def _peers(client: "SyncClient", arguments: argparse.Namespace) -> int:
 def _row(peer: Peer) -> tuple[str, ...]:
     note = "its access rules deny you rmb.version; other commands may be allowed" if peer.denied else peer.detail
     rtt = "-" if peer.rtt_ms is None else f"{max(peer.rtt_ms, 1):.0f} ms"
-    cells = peer.name or "-", str(peer.twin), peer.state, rtt, note or ("this site" if peer.own else "")
+    groups = "?" if peer.groups is None else ",".join(f"@{one}" for one in peer.groups) or "-"
+    cells = peer.name or "-", str(peer.twin), peer.state, rtt, groups, note or ("this site" if peer.own else "")
     return tuple(map(printable, cells))

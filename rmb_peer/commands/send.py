@@ -68,7 +68,7 @@ def build_parser() -> argparse.ArgumentParser:
     parser = make_parser(PROG, "Send a one-way message that waits for an offline site.", _EPILOG)
     add_request_arguments(
         parser,
-        "site name or twin id",
+        "site name, twin id or @GROUP",
         "command to send, such as order.new",
         "tag of the message, which the service sees",
     )

@@ -16,7 +16,7 @@ from rmb_peer.durable.local_messages import reply_entry, request_entry, request_
 from rmb_peer.durable.queue import DurableQueue
 from rmb_peer.durable.quota import Allowance, Quota
 from rmb_peer.durable.wire import FRAME_BYTES as FRAME_BYTES
-from rmb_peer.protocol.errors import DestinationDeleted, MessageTooLarge, RmbError, UnknownDestination
+from rmb_peer.protocol.errors import BadRequest, DestinationDeleted, MessageTooLarge, RmbError, UnknownDestination
 from rmb_peer.protocol.names import check_command
 from rmb_peer.protocol.pb.durable_pb2 import Record
 from rmb_peer.queues.base import DeadLetter, TakenItem
@@ -35,13 +35,17 @@ KNOWN_TWINS_MAX = 100_000
 
 
 class Offer(NamedTuple):
-    """A durable request in the outbox. `payload` is decoded; `problem` says why that failed."""
+    """A durable request in the outbox. `payload` is decoded; `problem` says why it is rejected.
+
+    `members` has the sites of the group in `dst`, each with its name for programs.
+    """
 
     taken: TakenItem
     uid: str
     request: OutgoingRequest
     payload: bytes
     problem: RmbError | None = None
+    members: dict[int | str, str] | None = None
 
 
 def check_size(size_bytes: int, message_bytes_max: int) -> None:
@@ -75,7 +79,7 @@ class Intake:
 
     async def accept(self, offers: Sequence[Offer]) -> None:
         """Replace the outbox entries of `offers`, in order, by queued messages, receipts, errors and dead letters."""
-        routes = await self._routes({site for offer in offers for site in _sites(offer.request)})
+        routes = await self._routes({site for offer in offers if not offer.problem for site in _sites(offer)})
         routes |= self._removed(routes)
         queues = [route for route in routes.values() if isinstance(route, str)]
         accounts = await self._accounts_of(queues)
@@ -84,7 +88,7 @@ class Intake:
             changes, size_bytes = [], 0
             for offer in offers:
                 changes.append(self._change(await self._checked_size(offer), routes, accounts, allowance, new_id))
-                size_bytes += (len(offer.taken.raw) + FRAME_BYTES) * len(_sites(offer.request))
+                size_bytes += (len(offer.taken.raw) + FRAME_BYTES) * len(_sites(offer))
                 if size_bytes >= COPIES_BYTES_MAX // 4:
                     await self._writer.apply(changes)
                     changes, size_bytes = [], 0
@@ -130,11 +134,13 @@ class Intake:
         new_id: Callable[[str, str], MessageId],
     ) -> Change:
         change = Change(offer.uid, "take_entry", offer.taken.entry)
-        record, sites = request_record(offer.request, offer.uid, offer.payload), _sites(offer.request)
+        record, sites = request_record(offer.request, offer.uid, offer.payload), _sites(offer)
+        if members := offer.members or {}:
+            record.group, record.expected = offer.request.group or "", len(members)
         stored, now_s = record.SerializeToString(), int(time.time())
         if problem := offer.problem or self._problem(record, len(stored), len(sites)):
             for site in sites:
-                record.destination = str(site)
+                record.destination, record.member = str(site), members.get(site, "")
                 change.tell(record.reply_to, reply_entry(record, error=(problem.code, str(problem))))
             change.bury(DeadLetter("request", offer.taken.raw, str(problem)))
             change.note("refused", ref=offer.request.reference, code=problem.code, why=str(problem))
@@ -143,16 +149,20 @@ class Intake:
         stretch = math.inf if record.message.one_way and len(sites) == 1 and self._quota.exempts_one_way else 1.0
         outcomes: dict[str, str | None] = {}  # a twin that is named twice gets one message
         for site in sites:
-            record.destination, route = str(site), routes[site]
+            record.destination, record.member, route = str(site), members.get(site, ""), routes[site]
             if isinstance(route, RmbError):
                 _reject(change, record, route.code, str(route))
             elif route in outcomes:
-                continue
+                if members:  # `expected` has counted it
+                    error = BadRequest.code, f"{record.group} lists this site twice; it gets one message"
+                    change.tell(record.reply_to, reply_entry(record, error=error))
             elif why := outcomes.setdefault(route, allowance.take(route, len(stored), stretch)):
                 _reject(change, record, QUEUE_FULL, f"not accepted for {site}: {why}; retry later")
             else:
                 # Concatenated protobuf messages are merged.
-                rest = Record(destination=str(site), account=accounts.get(route, b"")).SerializeToString()
+                rest = Record(
+                    destination=str(site), member=record.member, account=accounts.get(route, b"")
+                ).SerializeToString()
                 queue = _open_lane(change, allowance, route, record.ordering_key) if record.ordering_key else route
                 change.do("add", str(new_id(offer.uid, queue)), rest, now_s + 1 + record.keep_s)
                 change.note("accepted", twin=site, keep_s=record.keep_s)
@@ -217,8 +227,8 @@ class Intake:
         return str(site)
 
 
-def _sites(request: OutgoingRequest) -> list[int | str]:
-    return list(dict.fromkeys((*request.destinations, *request.names)))
+def _sites(offer: Offer) -> list[int | str]:
+    return list(offer.members or dict.fromkeys(offer.request.sites))
 
 
 def _open_lane(change: Change, allowance: Allowance, destination: str, ordering_key: str) -> str:

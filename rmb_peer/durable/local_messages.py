@@ -9,6 +9,7 @@ from rmb_peer.protocol.lifetime import cap
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.queues import base64_text
+from rmb_peer.queues.destinations import with_destination
 from rmb_peer.queues.durable_fields import KEEP_S_MAX, STAGES, Stage
 from rmb_peer.queues.messages import API_VERSION, OutgoingRequest, OutgoingResponse, incoming_response
 from rmb_peer.queues.plain_json import PAYLOAD_BYTES_MAX, with_json
@@ -122,7 +123,7 @@ def reply_entry(
         error=error,
         traceparent=traceparent_of(body.traceparent),
     )
-    extra: dict[str, Any] = {"uid": record.message.uid, "dst": destination_of(record)}
+    extra: dict[str, Any] = {"uid": record.message.uid}
     if stage is not None:
         extra["receipt"] = stage
     if record.duplicate:
@@ -130,6 +131,7 @@ def reply_entry(
     if record.payload_differs:
         extra["payload_differs"] = True
     entry = b"%b,%b" % (entry[:-1], orjson.dumps(extra)[1:])
+    entry = with_destination(entry, record.group or destination_of(record), record.member, record.expected)
     return with_json(entry, body.payload) if record.wants_json and response is not None else entry
 
 

@@ -346,10 +346,11 @@ class Gateway:
             uid_key=uid_key,
             permits=rules.permits,
             known=known,
+            groups=(groups := rules.destinations(self.names)),
         )
         await self._unless_stopped(path.cancel_command.load())
         endpoint.on_request(COMMANDS_COMMAND, OfferedCommands(queues.call, twin_id, rules.permits).answer)
-        endpoint.on_request(PEERS_COMMAND, Peers(endpoint, cache, self.names).answer)
+        endpoint.on_request(PEERS_COMMAND, Peers(endpoint, cache, self.names, groups).answer)
         rules.topics = topics = Topics(
             endpoint,
             cache,

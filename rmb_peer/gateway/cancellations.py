@@ -36,6 +36,7 @@ from rmb_peer.queues.cancel_input import remove_unsent
 from rmb_peer.queues.cancel_messages import Cancellation, CancelResult, confirmation_json, parse_cancellation
 from rmb_peer.queues.cancel_search import pause_after
 from rmb_peer.queues.dequeue import entry_order
+from rmb_peer.queues.destinations import addressed
 from rmb_peer.queues.input_list import InputList
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.messages import MalformedMessage, local_error
@@ -231,7 +232,10 @@ class Cancellations:
         results = await self._tell_sites(request, sorted(open_twins - {UNRESOLVED}), life_s, confirm)
         error = local_error(record.reference, CANCELLED, CANCELLED_TEXT)
         twins = [twin for twin in record.destinations if twin in open_twins]
-        endings = [Delivery(record.reply_to, error, (), 0, RequestEnding.of(record, one, ours=True)) for one in twins]
+        endings = [
+            Delivery(record.reply_to, addressed(error, record, one), (), 0, RequestEnding.of(record, one, ours=True))
+            for one in twins
+        ]
         for twin, pushed in zip(twins, await self._queues.conclude(endings, (), ()), strict=True):
             if pushed is not DeliveryResult.REPEATED:
                 self._journal.note(uid, "cancelled", twin=twin)

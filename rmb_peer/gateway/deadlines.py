@@ -23,6 +23,7 @@ from rmb_peer.queues.base import (
     OverdueRequest,
     RequestEnding,
 )
+from rmb_peer.queues.destinations import addressed
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.messages import local_error
 from rmb_peer.registry.guests import KnownGuests, no_response
@@ -169,6 +170,7 @@ class Deadlines:
         problem = problem or NoAnswer(twin, waiting.ttl_s)
         unresolved = f"not sent: a site name in `dst` was not resolved within {waiting.ttl_s} s; check the registry"
         value = local_error(waiting.reference, problem.code, unresolved if twin == UNRESOLVED else str(problem))
+        value = addressed(value, waiting, twin)
         return Delivery(waiting.reply_to, value, (), 0, RequestEnding.of(waiting, twin, ours=True, kept_s=0))
 
     def _damaged(self, request: OverdueRequest, damaged: DamagedRecord) -> DeadLetter:

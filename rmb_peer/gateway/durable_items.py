@@ -8,10 +8,11 @@ from rmb_peer.endpoint.large import in_pieces
 from rmb_peer.gateway.envelopes import LargeDat
 from rmb_peer.gateway.outbox_writer import OutboxWriter
 from rmb_peer.gateway.outgoing import note_taken
-from rmb_peer.protocol.errors import BadRequest, OtherError
+from rmb_peer.protocol.errors import BadRequest, OtherError, RmbError
 from rmb_peer.queues.base import TakenItem
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.messages import OutgoingRequest, OutgoingResponse
+from rmb_peer.registry.group_members import GroupMembers
 
 
 class DurableItems:
@@ -19,6 +20,7 @@ class DurableItems:
 
     def __init__(self, local: LocalPrograms, writer: OutboxWriter, journal: Journal) -> None:
         self._collected: list[tuple[TakenItem, str, OutgoingRequest | OutgoingResponse, LargeDat | None]] = []
+        self.groups: GroupMembers | None = None
         self._local = local
         self._writer = writer
         self._journal = journal
@@ -26,7 +28,7 @@ class DurableItems:
     def add_request(self, taken: TakenItem, uid: str, request: OutgoingRequest, large: LargeDat | None) -> None:
         """Collect a durable request. `uid` is the one that an ordinary request would have."""
         uid = durable_uid(uid)
-        note_taken(self._journal, uid, taken, request, (*request.destinations, *request.names))
+        note_taken(self._journal, uid, taken, request, request.sites)
         self._collected.append((taken, uid, request, large))
 
     def add_response(self, taken: TakenItem, response: OutgoingResponse, large: LargeDat | None) -> bool:
@@ -51,7 +53,7 @@ class DurableItems:
                 except BadRequest as error:
                     problem = error
             if isinstance(message, OutgoingRequest):
-                offers.append(Offer(taken, uid, message, payload, problem))
+                offers.append(await self._with_members(Offer(taken, uid, message, payload, problem)))
             else:
                 failure = problem and (OtherError.code, f"the service's response was unusable: {problem}")
                 replies.append(Reply(taken, message._replace(payload=payload, error=failure or message.error)))
@@ -61,3 +63,12 @@ class DurableItems:
         # This releases the entries in memory, and deletes a second response to one request.
         self._writer.acknowledge({taken.entry for taken, *_ in items} - {reply.taken.entry for reply in others})
         return [reply.taken for reply in others]
+
+    async def _with_members(self, offer: Offer) -> Offer:
+        """Expand an offer's group. All copies are queued in one step, so the members cannot change afterwards."""
+        if offer.problem or (group := offer.request.group) is None or self.groups is None:
+            return offer
+        try:
+            return offer._replace(members=await self.groups.of(group))
+        except RmbError as error:
+            return offer._replace(problem=error)

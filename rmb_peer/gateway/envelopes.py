@@ -1,15 +1,19 @@
 """Conversion of local programs' requests and responses into envelopes (spec rmb 5.2, 5.4)."""
 
+import asyncio
 import time
-from collections.abc import Iterator
-from typing import NamedTuple
+from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple, TypeVar
 
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import BadRequest, RequestExpired
 from rmb_peer.protocol.large_envelope import LARGE_BYTES
 from rmb_peer.protocol.lifetime import RESPONSE_LIFETIME_S, cap, stamp, ttl_s
-from rmb_peer.queues.large_json import LightMessage, cut_dat
+from rmb_peer.queues.base import TakenItem
+from rmb_peer.queues.large_json import LightMessage, cut_dat, cut_json
 from rmb_peer.queues.messages import MalformedMessage, OutgoingRequest, OutgoingResponse
+
+Parsed = TypeVar("Parsed", OutgoingRequest, OutgoingResponse)
 
 
 def request_envelope(request: OutgoingRequest, uid: str, began_s: int) -> Envelope:
@@ -122,3 +126,21 @@ def large_dat(raw: bytes) -> LargeDat | None:
     """
     message = cut_dat(raw) if len(raw) > LARGE_BYTES else None
     return None if message is None else LargeDat(message)
+
+
+async def large_payloads(items: Sequence[TakenItem]) -> dict[str, LargeDat]:
+    """Return, by outbox entry, the large payloads that can be split off their messages, in either form."""
+    found = {}
+    for taken in items:
+        if len(taken.raw) > LARGE_BYTES:
+            if large := large_dat(taken.raw):
+                found[taken.entry] = large
+            elif message := await cut_json(taken.raw):
+                found[taken.entry] = LargeDat(message)
+            await asyncio.sleep(0)
+    return found
+
+
+def without_large(parse: Callable[[bytes], Parsed], taken: TakenItem, large: LargeDat | None) -> Parsed:
+    """Parse a message. Its payload is left empty if `large` has it."""
+    return parse(taken.raw) if large is None else parse(large.message.light)._replace(payload=b"")

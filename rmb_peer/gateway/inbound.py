@@ -42,6 +42,7 @@ from rmb_peer.queues.base import (
     RequestEnding,
 )
 from rmb_peer.queues.dead_letters import DeadLetterLimits
+from rmb_peer.queues.destinations import addressed
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.keys import CREDIT_PREFIX, LIST_ENTRIES_MAX, command_list
 from rmb_peer.queues.large_json import encoded, with_dat
@@ -218,7 +219,9 @@ class Inbound:
             (result,) = await self._queues.deliver([delivery])
             self._delivered(arrival, delivery, result)
             if result is DeliveryResult.TOO_LARGE and isinstance(waiting, PendingRequest):
-                await self._queues.deliver([light._replace(value=_too_large(waiting, arrival))])
+                await self._queues.deliver(
+                    [light._replace(value=addressed(_too_large(waiting, arrival), waiting, arrival.source.twin))]
+                )
         arrival.settle()
 
     async def _with_large_json(self, one: Delivery, arrival: Arrival) -> Delivery:
@@ -318,6 +321,7 @@ class Inbound:
             traceparent=traceparent_of(envelope.traceparent),
             part=0 if waiting.stream else None,
         )
+        value = addressed(value, waiting, arrival.source.twin)
         if waiting.wants_json and not is_error:
             value = with_json(value, arrival.payload)
         payer, ending = self._extra_answers.payer(waiting, arrival.source.twin), _ending(waiting, arrival)

@@ -18,6 +18,7 @@ from rmb_peer.gateway.name_refresher import NameRefresher
 from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.topics import Topics
 from rmb_peer.protocol.live_sets import LiveSet
+from rmb_peer.registry.group_members import GroupMembers
 from rmb_peer.registry.live_groups import LiveGroups
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger
@@ -80,6 +81,10 @@ class LiveRules:
         reloads.on_changes(("topic_ticket_file",), self._close_topics)
         if config.topic_members or config.topic_ticket_file:
             self._close_topics(config)
+
+    def destinations(self, names: SiteNames) -> GroupMembers:
+        """Return what expands a group in `dst`, by the settings at that time."""
+        return GroupMembers(lambda: self._reloads.config.groups_from(self.groups.set_of), self.groups, names)
 
     def digest(self) -> str:
         """Return a digest of the rules in force, including the members and tickets of topics.

@@ -24,6 +24,7 @@ from rmb_peer.queues.cancel_search import CancelSearch
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.overdue_search import OverdueSearch
 from rmb_peer.registry.base import Registry
+from rmb_peer.registry.group_members import GroupMembers
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.streaming.store import StreamStore
 from rmb_peer.streaming.streams import Streams
@@ -49,6 +50,7 @@ class MessagePath:
         uid_key: bytes,
         permits: Callable[[int, str], bool],
         known: KnownCommands | None,
+        groups: GroupMembers | None = None,
     ) -> None:
         """Create the parts, and register their handlers with `endpoint`.
 
@@ -73,8 +75,19 @@ class MessagePath:
             known,
             is_cancelled=lambda twin, uid: marks.has_request(twin, uid, time.time()),
         )
+        durable.items.groups = groups
         self.outbound = outbound = Outbound(
-            endpoint, queues, pending, writer, uid_key, journal, names, tasks, streams=streams, durable=durable.items
+            endpoint,
+            queues,
+            pending,
+            writer,
+            uid_key,
+            journal,
+            names,
+            tasks,
+            streams=streams,
+            durable=durable.items,
+            groups=groups,
         )
         letters = DeadLetterQuota(config.dead_letters, trimmer=queues.dead_letters, share=share)
         self.inbound = Inbound(

@@ -1,7 +1,10 @@
-"""Routing of requests whose `dst` has site names.
+"""Routing of requests whose `dst` has site names or a group.
 
 Each site name becomes a request of its own, with its own uid and record. While the name is being resolved, the record
 has the destination `UNRESOLVED`. Requests are thus recorded in outbox order, which recovery relies on.
+
+So does each member of a group, and each twin id of the short form, because a relay's error has only the uid. The
+records of one request are written in one step before anything is sent: after a restart, they are the group's members.
 """
 
 import asyncio
@@ -13,9 +16,12 @@ from rmb_peer.gateway.outbox_writer import OutboxEntryTracker, OutboxWriter
 from rmb_peer.gateway.outgoing import Outgoing, note_taken
 from rmb_peer.gateway.pending import PendingRequests
 from rmb_peer.protocol.errors import OtherError, RmbError
+from rmb_peer.protocol.groups import Groups
 from rmb_peer.protocol.ids import request_uid
 from rmb_peer.queues.base import UNRESOLVED, LocalQueues, PendingRequest
 from rmb_peer.queues.journal import Journal
+from rmb_peer.registry.group_members import MEMBERS_MAX, GroupMembers
+from rmb_peer.registry.live_groups import LiveGroups
 from rmb_peer.registry.name_queue import NameQueue
 from rmb_peer.registry.site_names import SiteNames
 
@@ -33,12 +39,14 @@ class NameRouting:
         uid_key: bytes,
         journal: Journal,
         release: Callable[[Outgoing, OutboxEntryTracker, RmbError | None], None],
+        groups: GroupMembers | None = None,
     ) -> None:
         """Create the router. `release` is called for each held part, with the lookup's error if it has no twin id.
 
         The other arguments are those of `Outbound`.
         """
         self._unresolved = NameQueue(names, self._resolved, tasks.create_task)
+        self._groups = groups or GroupMembers(Groups, LiveGroups(), names)
         self._queues = queues
         self._pending = pending
         self._writer = writer
@@ -50,11 +58,27 @@ class NameRouting:
         """Split each request into one part for all its twin ids and one part for each site name."""
         return [part for plan in plans for part in self._parts(plan)]
 
+    async def expand(self, plans: Sequence[Outgoing]) -> list[Outgoing]:
+        """Like `split`, but also make a part for each member of a group, and each twin id of the short form."""
+        parts: list[Outgoing] = []
+        for plan in plans:
+            request = plan.request
+            if request is None or (not request.names and len(request.destinations) == 1):
+                parts.append(plan)
+            elif (group := request.group) is not None:
+                parts += await (self._recorded_members if plan.taken.remembered else self._members)(plan, group)
+                await asyncio.sleep(0)
+            elif request.wants_json and len(request.destinations) > 1 and not await self._has_one_record(plan):
+                parts += (self._part(plan, index, site) for index, site in enumerate(request.sites))
+            else:
+                parts += self.split((plan,))
+        return parts
+
     def shared_trackers(self, outgoing: Sequence[Outgoing]) -> dict[str, OutboxEntryTracker]:
-        """Return, by outbox entry, one tracker for all parts of each request that has site names in `dst`."""
+        """Return, by outbox entry, one tracker for all parts of each request that was split."""
         copies: Counter[str] = Counter()
         for plan in outgoing:
-            if plan.request is not None and plan.request.names:
+            if plan.is_part:
                 copies[plan.taken.entry] += len(plan.indices)
         return {entry: OutboxEntryTracker(entry, count, self._writer) for entry, count in copies.items()}
 
@@ -66,7 +90,10 @@ class NameRouting:
     def hold(self, plan: Outgoing, tracker: OutboxEntryTracker) -> None:
         """Hold a part until its name is resolved. Its record must be in Redis already."""
         assert plan.name is not None
-        self._unresolved.put(plan.name, (plan, tracker))
+        if plan.problem is None:
+            self._unresolved.put(plan.name, (plan, tracker))
+        else:
+            self._release(plan, tracker, plan.problem)
 
     async def restore_twins(self, outgoing: Sequence[Outgoing]) -> None:
         """Give recovered requests to site names the destinations that were recorded before the restart."""
@@ -76,19 +103,50 @@ class NameRouting:
             plan.address_to(twins[0] if twins else UNRESOLVED)
 
     def _parts(self, plan: Outgoing) -> Sequence[Outgoing]:
-        request, waiting = plan.request, plan.waiting
+        request = plan.request
         if request is None or not request.names:
             return (plan,)
-        assert waiting is not None
-        parts = [plan] if request.destinations else []
-        for index, name in enumerate(request.names, len(request.destinations)):
-            uid = request_uid(self._uid_key, f"{plan.taken.entry}/{index}") if index else waiting.uid
-            if index:
-                note_taken(self._journal, uid, plan.taken, request, (name,))
-            part = replace(plan, waiting=waiting._replace(uid=uid), indices=(0,), name=name, first_index=index)
-            part.address_to(self._unresolved.names.peek_destination(name) or UNRESOLVED)
-            parts.append(part)
-        return parts
+        named = [self._part(plan, index, name) for index, name in enumerate(request.names, len(request.destinations))]
+        return [replace(plan, is_part=True), *named] if request.destinations else named
+
+    def _uid(self, plan: Outgoing, index: int) -> str:
+        return request_uid(self._uid_key, f"{plan.taken.entry}/{index}") if index else plan.uid
+
+    def _part(self, plan: Outgoing, index: int, site: int | str, member: str = "", expected: int = 0) -> Outgoing:
+        assert plan.request is not None
+        assert plan.waiting is not None
+        uid, name = self._uid(plan, index), site if isinstance(site, str) else None
+        if index:
+            note_taken(self._journal, uid, plan.taken, plan.request, (site,))
+        twin = site if isinstance(site, int) else self._unresolved.names.peek_destination(site) or UNRESOLVED
+        written = plan.request.group or name or ""
+        record = plan.waiting._replace(uid=uid, destinations=(twin,), written=written, member=member, expected=expected)
+        return replace(plan, waiting=record, indices=(0,), name=name, first_index=index, is_part=True)
+
+    async def _has_one_record(self, plan: Outgoing) -> bool:
+        """Return whether 0.4.0 or earlier has recorded a request, with all its twin ids together."""
+        (record,) = await self._queues.recall([plan.uid]) if plan.taken.remembered else (None,)
+        return isinstance(record, PendingRequest) and len(record.destinations) > 1
+
+    async def _members(self, plan: Outgoing, group: str) -> list[Outgoing]:
+        try:
+            members = await self._groups.of(group)
+        except RmbError as error:
+            return [replace(self._part(plan, 0, group), problem=error)]
+        return [self._part(plan, index, site, members[site], len(members)) for index, site in enumerate(members)]
+
+    async def _recorded_members(self, plan: Outgoing, group: str) -> list[Outgoing]:
+        """Return the parts that still have a record. Any of those says how many there were."""
+        parts, at, count = [], 0, MEMBERS_MAX
+        while at < count:
+            page = range(at, at := min(count, 4 * at + 16))
+            for index, one in zip(page, await self._queues.recall([self._uid(plan, n) for n in page]), strict=True):
+                if isinstance(one, PendingRequest):
+                    count = one.expected
+                    if one.member:
+                        parts.append(self._part(plan, index, one.destinations[0] or one.member, one.member, count))
+        problem = OtherError(f"not sent: no members of {group} were found")
+        return parts or [replace(self._part(plan, 0, group), problem=problem)]
 
     async def _resolved(self, held: list[tuple[Outgoing, OutboxEntryTracker]], twin: int | RmbError) -> None:
         """Release the parts that waited for a name.

@@ -16,7 +16,14 @@ from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.sender import Draft, SendBarrier, SharedPayload
 from rmb_peer.gateway.deadlines import GRACE_S
 from rmb_peer.gateway.durable_items import DurableItems
-from rmb_peer.gateway.envelopes import large_dat, request_envelope, response_envelope, with_payload
+from rmb_peer.gateway.envelopes import (
+    LargeDat,
+    large_payloads,
+    request_envelope,
+    response_envelope,
+    with_payload,
+    without_large,
+)
 from rmb_peer.gateway.name_routing import NameRouting
 from rmb_peer.gateway.outbox_writer import OutboxEntryTracker, OutboxWriter
 from rmb_peer.gateway.outgoing import Outgoing, note_taken
@@ -28,6 +35,7 @@ from rmb_peer.protocol.ids import once_id, request_uid
 from rmb_peer.protocol.lifetime import ERROR_LIFETIME_S
 from rmb_peer.protocol.names import check_command
 from rmb_peer.queues.base import DeadLetter, Delivery, LocalQueues, PendingRequest, RequestEnding, TakenItem
+from rmb_peer.queues.destinations import addressed, with_destination
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.messages import (
     MalformedMessage,
@@ -37,6 +45,7 @@ from rmb_peer.queues.messages import (
     parse_response,
     relay_error,
 )
+from rmb_peer.registry.group_members import GroupMembers
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.streaming.streams import Streams
@@ -97,6 +106,7 @@ class Outbound:
         *,
         streams: Streams | None = None,
         durable: DurableItems | None = None,
+        groups: GroupMembers | None = None,
     ) -> None:
         """Create the sender of local programs' messages; `run` starts it.
 
@@ -111,6 +121,7 @@ class Outbound:
             tasks: owns the tasks that resolve names; required with `names`.
             streams: takes over the responses that are parts of a stream.
             durable: takes over durable messages and the responses to them.
+            groups: expands a group in `dst`.
         """
         self._endpoint = endpoint
         self._queues = queues
@@ -121,7 +132,7 @@ class Outbound:
         self._names = (
             None
             if names is None or tasks is None
-            else NameRouting(names, tasks, queues, remembered, writer, uid_key, journal, self._resolved)
+            else NameRouting(names, tasks, queues, remembered, writer, uid_key, journal, self._resolved, groups)
         )
         self.streams = streams
         self.durable = durable
@@ -147,14 +158,16 @@ class Outbound:
 
     async def handle(self, items: Sequence[TakenItem]) -> None:
         """Parse requests and responses that local programs pushed to Redis, and send the valid ones to relays."""
-        plans = [plan for plan in map(self._read, items) if plan is not None]
+        large = await large_payloads(items)
+        plans = [plan for taken in items if (plan := self._read(taken, large.get(taken.entry))) is not None]
         if len(plans) < len(items):
             if self.durable is not None:
-                plans += filter(None, (self._read(taken, again=True) for taken in await self.durable.hand_over()))
+                others = await self.durable.hand_over()
+                plans += filter(None, (self._read(one, large.get(one.entry), again=True) for one in others))
             # Write the rejections first. Every entry up to the last recorded request counts as recorded, so after a
             # crash the next run would otherwise expect a deadline to report a rejected entry.
             await self._writer.flush()
-        outgoing = await self._still_open(plans if self._names is None else self._names.split(plans))
+        outgoing = await self._still_open(plans if self._names is None else await self._names.expand(plans))
         requests = [plan.waiting for plan in outgoing if plan.waiting is not None and not plan.taken.remembered]
         if not requests:
             await self._submit(outgoing)
@@ -234,15 +247,15 @@ class Outbound:
         self._writer.acknowledge({plan.taken.entry for plan, _ in again} - unfinished)
         return [plan for plan in outgoing if plan.indices]
 
-    def _read(self, taken: TakenItem, *, again: bool = False) -> Outgoing | None:
+    def _read(self, taken: TakenItem, large: LargeDat | None, *, again: bool = False) -> Outgoing | None:
         """Parse an item. `again` is set for a response that has turned out not to belong to a durable message."""
         try:
             if taken.kind == "request":
-                return self._read_request(taken)
-            return self._read_response(taken, again)
+                return self._read_request(taken, large)
+            return self._read_response(taken, large, again)
         except MalformedMessage as error:
             if error.responds_to is None or error.responds_to[0].twin == 0:
-                self._reject(taken, error, error.reply_to, error.reference)
+                self._reject(taken, error, error.reply_to, error.reference, error.sites)
                 return None
             receiver, uid = error.responds_to
             problem = OtherError(f"the service's answer was unusable: {error}")
@@ -256,9 +269,8 @@ class Outbound:
                 self.streams.sent.end(receiver, uid, problem.code, str(problem))
             return self._error_response(taken, receiver, uid, problem)
 
-    def _read_request(self, taken: TakenItem) -> Outgoing | None:
-        large = large_dat(taken.raw)
-        request = parse_request(taken.raw if large is None else large.message.light)
+    def _read_request(self, taken: TakenItem, large: LargeDat | None) -> Outgoing | None:
+        request = without_large(parse_request, taken, large)
         uid = request_uid(self._uid_key, taken.entry)
         if request.durability is not None:
             if self.durable is None:
@@ -290,11 +302,11 @@ class Outbound:
                 self._writer.acknowledge((taken.entry,))  # its deadline reports the open destinations
             elif isinstance(error, RequestExpired) and taken.found_since_s is not None:
                 # An earlier run may have reported some destinations; the same deduplication keys prevent duplicates.
-                for index in range(len(request.destinations) + len(request.names)):
-                    self._report_error(request.reply_to, request.reference, error, _error_dedup_key(taken, index))
+                for index, site in enumerate(request.sites):
+                    self._report_error(request.reply_to, request.reference, error, f"told:{taken.entry}:{index}", site)
                 self._reject(taken, error, None, None)
             else:
-                self._reject(taken, error, request.reply_to, request.reference)
+                self._reject(taken, error, request.reply_to, request.reference, request.sites)
             return None
         ttl_s, twins = base.expiration, request.destinations
         deadline_s = base.timestamp + ttl_s + GRACE_S
@@ -304,9 +316,8 @@ class Outbound:
         )  # fmt: skip
         return Outgoing(taken, request, base, large, waiting, range(len(twins)))
 
-    def _read_response(self, taken: TakenItem, again: bool) -> Outgoing | None:
-        large = large_dat(taken.raw)
-        response = parse_response(taken.raw if large is None else large.message.light)
+    def _read_response(self, taken: TakenItem, large: LargeDat | None, again: bool) -> Outgoing | None:
+        response = without_large(parse_response, taken, large)
         if response.error is not None:
             large = None  # an error has no payload
         if not again and self.durable is not None and self.durable.add_response(taken, response, large):
@@ -344,7 +355,7 @@ class Outbound:
         else:
             if len(plan.indices) > 1:
                 plan.shared = plan.shared or SharedPayload()
-            if len(plan.indices) > 1 or request.names:
+            if len(plan.indices) > 1 or plan.is_part:
                 envelope = Envelope()
                 envelope.CopyFrom(plan.envelope)
                 envelope.uid = plan.uid
@@ -416,9 +427,16 @@ class Outbound:
         elif entries < 0:
             self._has_capacity.set()
 
-    def _reject(self, taken: TakenItem, error: RmbError, reply_to: str | None, reference: str | None) -> None:
+    def _reject(
+        self,
+        taken: TakenItem,
+        error: RmbError,
+        reply_to: str | None,
+        reference: str | None,
+        sites: Sequence[int | str] = (),
+    ) -> None:
         if reply_to is not None:
-            self._report_error(reply_to, reference, error, f"told:{taken.entry}")
+            self._report_error(reply_to, reference, error, f"told:{taken.entry}", sites[0] if len(sites) == 1 else 0)
         uid = self._uid_of(taken)
         self._journal.note(uid, "refused", ref=reference, code=error.code, why=str(error))
         self._add_dead_letter(taken, error, uid)
@@ -444,13 +462,13 @@ class Outbound:
         It is dropped if a response or error for that destination came first.
         """
         event(_LOG, logging.DEBUG, "told", list=waiting.reply_to, code=error.code, reason=str(error))
-        value = self._error_value(waiting.reference, error)
+        value = addressed(self._error_value(waiting.reference, error), waiting, twin)
         ending = RequestEnding.of(waiting, twin, ours=True)
         self._writer.send_error(Delivery(waiting.reply_to, value, (), 0, ending))
 
-    def _report_error(self, reply_to: str, reference: str | None, error: RmbError, mark: str) -> None:
+    def _report_error(self, reply_to: str, reference: str | None, error: RmbError, mark: str, site: int | str) -> None:
         event(_LOG, logging.DEBUG, "told", list=reply_to, code=error.code, reason=str(error))
-        value = self._error_value(reference, error)
+        value = with_destination(self._error_value(reference, error), site)
         self._writer.send_error(Delivery(reply_to, value, (mark,), TOLD_MARK_TTL_S))
 
     def _error_value(self, reference: str | None, error: RmbError) -> bytes:
@@ -464,11 +482,3 @@ class Outbound:
         receiver.write_to(envelope.destination)
         envelope.error.code, envelope.error.message = error.code, str(error)
         return Outgoing(taken, None, envelope, explains=True)
-
-
-def _error_dedup_key(taken: TakenItem, index: int) -> str:
-    """Return the deduplication key that keeps a local caller from getting the same error twice.
-
-    The key is specific to the request `taken` and to its destination number `index`.
-    """
-    return f"told:{taken.entry}:{index}"

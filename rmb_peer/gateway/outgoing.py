@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from rmb_peer.endpoint.sender import SharedPayload
 from rmb_peer.gateway.envelopes import LargeDat
 from rmb_peer.protocol.envelope import Envelope
+from rmb_peer.protocol.errors import RmbError
 from rmb_peer.queues.base import PendingRequest, TakenItem
 from rmb_peer.queues.journal import Journal, named
 from rmb_peer.queues.messages import OutgoingRequest
@@ -38,6 +39,10 @@ class Outgoing:
     """The site name to which this part of a request goes; `None` for the part that goes to twin ids."""
     first_index: int = 0
     """The number of destinations in the earlier parts of the same request."""
+    is_part: bool = False
+    """Whether the request was split, so that others share its `envelope` and its outbox entry."""
+    problem: RmbError | None = None
+    """For a request to a group, why that has no members to send it to."""
 
     @property
     def uid(self) -> str:

@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 
@@ -17,12 +18,14 @@ from rmb_peer.protocol.discovery import (
     PeerPage,
     PeersQuery,
     one_line,
+    read_group,
     read_query,
 )
 from rmb_peer.protocol.envelope import FAIL_FAST
 from rmb_peer.protocol.errors import BadRequest, NoAnswer, NotAllowed, RefusedByRelay, RmbError, UnknownBuiltin
 from rmb_peer.registry.base import Registry, RegistryUnavailable
 from rmb_peer.registry.exclusions import DELETED
+from rmb_peer.registry.group_members import GroupMembers
 from rmb_peer.registry.site_names import SiteNames
 
 LISTINGS_MAX = 4
@@ -40,17 +43,21 @@ _SLOW_REGISTRY = f"the registry did not respond within {LOOKUP_S_MAX:g} s"
 class Peers:
     """The handler of `rmb.peers`. It responds only to the gateway's own twin, so a closed registry stays closed."""
 
-    def __init__(self, endpoint: Endpoint, registry: Registry, names: SiteNames) -> None:
+    def __init__(
+        self, endpoint: Endpoint, registry: Registry, names: SiteNames, groups: GroupMembers | None = None
+    ) -> None:
         """Create the handler.
 
         Args:
             endpoint: sends the test requests.
             registry: lists and looks up twins.
             names: finds the names of twins. Twins that it knows are listed even if the registry does not list them.
+            groups: knows the groups; without it, none are shown.
         """
         self._endpoint = endpoint
         self._registry = registry
         self._names = names
+        self._groups = groups
         self._listings = asyncio.Semaphore(LISTINGS_MAX)
 
     async def answer(self, request: Arrival) -> Answer:
@@ -63,6 +70,12 @@ class Peers:
             raise UnknownBuiltin(command)
         if request.source.twin != self._endpoint.who.twin_id:
             raise NotAllowed(request.source.twin, PEERS_COMMAND)
+        if self._groups is not None and (group := read_group(request.payload)) is not None:
+            try:
+                members = list((await self._groups.of(group)).values())
+            except RmbError as error:
+                raise ErrorAnswer(error.code, str(error)) from None
+            return Answer(orjson.dumps({"members": members}), "application/json", LIFETIME_S)
         try:
             query = read_query(request.payload)
         except ValueError as error:
@@ -99,10 +112,20 @@ class Peers:
     async def _peer(self, twin: int, timeout_s: float, pinned: list[str]) -> Peer:
         if pinned:
             self._names.expire(twin)  # it may have been renamed
-        peer, name = await asyncio.gather(self._test(twin, timeout_s), self._name(twin))
+        peer, name, groups = await asyncio.gather(self._test(twin, timeout_s), self._name(twin), self._groups_of(twin))
+        if self._groups is not None and groups is not None:
+            peer = replace(peer, groups=sorted(self._groups.local_groups(twin, name, groups)))
         earlier = ", ".join(one for one in pinned if one != name) if name else ""
         detail = one_line("; ".join(filter(None, (earlier and f"also known here as {earlier}", peer.detail)))) or None
         return replace(peer, name=name, own=twin == self._endpoint.who.twin_id, detail=detail)
+
+    async def _groups_of(self, twin: int) -> Sequence[str] | None:
+        if self._groups is None or (view := self._registry.network()) is None or view.groups_of is None:
+            return ()
+        with suppress(RegistryUnavailable, TimeoutError):
+            async with asyncio.timeout(LOOKUP_S_MAX):
+                return await view.groups_of(twin)
+        return None
 
     async def _name(self, twin: int) -> str | None:
         with suppress(TimeoutError):

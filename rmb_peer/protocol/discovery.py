@@ -3,12 +3,14 @@
 Text in these payloads comes from other sites. The readers shorten it and replace characters that are not printable.
 """
 
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, field
 
 import orjson
 
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import CommandRefused
+from rmb_peer.protocol.groups import is_marked_group
 from rmb_peer.protocol.names import check_command
 
 PEERS_COMMAND = "rmb.peers"
@@ -16,7 +18,7 @@ COMMANDS_COMMAND = "rmb.commands"
 
 PEERS_DEFAULT = 50
 PEERS_MAX = 100
-"""Maximum number of sites on one page. Each costs up to three registry lookups, which relays rate-limit."""
+"""Maximum number of sites on one page. Each costs up to four registry lookups, which relays rate-limit."""
 
 PROBE_S_DEFAULT = 3.0
 PROBE_S_MAX = 30.0
@@ -49,6 +51,7 @@ class Peer:
         denied: whether the site's access rules rejected the test request, `rmb.version`. They may allow other commands.
         own: whether this is the local gateway's site.
         detail: the error that the request ended with, and the earlier names that still stand for the site, if any.
+        groups: the groups that reach the site from here, without `@`; `None` if they are unknown.
     """
 
     twin: int
@@ -59,6 +62,7 @@ class Peer:
     denied: bool = False
     own: bool = False
     detail: str | None = None
+    groups: list[str] | None = field(default=None, hash=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,6 +161,27 @@ def read_query(payload: bytes) -> PeersQuery:
         raise ValueError("expected a JSON object with the optional fields after, limit and timeout_s") from None
 
 
+def read_group(payload: bytes) -> str | None:
+    """Return the group whose members an `rmb.peers` request asks for, if it does."""
+    with suppress(ValueError):
+        match orjson.loads(payload):
+            case {"members_of": str(group)} if is_marked_group(group):
+                return group
+    return None
+
+
+def read_members(payload: bytes) -> list[int | str]:
+    """Parse the response to such a request.
+
+    Raises:
+        ValueError: the payload is malformed.
+    """
+    match orjson.loads(payload):
+        case {"members": list(members)}:
+            return [int(one) if one.isdecimal() else one for one in map(str, members)]
+    raise ValueError("expected a list of members")
+
+
 def read_page(payload: bytes) -> PeerPage:
     """Parse the local gateway's response to `rmb.peers`, ignoring unknown fields.
 
@@ -165,7 +190,7 @@ def read_page(payload: bytes) -> PeerPage:
     """
     try:
         page = orjson.loads(payload)
-        peers = tuple(Peer(**{name: peer[name] for name in Peer.__slots__}) for peer in page["peers"])
+        peers = tuple(Peer(**{name: peer[name] for name in Peer.__slots__ if name in peer}) for peer in page["peers"])
         return PeerPage(peers, page["next_after"], page["problem"])
     except (TypeError, KeyError):
         raise ValueError("expected a list of sites") from None

@@ -37,6 +37,11 @@ def is_group_word(word: object) -> bool:
     return isinstance(word, str) and _GROUP.fullmatch(word.removeprefix(MARK)) is not None
 
 
+def is_marked_group(word: object) -> bool:
+    """Return whether `word` has the form `@shops`."""
+    return isinstance(word, str) and word.startswith(MARK) and is_group_word(word)
+
+
 def is_guest_word(word: object) -> bool:
     """Return whether `word` has the form `warehouse@acme` or `*@acme`."""
     return is_full_name(word) or (isinstance(word, str) and word.startswith("*@") and is_site_name(word[2:]))

@@ -15,10 +15,13 @@ from rmb_peer.queues.base import PendingRequest
 def encode(waiting: PendingRequest) -> bytes:
     """Serialise a pending request, with a checksum."""
     record = Backlog()
-    record.uid, reference, record.reply_to, record.ttl, destinations, _, _, wants_json, record.command, stream = waiting
-    if stream:
+    record.uid, reference, record.reply_to, record.ttl, destinations = waiting[:5]
+    record.command = waiting.command
+    if waiting.written:
+        record.written, record.member, record.expected = waiting.written, waiting.member, waiting.expected
+    if waiting.stream:
         record.stream = True
-    if wants_json:
+    if waiting.wants_json:
         record.wants_json = True
     if reference is not None:
         record.reference = reference
@@ -46,6 +49,9 @@ def decode(data: bytes) -> PendingRequest | None:
         wants_json=record.wants_json,
         command=record.command,
         stream=record.stream,
+        written=record.written,
+        member=record.member,
+        expected=record.expected,
     )
 
 

@@ -54,6 +54,8 @@ class PendingRequest(NamedTuple):
         wants_json: whether responses get the field `json`, because the request had it.
         command: the command that was called; empty in the records of other implementations and older releases.
         stream: whether the caller accepts a response in parts.
+        written: the site name or group in `dst`; empty for twin ids.
+        member, expected: for a group, the member that this record is about, and the number of members.
     """
 
     uid: str
@@ -66,6 +68,9 @@ class PendingRequest(NamedTuple):
     wants_json: bool = False
     command: str = ""
     stream: bool = False
+    written: str = ""
+    member: str = ""
+    expected: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,12 +1,12 @@
 -- Reads a bounded part of an input list, or removes a cancelled request from it and pushes its errors.
 -- ARGV: expiry of an unread error, the list, then either
 --   "read", index to start at (0 is the newest entry), entry limit, byte limit; returns the entries
---   or "remove", the request, its reply list, the error, the number of destinations; returns 1, or 0 if it has left
+--   or "remove", the request, its reply list, an error for each destination; returns 1, or 0 if it has left
 local list = ARGV[2]
 if ARGV[3] == "remove" then
   if redis.call("LREM", list, 1, ARGV[4]) == 0 then return 0 end
-  for _ = 1, tonumber(ARGV[7]) do -- the push fails if the caller has gone
-    if redis.pcall("LPUSH", ARGV[5], ARGV[6]) == 1 then redis.call("EXPIRE", ARGV[5], ARGV[1]) end
+  for i = 6, #ARGV do -- the push fails if the caller has gone
+    if redis.pcall("LPUSH", ARGV[5], ARGV[i]) == 1 then redis.call("EXPIRE", ARGV[5], ARGV[1]) end
   end
   return 1
 end

@@ -6,6 +6,7 @@ from collections.abc import Collection
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
 from rmb_peer.queues import keys
 from rmb_peer.queues.cancel_search import STEP_BYTES, STEP_ENTRIES, pause_after
+from rmb_peer.queues.destinations import with_destination
 from rmb_peer.queues.messages import MalformedMessage, OutgoingRequest, local_error, parse_request
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.queues.scripts import script_source
@@ -48,7 +49,5 @@ async def remove_unsent(
 
 async def _remove(store: RetryingStore, name: str, raw: bytes, request: OutgoingRequest) -> bool:
     error = local_error(request.reference, CANCELLED, CANCELLED_TEXT)
-    count = len(request.destinations) + len(request.names)
-    return bool(
-        await store.run(_SCRIPT, (name, "remove", raw, request.reply_to, error, count), len(raw) >= LARGE_BYTES)
-    )
+    errors = [with_destination(error, site) for site in request.sites]
+    return bool(await store.run(_SCRIPT, (name, "remove", raw, request.reply_to, *errors), len(raw) >= LARGE_BYTES))

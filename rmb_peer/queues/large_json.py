@@ -10,9 +10,12 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
+import orjson
 import pybase64
 
 from rmb_peer.queues import base64_text
+from rmb_peer.queues.json_scan import value_end
+from rmb_peer.queues.short_form import is_short
 
 PIECE_TEXT_BYTES = 1024 * 1024
 """Bytes of a large payload's base64 text that are processed in one step, which takes about a millisecond.
@@ -24,6 +27,7 @@ PIECE_BYTES = PIECE_TEXT_BYTES // 4 * 3
 
 _DAT = re.compile(rb'"dat"[ \t\r\n]*:[ \t\r\n]*"')
 _JSON = re.compile(rb'"json"[ \t\r\n]*:')
+_DEPTH_MAX = 512
 _EMPTY_DAT = b'"dat":""'
 OTHER_FIELDS_BYTES_MAX = 128 * 1024
 """Maximum bytes of a large JSON message outside its payload (`dat`); enough for ten thousand destinations.
@@ -99,6 +103,27 @@ def cut_dat(raw: bytes) -> LightMessage | None:
     if light.count(b'"dat"') != 1 or b"\\u" in light or _JSON.search(light):
         return None
     return LightMessage(light, memoryview(raw)[begin:end])
+
+
+async def cut_json(raw: bytes) -> LightMessage | None:
+    """Like `cut_dat`, for a message with the field `json`, which is validated in steps.
+
+    If that is the payload, it is `null` in the remaining JSON.
+    """
+    if (found := _JSON.search(raw)) is None:
+        return None
+    try:
+        orjson.loads(raw[: found.end()] + b"0}")  # fails unless the field belongs to the outermost object
+        end = await value_end(raw, found.end(), _DEPTH_MAX)
+        others = orjson.loads(without := b'%b"":0%b' % (raw[: found.start()], raw[end:]))
+    except ValueError:
+        return None
+    if "json" in others or others.get("") != 0:
+        return None
+    if not is_short(others | {"json": None}):
+        return cut_dat(without) if "ver" in others else None
+    payload = raw[found.end() : end].lstrip()
+    return LightMessage(b"%bnull%b" % (raw[: found.end()], raw[end:]), memoryview(pybase64.b64encode(payload)))
 
 
 def encoded(payload: bytes | memoryview) -> Iterator[bytes]:

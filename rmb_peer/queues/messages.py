@@ -10,6 +10,7 @@ import orjson
 
 from rmb_peer.protocol.address import TWIN_ID_MAX, Address
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.groups import is_marked_group
 from rmb_peer.protocol.lifetime import LIFETIME_S_DEFAULT
 from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.protocol.trace_context import traceparent_of
@@ -34,6 +35,7 @@ class MalformedMessage(BadRequest):
         reply_to: the Redis list on which the program awaits responses (`ret`), if it could be extracted.
         reference: the id that the program gave its request (`ref`), if it could be extracted.
         responds_to: for a service's response, the caller's address and the request's uid, if both could be extracted.
+        sites: the entries of a request's `dst`, if all are valid.
     """
 
     def __init__(
@@ -43,8 +45,10 @@ class MalformedMessage(BadRequest):
         reply_to: str | None = None,
         reference: str | None = None,
         responds_to: tuple[Address, str] | None = None,
+        sites: tuple[int | str, ...] = (),
     ) -> None:
         super().__init__(text)
+        self.sites = sites
         self.reply_to = reply_to
         self.reference = reference
         self.responds_to = responds_to
@@ -55,7 +59,7 @@ class OutgoingRequest(NamedTuple):
 
     `expiration_s` is its lifetime in seconds. `now_s` is its Unix timestamp; 0 stands for the current time.
     `wants_json` says that it had the short form, so its responses get the field `json`.
-    `destinations` holds the twin ids in `dst`, and `names` the site names.
+    `destinations` holds the twin ids in `dst`, and `names` the site names, or else one group.
     `durability` is set for a durable message; its `reply_to` is empty if it has no `ret`.
     `stream` says that the caller accepts a response in parts.
     """
@@ -77,6 +81,16 @@ class OutgoingRequest(NamedTuple):
     names: tuple[str, ...] = ()
     durability: Durability | None = None
     stream: bool = False
+
+    @property
+    def sites(self) -> tuple[int | str, ...]:
+        """All entries of `dst`, the twin ids first."""
+        return (*self.destinations, *self.names)
+
+    @property
+    def group(self) -> str | None:
+        """The group in `dst`, with its mark."""
+        return self.names[0] if self.names and is_marked_group(self.names[0]) else None
 
 
 class OutgoingResponse(NamedTuple):
@@ -128,6 +142,7 @@ def parse_request(raw: bytes) -> OutgoingRequest:
             f"malformed request: {error}",
             reply_to=_not_own(lenient_json.readable(fields.get("ret"))),
             reference=lenient_json.readable(fields.get("ref")),
+            sites=_valid_sites(fields.get("dst")),
         ) from None
 
 
@@ -280,7 +295,10 @@ def _request(fields: dict[str, Any]) -> OutgoingRequest:
     for twin in destinations:
         if type(twin) is int and 1 <= twin <= TWIN_ID_MAX:
             continue
-        if not names_a_site(twin):
+        if is_marked_group(twin):
+            if len(destinations) > 1 or json_fields.is_true(fields.get("stream")):
+                raise BadRequest("a group must be alone in `dst`, and cannot have `stream`: send several requests")
+        elif not names_a_site(twin):
             hint = ", or site names in lower case, such as lisbon" if isinstance(twin, str) else ""
             raise BadRequest(f"`dst` must be a list of twin ids, each from 1 to {TWIN_ID_MAX}{hint}")
         names.append(twin)
@@ -310,6 +328,14 @@ def _request(fields: dict[str, Any]) -> OutgoingRequest:
         durability,
         stream,
     )
+
+
+def _valid_sites(value: Any) -> tuple[int | str, ...]:
+    sites = tuple(lenient_json.request_fields({"dst": value})["dst"])
+    valid = (
+        1 <= one <= TWIN_ID_MAX if type(one) is int else names_a_site(one) or is_marked_group(one) for one in sites
+    )
+    return sites if all(valid) else ()
 
 
 def _response(fields: dict[str, Any]) -> OutgoingResponse:

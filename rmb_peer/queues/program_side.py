@@ -48,6 +48,7 @@ class Answer:
         receipt, uid, duplicate: for a durable message, the stage reached, its id, and whether its key was seen before.
         part, more: in a stream, the number of this part and whether further parts follow.
         payload_differs: for a duplicate, whether the first message with its key had another payload.
+        member, expected: for a group, the member that this is about, and the number of members.
     """
 
     source: str
@@ -63,6 +64,8 @@ class Answer:
     part: int | None = None
     more: bool = False
     payload_differs: bool = False
+    member: str | None = None
+    expected: int = 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -249,6 +252,8 @@ def read_answer(entry: bytes) -> Answer:
             uid=_text(fields.get("uid")),
             duplicate=fields.get("duplicate") is True,
             payload_differs=fields.get("payload_differs") is True,
+            member=_text(fields.get("member")),
+            expected=count if type(count := fields.get("expected")) is int else 1,
             part=part if type(part := fields.get("part")) is int else None,
             more=fields.get("more") is True,
             source_name=_source_name(fields),

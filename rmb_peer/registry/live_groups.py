@@ -1,19 +1,29 @@
 """Connects the groups in a program's settings, such as `@shops` or `*@acme`, to the site's copy of its directory."""
 
+import asyncio
 import logging
 import random
+import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from collections.abc import Set as AbstractSet
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
 from rmb_peer.protocol.groups import ALL_GUESTS, LIVE_SETS_MAX, MARK, Groups
 from rmb_peer.protocol.live_sets import LiveSet
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime.logs import event, get_logger
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.directory.facts import Fact
     from rmb_peer.registry.network_view import NetworkView
+
+LOAD_S_MAX = 3.0
+"""Seconds for which a message, and those behind it, wait for a relay to list a group."""
+
+RELOAD_S, METERED_RELOAD_S = 10.0, 60.0
+"""Least seconds between such requests for a group that is not loaded, and for one that no long poll keeps current."""
 
 _LOG = get_logger("registry")
 
@@ -32,6 +42,8 @@ class LiveGroups:
         self._used: frozenset[str] = frozenset()
         self._hidden: frozenset[str] = frozenset()
         self._known: frozenset[str] = frozenset()
+        self._addressed: dict[str, float] = {}
+        """The groups that messages have named, the latest last, each with the earliest time of its next load."""
         self._guest_sets: list[LiveSet] = []
         self._crossing: dict[int, str] = {}
         self._warnings: list[tuple[str, str]] = []
@@ -43,7 +55,7 @@ class LiveGroups:
         return LiveSet(word, partial(self._members, word.removeprefix(MARK)))
 
     def use(self, groups: Groups) -> None:
-        """Follow the groups that `groups` has been asked for, and no others."""
+        """Follow the groups that `groups` has been asked for, besides those that messages have named."""
         self._used = frozenset(one.word.removeprefix(MARK) for one in groups.live_sets)
         self._guest_sets = sorted(groups.guest_sets, key=str)
         self._hidden = frozenset(sorted(groups.marked)[: LIVE_SETS_MAX - len(self._used)])
@@ -62,6 +74,28 @@ class LiveGroups:
     def is_guest(self, twin: int) -> bool:
         """Return whether a twin is or was a partner's site."""
         return twin in (self._all_guests() or ())
+
+    async def destinations(self, live: LiveSet) -> list[int]:
+        """Return the members that have not been removed, and follow the group from now on.
+
+        Raises:
+            RegistryUnavailable: the group has never been loaded, and no relay lists it now.
+        """
+        if (view := self._view) is None:
+            return []
+        if live.word.startswith(MARK):
+            name = live.word.removeprefix(MARK)
+            self._addressed[name] = due_s = self._addressed.pop(name, 0.0)
+            if name not in view.groups:
+                self._follow()
+            if view.source and (view.poll_often or not view.knows_group(name)) and time.monotonic() >= due_s:
+                with suppress(RegistryUnavailable, TimeoutError):
+                    async with asyncio.timeout(LOAD_S_MAX):
+                        await view.source.catch_up()
+                self._addressed[name] = time.monotonic() + (METERED_RELOAD_S if view.knows_group(name) else RELOAD_S)
+            if not view.knows_group(name):
+                raise RegistryUnavailable(f"no relay has listed the members of {live} yet: send it again when online")
+        return sorted(twin for twin in live.members() or () if twin not in view.directory.removed)
 
     def sample(self, live: LiveSet, count: int, keep: Collection[int] = ()) -> list[int]:
         """Return up to `count` random members that are not excluded. Those in `keep` come first."""
@@ -145,7 +179,9 @@ class LiveGroups:
 
     def _follow(self) -> None:
         if self._view is not None:
-            self._view.follow_groups(self._used | self._hidden)
+            while len(wanted := self._used.union(self._hidden, self._addressed)) > LIVE_SETS_MAX and self._addressed:
+                del self._addressed[next(iter(self._addressed))]
+            self._view.follow_groups(wanted)
         self._review()
 
     def _changed(self, facts: Sequence["Fact"]) -> None:

@@ -7,7 +7,7 @@ if twin_id in view.directory.members("shops"): ...
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -56,6 +56,7 @@ class NetworkView:
         confirmed_at_s: the Unix time at which a relay last confirmed the copy; `None` if none ever has.
         overdue_s: the age at which the copy is a problem.
         source: the registry client that fills this copy.
+        groups_of: asks a relay for the groups of any site.
         poll_often: on a metered link, turns the long polls of `source` on or off; otherwise `None`.
         problems: a text and advice for each reason why a metered site has to keep polling.
         gateway_store: for a program beside a gateway, the Redis URL or folder with that one's copy. It is read if none
@@ -77,6 +78,7 @@ class NetworkView:
         self.confirmed_at_s: int | None = None
         self.overdue_s = OVERDUE_S
         self.source: DirectorySource | None = None
+        self.groups_of: Callable[[int], Awaitable[Sequence[str]]] | None = None
         self.poll_often: Callable[[bool], None] | None = None
         self.problems: list[tuple[str, str]] = []
         self._own = Directory()

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from rmb_peer.protocol.errors import CommandRefused
+from rmb_peer.protocol.groups import is_marked_group
 from rmb_peer.protocol.names import check_command
 from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.protocol.trace_context import traceparent_of
@@ -118,7 +119,7 @@ class Call:
         twins = (twin,) if isinstance(twin, int | str) else tuple(dict.fromkeys(twin))
         if not 1 <= len(twins) <= DESTINATIONS_MAX:
             raise ValueError(f"{len(twins)} destinations: a request has 1 to {DESTINATIONS_MAX}")
-        for number in twins:
+        for number in () if len(twins) == 1 and is_marked_group(twins[0]) else twins:
             if (type(number) is not int or not 1 <= number <= U32_MAX) and not names_a_site(number):
                 raise ValueError(
                     f"{number!r} is not a twin id: expected a number from 1 to {U32_MAX}, or a site name in lower case"

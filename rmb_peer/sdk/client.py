@@ -35,7 +35,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk import forks
 from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Answer, Call, Outcome, check_timeout, request_entry
 from rmb_peer.sdk.cancelling import CANCEL_S_DEFAULT, CancelResult, cancel_request
-from rmb_peer.sdk.discovery import list_commands, list_peers
+from rmb_peer.sdk.discovery import list_commands, list_members, list_peers
 from rmb_peer.sdk.durable import NOT_SUPPORTED, UNCONFIRMED, DurableMessage, Receipt
 from rmb_peer.sdk.errors import CallError, NoAnswer, StoreUnavailable
 from rmb_peer.sdk.last_seen import TimeoutExplainer
@@ -182,6 +182,13 @@ class Client(Caller):
             ValueError: an argument is out of range.
         """
         query = PeersQuery(after, limit, timeout_s)
+        return await list_peers(self, await self._own_twin(), query)
+
+    async def members(self, group: str) -> list[int | str]:
+        """Return the sites of a group such as "@shops", for a `Call`. It raises like `peers`, also if there is none."""
+        return await list_members(self, await self._own_twin(), "@" + group.removeprefix("@"))
+
+    async def _own_twin(self) -> bytes | None:
         redis = StoreClient(self._address)
         try:
             own_twin = await redis.call(("HGET", keys.STATUS, "twin"))
@@ -189,7 +196,7 @@ class Client(Caller):
             raise StoreUnavailable(public_url(self._url), reason_of(error)) from None
         finally:
             await redis.close()
-        return await list_peers(self, own_twin, query)
+        return own_twin if isinstance(own_twin, bytes) else None
 
     async def commands(self, site: int | str, *, timeout_s: float = COMMANDS_S_DEFAULT) -> CommandList:
         """List the commands that this twin may call at `site`, a name or twin id, with workers and descriptions.

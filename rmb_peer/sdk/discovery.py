@@ -14,6 +14,7 @@ from rmb_peer.protocol.discovery import (
     PeerPage,
     PeersQuery,
     read_commands,
+    read_members,
     read_page,
 )
 from rmb_peer.protocol.envelope import FAIL_FAST
@@ -21,7 +22,7 @@ from rmb_peer.sdk.calls import Answer
 from rmb_peer.sdk.errors import NOT_FOUND, BadAnswer, GatewayError, NoAnswer, NotTaken, RemoteError
 from rmb_peer.sdk.pending_calls import Caller
 
-__all__ = ["CommandList", "OfferedCommand", "Peer", "PeerPage", "list_commands", "list_peers"]
+__all__ = ["CommandList", "OfferedCommand", "Peer", "PeerPage", "list_commands", "list_members", "list_peers"]
 
 T = TypeVar("T")
 
@@ -37,11 +38,19 @@ async def list_peers(caller: Caller, own_twin: bytes | None, query: PeersQuery) 
     Raises:
         CallError: the gateway is not running, has no relay, or cannot list sites.
     """
+    return _read(await _ask_gateway(caller, own_twin, asdict(query), query.timeout_s + PEERS_EXTRA_S), read_page)
+
+
+async def list_members(caller: Caller, own_twin: bytes | None, group: str) -> list[int | str]:
+    """Like `list_peers`, for the members of a group."""
+    return _read(await _ask_gateway(caller, own_twin, {"members_of": group}, PEERS_EXTRA_S), read_members)
+
+
+async def _ask_gateway(caller: Caller, own_twin: bytes | None, query: object, timeout_s: float) -> Answer:
     if own_twin is None or not own_twin.isdigit():
         raise GatewayError("no rmb-peer gateway has run on this Redis: start one, or name its Redis", code=NOT_FOUND)
-    timeout_s = query.timeout_s + PEERS_EXTRA_S
     try:
-        answer = await caller.call(int(own_twin), PEERS_COMMAND, asdict(query), timeout_s=timeout_s, tag=FAIL_FAST)
+        return await caller.call(int(own_twin), PEERS_COMMAND, query, timeout_s=timeout_s, tag=FAIL_FAST)
     except NotTaken:
         raise
     except NoAnswer:
@@ -52,7 +61,6 @@ async def list_peers(caller: Caller, own_twin: bytes | None, query: PeersQuery) 
         raise GatewayError(
             "the local gateway is too old to list sites: upgrade it to 0.3.0 or later", code=NOT_FOUND
         ) from None
-    return _read(answer, read_page)
 
 
 async def list_commands(caller: Caller, site: int | str, timeout_s: float) -> CommandList:

@@ -47,7 +47,7 @@ class Receipt:
 
 
 class DurableMessage:
-    """A validated one-way message to one site, and its progress.
+    """A validated one-way message to one site or group, and its progress.
 
     Attributes:
         reference: its `ref`.
@@ -77,6 +77,7 @@ class DurableMessage:
         self.withdrawn = False
         self.wait = wait
         self._call = call
+        self._members: dict[str, Receipt | CallError] = {}
         self._keep_s = int(keep_s)
         (site,) = call.twins
         self._twin = site if isinstance(site, int) else None
@@ -108,6 +109,25 @@ class DurableMessage:
             entry: a receipt or an error for this message.
             seconds: time since the message was pushed.
         """
+        outcome = self._outcome(entry, seconds)
+        if entry.member is None:
+            return outcome
+        if outcome is not None:
+            self._members.setdefault(entry.member, outcome)
+        failed = {member: one for member, one in self._members.items() if isinstance(one, CallError)}
+        if self.receipt is not None and (failed or len(self._members) < entry.expected):
+            self.receipt = Receipt(self.receipt.uid, "accepted")  # a later stage counts only if all have reached it
+        if len(self._members) < entry.expected:
+            return None
+        if not failed:
+            return outcome
+        first = next(iter(failed.values()))
+        text = f"failed for {len(failed)} of {entry.expected} members ({', '.join(failed)}), first with: {first.text}"
+        error = call_error(first.source, first.code, text, None, seconds, self._name)
+        error.uid = entry.uid
+        return error
+
+    def _outcome(self, entry: program_side.Answer, seconds: float) -> Receipt | CallError | None:
         if entry.error is not None:
             return self._failure(entry, *entry.error, seconds)
         if entry.receipt not in STAGES or entry.uid is None:

@@ -9,6 +9,7 @@ from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Self
 
+from rmb_peer.protocol.groups import is_marked_group
 from rmb_peer.queues.durable_fields import Stage
 from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Answer, Call, Outcome, ResponseTracker, check_timeout
 from rmb_peer.sdk.durable import KEEP_S_DEFAULT, DurableMessage, Receipt
@@ -211,6 +212,8 @@ class BaseLoopClient(Caller):
         self, calls: Sequence[Call], *, timeout_s: float = TIMEOUT_S_DEFAULT
     ) -> AsyncGenerator[Outcome, None]:
         check_timeout(timeout_s)
+        if any(is_marked_group(call.twins[0]) for call in calls):
+            raise ValueError("to call a group, pass the result of `Client.members` to `Call`, and use `call_many`")
         calls = [part for call in calls for part in call.parts()]
         if len(self._pending) + len(calls) > CALLS_MAX:
             raise ValueError(f"more than {CALLS_MAX} calls at the same time")

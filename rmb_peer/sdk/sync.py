@@ -174,6 +174,10 @@ class SyncClient:
             lambda _: self._client.peers(after=after, limit=limit, timeout_s=timeout_s), timeout_s, PEERS_EXTRA_S
         )
 
+    def members(self, group: str) -> list[int | str]:
+        """Return the sites of a group. The argument and errors are as in `Client.members`."""
+        return self._wait(lambda _: self._client.members(group), PEERS_EXTRA_S)
+
     def commands(self, site: int | str, *, timeout_s: float = COMMANDS_S_DEFAULT) -> CommandList:
         """List the commands that this twin may call at a site. Arguments and errors are as in `Client.commands`."""
         return self._wait(lambda _: self._client.commands(site, timeout_s=timeout_s), timeout_s)

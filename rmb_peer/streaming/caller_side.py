@@ -10,6 +10,7 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.pb.stream_pb2 import StreamFrame, StreamPart
 from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.queues.base import DamagedRecord, PendingRequest
+from rmb_peer.queues.destinations import addressed
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.messages import incoming_response, local_error
 from rmb_peer.queues.plain_json import with_json, with_large_json
@@ -191,7 +192,9 @@ class CallerSide:
         return False
 
     async def _discard(self, stream: _Stream, request: PendingRequest, batch: Batch, error: tuple[int, str]) -> None:
-        await self._store.push(request, batch, [local_error(request.reference, *error)], 0, "replace")
+        await self._store.push(
+            request, batch, [addressed(local_error(request.reference, *error), request)], 0, "replace"
+        )
         self._note_end(stream, request, batch, error)
 
     async def _json(self, stream: _Stream, request: PendingRequest, number: int, part: StreamPart) -> bytes:
@@ -209,6 +212,7 @@ class CallerSide:
             part=number,
             more=part.more,
         )
+        value = addressed(value, request)
         if error or not request.wants_json:
             return value
         return await with_large_json(with_json(value, payload), payload, self._store.accepts_value)

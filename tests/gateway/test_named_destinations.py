@@ -154,3 +154,65 @@ async def test_a_request_that_ends_during_its_lookup_is_not_sent() -> None:
         ghent.request("lisbon", tag="wanted")
         registry.open.set()
         assert (await lisbon.popped("msgbus.test.echo"))["tag"] == "wanted"
+
+
+async def test_a_group_gives_one_outcome_for_each_member() -> None:
+    async with sites() as (registry, url, ghent, lisbon):
+        absent = [str(twin) for twin in range(9000, 9300)]
+        groups = [f"shops=lisbon,{lisbon.twin.id},{ghent.twin.id},nobody,{','.join(absent)}", "none="]
+        async with running_node(registry, [url], groups=groups) as office:
+            office.request(dst="@shops", cmd="rmb.version")
+            entries = [await office.popped("my-ret") for _ in range(303)]
+            assert {(one["dst"], one["expected"]) for one in entries} == {("@shops", 303)}
+            codes = {one["member"]: one["err"] and one["err"]["code"] for one in entries}
+            assert codes == {"lisbon": None, "ghent": None} | dict.fromkeys(["nobody", *absent], 103)
+            for group, more, code in (("@none", {}, 103), ("@shop", {}, 103), ("@shops", {"stream": True}, 400)):
+                office.request(dst=group, **more)
+                entry = await office.popped("my-ret")
+                assert (entry["dst"], entry["expected"], entry["err"]["code"]) == (group, 1, code)
+            await office.until_idle()
+            assert not office.memory.outbox
+
+
+async def test_a_restart_keeps_the_members_of_a_request(store_of_worker: str, redis: Any) -> None:
+    """The records of the first members are gone by then, and the group has other members."""
+    identity, absent = new_identity(), ",".join(map(str, range(9000, 9020)))
+    async with sites() as (registry, url, ghent, lisbon):
+        registry.open.clear()
+        await redis.lpush(keys.LOCAL_REQUESTS, request_json("@shops"))
+        for run, group in enumerate((f"shops={absent},lisbon", "shops=ghent")):
+            queues = RedisQueues(open_redis(store_of_worker), random_bytes=os.urandom)
+            office = running_node(registry, [url], identity=identity, queues=queues, groups=[group])
+            async with office, asyncio.timeout(PATIENCE_S):
+                if run == 0:
+                    for _ in range(20):
+                        await redis.brpop("my-ret")
+                else:
+                    registry.open.set()
+                    lisbon.respond(await lisbon.popped("msgbus.test.echo"))
+                    entry = json.loads((await redis.brpop("my-ret"))[1])
+                    assert (entry["member"], entry["expected"], entry["err"]) == ("lisbon", 21, None)
+                    while await redis.xlen(keys.OUTBOX):
+                        await asyncio.sleep(0.005)
+            await queues.close()
+        assert ghent.memory.pop_oldest("msgbus.test.echo") is None
+        assert not await redis.llen("my-ret")
+
+
+async def test_a_timeout_names_its_destination_as_it_was_written() -> None:
+    async with sites() as (_, _, ghent, lisbon):
+        ghent.request("lisbon", lisbon.twin.id, ghent.twin.id, exp=1)
+        assert {(await ghent.popped("my-ret"))["dst"] for _ in range(3)} == {"lisbon", lisbon.twin.id, ghent.twin.id}
+
+
+async def test_large_json_goes_to_each_twin_and_back() -> None:
+    value = [{"dat": "x" * 100, "json": number} for number in range(3000)]
+    async with sites() as (_, _, ghent, lisbon):
+        ghent.request(lisbon.twin.id, ghent.twin.id, ver=..., dat=..., json=value)
+        first, second = await lisbon.popped("msgbus.test.echo"), await ghent.popped("msgbus.test.echo")
+        assert first["json"] == second["json"] == value
+        assert first["ref"] != second["ref"], "a relay's error names only the uid"
+        lisbon.respond(first, ver=..., dat=..., json=value)
+        ghent.respond(second, b"7", json=value)  # it reuses the request's object
+        entries = [await ghent.popped("my-ret") for _ in range(2)]
+        assert {one["dst"]: one["json"] for one in entries} == {lisbon.twin.id: value, ghent.twin.id: 7}

@@ -56,7 +56,10 @@ TABLES: dict[type[Message], str] = {
         7 checksum fixed32 implicit
         8 wants_json bool implicit
         10 command string implicit
-        12 stream bool implicit""",  # 6 and above are ours
+        12 stream bool implicit
+        20 written string implicit
+        21 member string implicit
+        22 expected uint32 implicit""",  # 6 and above are ours
 }
 TYPES = {
     FieldDescriptor.TYPE_BOOL: "bool",

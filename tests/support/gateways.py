@@ -21,6 +21,7 @@ from rmb_peer.gateway.outbound import Outbound
 from rmb_peer.gateway.outbox_writer import OutboxWriter
 from rmb_peer.gateway.pending import PendingRequests
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, Envelope, seal_and_sign
+from rmb_peer.protocol.groups import Groups
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.signatures import KeyType
 from rmb_peer.protocol.twin import Twin
@@ -29,6 +30,8 @@ from rmb_peer.queues.base import JournalLimits, LocalQueues
 from rmb_peer.queues.journal import Journal
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.group_members import GroupMembers
+from rmb_peer.registry.live_groups import LiveGroups
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.tasks import Stopped, until_stopped
@@ -153,6 +156,7 @@ async def running_node(
     access: Access | None = None,
     known_commands_only: bool = False,
     sealed_only: bool = False,
+    groups: Sequence[str] = (),
     **formats: int,
 ) -> AsyncIterator[Node]:
     """A gateway that registers itself and runs until the block ends."""
@@ -170,7 +174,8 @@ async def running_node(
     async with until_stopped() as tasks:
         names = SiteNames(cache, {})
         endpoint = Endpoint(who, relays, cache, tasks, crypto=workers, journal=journal, names=names)
-        outbound = Outbound(endpoint, queues, remembered, writer, uid_key, journal, names, tasks)
+        members = GroupMembers(lambda: Groups(groups), LiveGroups(), names)
+        outbound = Outbound(endpoint, queues, remembered, writer, uid_key, journal, names, tasks, groups=members)
         known = KnownCommands(queues, (access or Access()).names) if known_commands_only else None
         inbound = Inbound(endpoint, queues, remembered, writer, tasks, journal, known, names=names)
         if access is not None:

@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Backlog(_message.Message):
-    __slots__ = ("uid", "reference", "reply_to", "module", "ttl", "destinations", "checksum", "wants_json", "command", "stream")
+    __slots__ = ("uid", "reference", "reply_to", "module", "ttl", "destinations", "checksum", "wants_json", "command", "stream", "written", "member", "expected")
     UID_FIELD_NUMBER: _ClassVar[int]
     REFERENCE_FIELD_NUMBER: _ClassVar[int]
     REPLY_TO_FIELD_NUMBER: _ClassVar[int]
@@ -18,6 +18,9 @@ class Backlog(_message.Message):
     WANTS_JSON_FIELD_NUMBER: _ClassVar[int]
     COMMAND_FIELD_NUMBER: _ClassVar[int]
     STREAM_FIELD_NUMBER: _ClassVar[int]
+    WRITTEN_FIELD_NUMBER: _ClassVar[int]
+    MEMBER_FIELD_NUMBER: _ClassVar[int]
+    EXPECTED_FIELD_NUMBER: _ClassVar[int]
     uid: str
     reference: str
     reply_to: str
@@ -28,4 +31,7 @@ class Backlog(_message.Message):
     wants_json: bool
     command: str
     stream: bool
-    def __init__(self, uid: _Optional[str] = ..., reference: _Optional[str] = ..., reply_to: _Optional[str] = ..., module: _Optional[str] = ..., ttl: _Optional[int] = ..., destinations: _Optional[_Iterable[int]] = ..., checksum: _Optional[int] = ..., wants_json: _Optional[bool] = ..., command: _Optional[str] = ..., stream: _Optional[bool] = ...) -> None: ...
+    written: str
+    member: str
+    expected: int
+    def __init__(self, uid: _Optional[str] = ..., reference: _Optional[str] = ..., reply_to: _Optional[str] = ..., module: _Optional[str] = ..., ttl: _Optional[int] = ..., destinations: _Optional[_Iterable[int]] = ..., checksum: _Optional[int] = ..., wants_json: _Optional[bool] = ..., command: _Optional[str] = ..., stream: _Optional[bool] = ..., written: _Optional[str] = ..., member: _Optional[str] = ..., expected: _Optional[int] = ...) -> None: ...

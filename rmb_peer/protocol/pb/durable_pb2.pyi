@@ -110,7 +110,7 @@ class Ack(_message.Message):
     def __init__(self, magic: _Optional[int] = ..., results: _Optional[_Iterable[int]] = ..., stop: _Optional[_Union[Ack.Stop, str]] = ..., bytes_max: _Optional[int] = ...) -> None: ...
 
 class Record(_message.Message):
-    __slots__ = ("message", "compress", "reply_to", "reference", "receipt", "wants_json", "keep_s", "destination", "duplicate", "ordering_key", "payload_differs", "account")
+    __slots__ = ("message", "compress", "reply_to", "reference", "receipt", "wants_json", "keep_s", "destination", "duplicate", "ordering_key", "payload_differs", "account", "group", "member", "expected")
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     COMPRESS_FIELD_NUMBER: _ClassVar[int]
     REPLY_TO_FIELD_NUMBER: _ClassVar[int]
@@ -123,6 +123,9 @@ class Record(_message.Message):
     ORDERING_KEY_FIELD_NUMBER: _ClassVar[int]
     PAYLOAD_DIFFERS_FIELD_NUMBER: _ClassVar[int]
     ACCOUNT_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    MEMBER_FIELD_NUMBER: _ClassVar[int]
+    EXPECTED_FIELD_NUMBER: _ClassVar[int]
     message: Message
     compress: bool
     reply_to: str
@@ -135,4 +138,7 @@ class Record(_message.Message):
     ordering_key: str
     payload_differs: bool
     account: bytes
-    def __init__(self, message: _Optional[_Union[Message, _Mapping]] = ..., compress: _Optional[bool] = ..., reply_to: _Optional[str] = ..., reference: _Optional[str] = ..., receipt: _Optional[str] = ..., wants_json: _Optional[bool] = ..., keep_s: _Optional[int] = ..., destination: _Optional[str] = ..., duplicate: _Optional[bool] = ..., ordering_key: _Optional[str] = ..., payload_differs: _Optional[bool] = ..., account: _Optional[bytes] = ...) -> None: ...
+    group: str
+    member: str
+    expected: int
+    def __init__(self, message: _Optional[_Union[Message, _Mapping]] = ..., compress: _Optional[bool] = ..., reply_to: _Optional[str] = ..., reference: _Optional[str] = ..., receipt: _Optional[str] = ..., wants_json: _Optional[bool] = ..., keep_s: _Optional[int] = ..., destination: _Optional[str] = ..., duplicate: _Optional[bool] = ..., ordering_key: _Optional[str] = ..., payload_differs: _Optional[bool] = ..., account: _Optional[bytes] = ..., group: _Optional[str] = ..., member: _Optional[str] = ..., expected: _Optional[int] = ...) -> None: ...

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.directory.entry import Entry
-from rmb_peer.protocol.directory.facts import Fact, Primary, Relay, Retirement, Site, fact_of
+from rmb_peer.protocol.directory.facts import Fact, Membership, Primary, Relay, Retirement, Site, fact_of
 from rmb_peer.protocol.directory.partner_facts import Guest
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import relay_of_url
@@ -42,6 +42,7 @@ class _Found(NamedTuple):
     site: Site | Guest
     name: str | None
     record: Any
+    groups: tuple[str, ...] = ()
 
 
 class NetworkRegistry(RelayHostedRegistry):
@@ -58,6 +59,7 @@ class NetworkRegistry(RelayHostedRegistry):
             raise BadRequest("no relay to ask for the network's directory: give --relay")
         self._addresses = [relay_of_url(relay) for relay in relays]
         self._view = view = NetworkView(key)
+        view.groups_of = self._groups_of
         self._relays = hosts = NetworkHosts(relays, view.directory, credentials)
         super().__init__(hosts.base, hosts=hosts)
         self._account = None if credentials is None or credentials.signer is None else credentials.signer.account
@@ -178,6 +180,9 @@ class NetworkRegistry(RelayHostedRegistry):
         self._view.twin_id = twin.id
         self._check_descent(twin, await self._by_id(twin.id))
 
+    async def _groups_of(self, twin_id: int) -> tuple[str, ...]:
+        return () if (found := await self._by_id(twin_id)) is None else found.groups
+
     async def _by_id(self, twin_id: int) -> _Found | None:
         if not 1 <= twin_id <= TWIN_ID_MAX:
             return None
@@ -214,7 +219,10 @@ class NetworkRegistry(RelayHostedRegistry):
                     site = later
                 if site.twin_id in self._view.directory.removed:
                     return None
-                return _Found(site, site.name if reply.body.get("named") is True else None, reply.body.get("twin"))
+                listed = (one for one in map(fact_of, entries) if isinstance(one, Membership) and one.is_member)
+                groups = tuple(one.group for one in listed if one.twin_id == site.twin_id)
+                name = site.name if reply.body.get("named") is True else None
+                return _Found(site, name, reply.body.get("twin"), groups)
         raise self._dishonest("it served a site without the entry that the network has signed")
 
     async def _found_guest(self, guest: Guest, record: Any, reason: str | None) -> _Found | None:
