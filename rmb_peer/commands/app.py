@@ -41,7 +41,6 @@ _EPILOG = """\
 examples:
   rmb-peer app add shop                                     for any user of this machine who has the URL
   rmb-peer app add till --listen 0.0.0.0:6380               also for containers and other hosts
-  rmb-peer app add site --socket redis.sock --group $(id -g)
   rmb-peer app list
   rmb-peer app remove shop
 
