@@ -21,6 +21,7 @@ from rmb_peer.px.api.socket_client import Agreed, Gap, MemberSocket, MemberUnava
 from rmb_peer.px.core.validation import is_name
 from rmb_peer.queues import keys
 from rmb_peer.queues.ordered_messages import GONE, OrderedEntry, write_entry
+from rmb_peer.queues.plain_json import with_large_json
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskGroup, end_tasks
 
@@ -211,7 +212,8 @@ class ListDelivery:
         else:
             now_s, member = found.time_ms // 1000, _member_name(found)
             entry = OrderedEntry(reference, group, str(twin), found.number, data, schema, now_s, member=member)
-            values[group].append((found.number, write_entry(entry)))
+            value = await with_large_json(write_entry(entry), data, self._store.accepts_value)
+            values[group].append((found.number, value))
         return data is not content
 
     def _skip_invalid(self, found: Agreed) -> None:

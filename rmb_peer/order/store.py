@@ -127,6 +127,7 @@ class OrderStore:
     def __init__(self, address: StoreAddress) -> None:
         self._clients = (StoreClient(address), StoreClient(address, answer_s_max=WAIT_S + ANSWER_S_MAX))
         self._store, self._taker = map(RetryingStore, self._clients)
+        self.accepts_value = self._store.accepts_value
         outbox = (keys.ORDER_OUTBOX, keys.ORDER_STAMP)
         self._take = Script(DESPITE_FULL + script_source("order_take.lua"), (keys.ORDERED, *outbox), (TAKE_COUNT,))
         self._finish = Script(

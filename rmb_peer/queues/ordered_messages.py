@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 import orjson
 
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.queues import base64_text, json_fields, keys, lenient_json
+from rmb_peer.queues import base64_text, json_fields, keys, lenient_json, plain_json, short_form
 
 API_VERSION = 1
 DEFAULT_GROUP = "default"
@@ -83,12 +83,12 @@ def read_request(raw: bytes) -> OrderedRequest:
         BadRequest: the message is invalid; the error names the field.
     """
     try:
-        return _request(json_fields.object_of(raw))
+        return _request(short_form.long_form(json_fields.object_of(raw), raw))
     except BadRequest:
         fields = lenient_json.object_of(raw)
         if fields is None:
             raise
-    return _request(lenient_json.ordered_fields(fields))
+    return _request(lenient_json.ordered_fields(short_form.long_form(fields, raw)))
 
 
 def salvage_request(raw: bytes) -> OrderedRequest:
@@ -114,7 +114,7 @@ def write_request(request: OrderedRequest) -> bytes:
 
 def write_entry(entry: OrderedEntry) -> bytes:
     """Serialise an ordered-list message, or the acknowledgement to its sender, as the JSON that a gateway pushes."""
-    return orjson.dumps(
+    message = orjson.dumps(
         {
             "ver": API_VERSION,
             "ref": entry.reference,
@@ -129,6 +129,7 @@ def write_entry(entry: OrderedEntry) -> bytes:
             "member": entry.member,
         }
     )
+    return plain_json.with_declared_json(message, entry.data, entry.schema)
 
 
 def read_entry(raw: bytes) -> OrderedEntry:

@@ -92,6 +92,11 @@ def with_json(message: bytes, payload: bytes) -> bytes:
     return b"".join((message[:-1], _FIELD, payload.translate(_ONE_LINE), b"}"))
 
 
+def with_declared_json(message: bytes, payload: bytes | None, schema: str | None) -> bytes:
+    """Like `with_json`, but only if there is a payload whose content type says that it is JSON."""
+    return with_json(message, payload) if payload is not None and schema and may_be_json(schema) else message
+
+
 async def with_large_json(message: bytes, payload: bytes, has_room: Callable[[int], Awaitable[bool]]) -> bytes:
     """Add the field `json` to a message for which `with_json` has found the payload too large.
 

@@ -9,7 +9,7 @@ from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import check_topic
 from rmb_peer.protocol.site_names import names_a_site, split_sites
-from rmb_peer.queues import base64_text, json_fields, keys, lenient_json
+from rmb_peer.queues import base64_text, json_fields, keys, lenient_json, plain_json, short_form
 from rmb_peer.runtime.former_names import keep_former_names
 
 keep_former_names(__name__)
@@ -184,7 +184,7 @@ def topic_message(
         "now": now_s,
         "err": None if error is None else {"code": error[0], "message": error[1]},
     }
-    return orjson.dumps(fields)[:-1] + b',"missed":'
+    return plain_json.with_declared_json(orjson.dumps(fields), data, schema)[:-1] + b',"missed":'
 
 
 def read_message(raw: bytes) -> TopicEntry:
@@ -219,14 +219,14 @@ def _read(raw: bytes, make: Callable[[dict[str, Any]], Parsed]) -> Parsed:
     fields = None
     try:
         fields = json_fields.object_of(raw)
-        return make(fields)
+        return make(short_form.long_form(fields, raw) if "json" in fields else fields)
     except BadRequest as error:
         fields = fields or lenient_json.object_of(raw)
         if fields is None:
             topic, reply_to, reference = (lenient_json.find_text(raw, name) for name in ("top", "ret", "ref"))
             raise InvalidTopicRequest(str(error), topic, _not_own(reply_to), reference) from None
     try:
-        return make(lenient_json.topic_fields(fields))
+        return make(lenient_json.topic_fields(short_form.long_form(fields, raw)))
     except BadRequest as error:
         topic, reply_to, reference = (lenient_json.readable(fields.get(name)) for name in ("top", "ret", "ref"))
         raise InvalidTopicRequest(str(error), topic, _not_own(reply_to), reference) from None

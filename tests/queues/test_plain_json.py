@@ -9,7 +9,7 @@ import pytest
 
 from rmb_peer.gateway.envelopes import large_dat
 from rmb_peer.protocol.address import Address
-from rmb_peer.queues import backlog, json_scan, plain_json, program_side
+from rmb_peer.queues import backlog, json_scan, ordered_messages, plain_json, program_side, topic_messages
 from rmb_peer.queues.base import PendingRequest
 from rmb_peer.queues.messages import MalformedMessage, incoming_request, parse_request, parse_response
 from rmb_peer.queues.plain_json import DEPTH_MAX, PAYLOAD_BYTES_MAX
@@ -179,3 +179,12 @@ def test_durations_may_have_a_unit() -> None:
     request = parse_request(short_request(b'1,"keep":"7d","exp":"2m"'))
     assert request.durability is not None
     assert (request.durability.keep_s, request.expiration_s) == (7 * 86400, 120)
+
+
+@pytest.mark.parametrize("raw", [b'{"top":"news","json":[1.10]}', b'{"top":7,"ref":1,"dat":"","json":[1.10]}'])
+def test_topics_and_ordered_lists_have_the_short_form(raw: bytes) -> None:
+    new, request = topic_messages.read_publication(raw), ordered_messages.read_request(raw)
+    assert (new.data, new.schema) == (request.data, request.schema) == (b"[1.10]", "application/json")
+    message = topic_messages.topic_message("news", source="7", number=1, data=new.data, schema=new.schema)
+    entry = ordered_messages.write_entry(ordered_messages.OrderedEntry(None, "g", data=new.data, schema=new.schema))
+    assert orjson.loads(topic_messages.complete(message))["json"] == orjson.loads(entry)["json"] == [1.1]
