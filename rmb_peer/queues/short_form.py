@@ -18,6 +18,8 @@ def long_form(fields: dict[str, Any], raw: bytes, **defaults: Any) -> dict[str, 
     Raises:
         BadRequest: `json` is not valid JSON.
     """
+    if not defaults and not is_short(fields):
+        return fields
     given = defaults | {name: value for name, value in fields.items() if value is not None}
     return _with_payload(given, plain_json.payload_of(lenient_json.object_text(raw))) if is_short(fields) else given
 

@@ -219,7 +219,7 @@ def _read(raw: bytes, make: Callable[[dict[str, Any]], Parsed]) -> Parsed:
     fields = None
     try:
         fields = json_fields.object_of(raw)
-        return make(short_form.long_form(fields, raw) if "json" in fields else fields)
+        return make(short_form.long_form(fields, raw))
     except BadRequest as error:
         fields = fields or lenient_json.object_of(raw)
         if fields is None:

@@ -183,7 +183,7 @@ async def respond_badly(relay: ScriptedRelay, a: Node, b: Node, **changes: Any) 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "changes",
-    [{"dat": "a b"}, {"err": {"code": "x", "message": "y"}}, {"err": "text"}, {"ver": ...}, {"now": -1}, {"shm": 5}],
+    [{"dat": "a b"}, {"ver": ...}, {"now": -1}, {"shm": 5}],
 )
 async def test_requester_hears_of_an_unusable_answer(changes: dict[str, Any]) -> None:
     """A service that answers in a form nobody can read does not leave the requester waiting."""

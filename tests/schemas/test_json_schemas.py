@@ -72,6 +72,7 @@ def test_what_we_write_has_all_keys_in_order(name: str) -> None:
     optional |= {"run", "restarted", "json", "src_name", "one_way", "key", "uid", "dst", "receipt", "duplicate"}
     optional |= {"payload_differs"}
     optional |= {"stream", "credit", "part", "more"}
+    optional |= {"json_omitted", "expected", "received"}
     assert schema["required"] == [key for key in schema["properties"] if key not in optional]
     for shown in schema["examples"]:
         assert [key for key in shown if key not in optional] == schema["required"]
@@ -83,19 +84,20 @@ def test_what_we_write_has_all_keys_in_order(name: str) -> None:
         ("local_request", {"ref", "tag", "shm", "sign", "compress", "unordered", "stream", "traceparent"}),
         ("outgoing_response", {"ref", "shm", "err", "more", "part", "traceparent"}),
         ("error", set()),
-        ("ordered_request", {"ref", "grp", "shm", "ret"}),
-        ("topic_publication", {"ref", "shm", "ret", "via"}),
+        ("ordered_request", {"ref", "grp", "json", "shm", "ret"}),
+        ("topic_publication", {"ref", "json", "shm", "ret", "via"}),
         ("topic_subscription", {"ref", "last", "from", "durable", "exp", "via"}),
     ],
 )
 def test_optional_keys(name: str, optional: set[str]) -> None:
     """Appendix C 13: each optional key may be missing or null; every other one must be there (spec 5.2, 5.4)."""
     schema = SCHEMAS[name]
-    assert set(schema["properties"]) - set(schema["required"]) == optional
+    required = {*schema.get("required", ()), *schema.get("then", {}).get("required", ())}  # in the long form
+    assert set(schema["properties"]) - required == optional
     for key in optional:
         assert faults(name, example(name, **{key: None})) == []
         assert faults(name, {k: v for k, v in example(name).items() if k != key}) == []
-    for key in schema["required"]:
+    for key in required:
         assert faults(name, example(name, **{key: None})) != []
         assert faults(name, {k: v for k, v in example(name).items() if k != key}) != []
 
