@@ -73,7 +73,7 @@ AT_THE_SITE = {
     "dead retry": ("--all", "retried: [0-9]"),
     "dead purge": ("--all", "purged: [0-9]"),
     "dead acknowledge": ("", "acknowledged: 0 dropped"),
-    "app add": ("shop", "redis://app-shop:"),
+    "app add": ("shop", "redis://app-shop:|shop exists"),
     "app list": ("", "name +address"),
     "app remove": ("other", "no login other"),
     "backup": ("saved", "written and verified"),
@@ -190,6 +190,7 @@ def test_the_tables_have_every_command_and_every_twin_argument():
                     settings.add(action.dest)
                 else:
                     arguments.add(f"{program} {parser.prog.partition(' ')[2]} {action.dest}")
+    arguments.remove("rmb-peer app add group")  # a Unix group
     assert arguments == BY_NAME.keys() | IN_A_NAMED_NETWORK | OF_SERVERS
     assert settings == {*SETTINGS_BY_NAME, *ONLY_IDS}
 
