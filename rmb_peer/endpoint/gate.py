@@ -63,7 +63,7 @@ class Gate:
         self.in_network = False
         self.guests = guests or Guests()
         self.outsiders = outsiders
-        outsiders.guests = self.guests.ids
+        outsiders.guests, outsiders.share = self.guests.ids, self.guests.share
         self.rules: Callable[[Arrival], None] | None = None
         self._is_expected = is_expected
         self.matches_response: Matcher | None = None

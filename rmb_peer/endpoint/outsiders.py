@@ -9,6 +9,7 @@ from collections.abc import Callable, Container
 from typing import NamedTuple
 
 from rmb_peer.protocol.link.outcomes import Block
+from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.token_bucket import Bucket, Rate
@@ -44,12 +45,14 @@ class Outsiders:
     Attributes:
         includes: returns whether a twin is such an outsider; `None` if there are no rules.
         guests: the sites of partners. They are outsiders if there are no rules.
+        share: returns whose budget a twin uses.
     """
 
     def __init__(self, block: Callable[[Block], None], clock: Callable[[], float]) -> None:
         """`block` sends a block, or its end, to the relays. `clock` returns monotonic seconds."""
         self.includes: Callable[[int], bool] | None = None
         self.guests: Container[int] = ()
+        self.share: ShareOf = share_of
         self._block = block
         self._clock = clock
         self._budgets: Lru[int, Bucket] = Lru(TWINS_MAX)
@@ -85,7 +88,7 @@ class Outsiders:
 
     def pardon(self, twin: int) -> None:
         """Restore a twin's budget, and end its block. Call it only for something that it cannot repeat at will."""
-        self._budgets.drop(twin)
+        self._budgets.drop(self.share(twin))
         self._unblock(twin)
 
     def review(self) -> None:
@@ -100,9 +103,9 @@ class Outsiders:
 
     def charge(self, twin: int, size_bytes: int) -> bool:
         """Charge an outsider's message to its budget, and return whether it fits. If not, block the twin."""
-        now_s = self._clock()
-        if (budget := self._budgets.get(twin)) is None:
-            self._budgets.put(twin, budget := Bucket(Rate(PER_S, BURST)))
+        now_s, share = self._clock(), self.share(twin)
+        if (budget := self._budgets.get(share)) is None:
+            self._budgets.put(share, budget := Bucket(Rate(PER_S, BURST)))
         if budget.wait_s(1, now_s) == 0:
             budget.spend(1 + size_bytes // MESSAGE_BYTES, now_s)
             return True

@@ -191,6 +191,7 @@ class Receiver:
             patience_s=LOOKUP_TIMEOUT_S,
             items_max=LOOKUP_ITEMS_MAX,
             bytes_max=LOOKUP_BYTES_MAX,
+            share=self._share,
         )
         self._queue: LargeQueue[Arrival] = LargeQueue(tasks.create_task, self._open_queued, self._open)
         self._rechecks = InFlightLimit(RECHECKS_MAX, RECHECKS_BYTES_MAX, self._share)

@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Generic, TypeVar
 
+from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import NotCached
@@ -42,6 +43,7 @@ class LookupQueue(Generic[Item]):
         patience_s: float = 0.0,
         items_max: int = WAITING_ITEMS_MAX,
         bytes_max: int = WAITING_BYTES_MAX,
+        share: ShareOf = share_of,
     ) -> None:
         """Create an empty queue.
 
@@ -54,6 +56,7 @@ class LookupQueue(Generic[Item]):
             patience_s: how long a failing lookup is retried before its messages are released with the error.
             items_max: the maximum number of queued messages.
             bytes_max: the maximum bytes of queued messages.
+            share: identifies the sites of one partner, for which `submit` fills only half of the queue.
         """
         self._lookup = lookup
         self._release = release
@@ -62,7 +65,9 @@ class LookupQueue(Generic[Item]):
         self._retry_for_s = patience_s
         self._items_max = items_max
         self._bytes_max = bytes_max
-        self._lanes: dict[int, list[tuple[Item, int]]] = {}
+        self._share = share
+        self._partners: dict[int, tuple[int, int]] = {}
+        self._lanes: dict[int, list[tuple[Item, int, int]]] = {}
         self._items = 0
         self._bytes = 0
         self._has_capacity: asyncio.Event | None = None
@@ -96,7 +101,8 @@ class LookupQueue(Generic[Item]):
             if not isinstance(known, NotCached):
                 self._release(item, known)
                 return
-        if self.has_room:
+        items, size_bytes = self._partners.get(self._share(twin_id), (0, 0))
+        if self.has_room and 2 * items < self._items_max and 2 * size_bytes < self._bytes_max:
             self.put(twin_id, item, size)
         else:
             self._release(item, RegistryUnavailable("too many messages wait for the registry of twins"))
@@ -110,8 +116,8 @@ class LookupQueue(Generic[Item]):
         if lane is None:
             lane = self._lanes[twin_id] = []
             self._spawn(self._run(twin_id, lane))
-        lane.append((item, size))
-        self._count(1, size)
+        lane.append((item, size, share := self._share(twin_id)))
+        self._count(share, 1, size)
 
     @property
     def has_room(self) -> bool:
@@ -126,7 +132,7 @@ class LookupQueue(Generic[Item]):
             self._has_capacity.clear()
             await self._has_capacity.wait()
 
-    async def _run(self, twin_id: int, lane: list[tuple[Item, int]]) -> None:
+    async def _run(self, twin_id: int, lane: list[tuple[Item, int, int]]) -> None:
         clock = asyncio.get_running_loop().time
         until_s = clock() + self._retry_for_s
         outcome = await self._look_up(twin_id)
@@ -134,9 +140,9 @@ class LookupQueue(Generic[Item]):
             await asyncio.sleep(RETRY_S)
             outcome = await self._look_up(twin_id)
         del self._lanes[twin_id]
-        for item, size in lane:
+        for item, size, share in lane:
             self._release(item, outcome)
-            self._count(-1, -size)
+            self._count(share, -1, -size)
 
     async def _look_up(self, twin_id: int) -> LookupResult:
         try:
@@ -147,7 +153,10 @@ class LookupQueue(Generic[Item]):
         except TimeoutError:
             return RegistryUnavailable(f"the registry did not answer within {self._lookup_s_max:g} seconds")
 
-    def _count(self, items: int, size: int) -> None:
+    def _count(self, share: int, items: int, size: int) -> None:
+        if share < 0:
+            old_items, old_bytes = self._partners.get(share, (0, 0))
+            self._partners[share] = old_items + items, old_bytes + size
         self._items += items
         self._bytes += size
         if self._has_capacity is not None and self.has_room:

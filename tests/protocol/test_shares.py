@@ -1,16 +1,22 @@
 """The sites 2 and 3 of one partner use one share of each quota; another partner's site and an own site do not."""
 
+from collections import Counter
+
 import pytest
 
 from rmb_peer.connections.core import limits
 from rmb_peer.connections.core.budget import PeerBudget, Usage
+from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
+from rmb_peer.endpoint.outsiders import BURST, Outsiders
 from rmb_peer.gateway import cancel_marks
 from rmb_peer.gateway.dead_letter_quota import DeadLetterQuota
 from rmb_peer.gossip.quota import Quota
 from rmb_peer.queues.cancel_search import mark_of
 from rmb_peer.queues.dead_letters import DeadLetterLimits
+from rmb_peer.registry.cached import NOT_CACHED
+from rmb_peer.registry.lookup_queue import LookupQueue
 from tests.support.guests import INITECH, OWN, PartnerView, guest
 
 
@@ -42,3 +48,50 @@ def test_unread_bytes_of_one_site_close_the_windows_of_the_other():
     total, shared = Usage(), Usage()
     PeerBudget(total, shared).add(unread=limits.PEER_BYTES)
     assert PeerBudget(total, shared).window_bytes(0) == limits.WINDOW_BYTES_MIN < PeerBudget(total).window_bytes(0)
+
+
+def test_unacknowledged_bytes_of_a_partner_leave_room_for_own_sites():
+    total, shared = Usage(), Usage()
+    for budget in [PeerBudget(total, shared) for _ in range(100)]:
+        assert budget.may_send  # only its own acknowledgements wake a site's connections
+        while budget.may_send:
+            budget.add(unacknowledged=budget.part_bytes)
+    (own := PeerBudget(total)).add(unacknowledged=limits.PATH_BYTES_MIN)
+    assert own.may_send
+
+
+@pytest.fixture
+def guests():
+    (view := PartnerView(OWN)).tell(guest(2, "a"), guest(3, None), guest(4, "a", INITECH))
+    return Guests(view, OWN)
+
+
+def test_a_partner_has_one_flood_budget(guests):
+    blocks = []
+    outsiders = Gate(Outsiders(blocks.append, lambda: 0), Counter(), bool, guests=guests).outsiders
+    assert all(outsiders.charge(2, 0) for _ in range(BURST))
+    assert [outsiders.charge(twin, 0) for twin in (3, 4, 5)] == [False, True, True]
+    assert [block.twin for block in blocks] == [3]
+    outsiders.pardon(3)
+    assert outsiders.charge(3, 0)
+
+
+@pytest.mark.parametrize("limit", [{"items_max": 8}, {"bytes_max": 80}])
+async def test_a_partner_fills_only_half_of_the_lookup_queue(guests, limit):
+    class Uncached:
+        def peek(self, twin):
+            return NOT_CACHED
+
+        async def get(self, twin):
+            return None
+
+    lookups, released = [], []
+    queue = LookupQueue(Uncached(), lambda twin, _: released.append(twin), lookups.append, share=guests.share, **limit)
+    for _ in range(2):  # the share is free again after the lookups
+        released.clear()
+        for twin in (2, 2, 2, 2, 3, 4, 5):
+            queue.submit(twin, twin, 10)
+        rejected = released.copy()
+        while lookups:
+            await lookups.pop()
+        assert rejected == [3]

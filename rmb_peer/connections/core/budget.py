@@ -28,7 +28,7 @@ class PeerBudget:
     """
 
     def __init__(self, total: Usage, shared: Usage | None = None) -> None:
-        """The budgets of one partner's sites have the same `shared`, and count as one peer for unread bytes."""
+        """The budgets of one partner's sites have the same `shared`, and count as one peer."""
         self.path = PathEstimate(limits.PATH_BYTES_MIN, limits.PATH_BYTES_MAX)
         self._own, self._shared, self._total = Usage(), shared or Usage(), total
         total.peers += not self._shared.peers
@@ -62,6 +62,8 @@ class PeerBudget:
     @property
     def may_send(self) -> bool:
         """Whether the path and the memory have room for another part."""
+        if self._shared.unacknowledged >= limits.PEER_BYTES:
+            return not self._own.unacknowledged  # one part, since only a twin's own acknowledgement wakes its writers
         is_crowded = self._total.unacknowledged >= limits.TOTAL_BYTES
         has_memory = self._own.unacknowledged < (limits.PATH_BYTES_MIN if is_crowded else limits.PEER_BYTES)
         return has_memory and self.path.in_flight_bytes < self.path_bytes
