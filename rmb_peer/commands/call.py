@@ -96,6 +96,7 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument("--sign", action="store_true", help="attach a signature that third parties can verify")
     parser.add_argument("--compress", action="store_true", help="compress the request and its response")
     parser.add_argument("--unordered", action="store_true", help="let later messages overtake this large one")
+    parser.add_argument("--need-worker", action="store_true", help="fail within 2 s if the command has no worker")
     form = parser.add_mutually_exclusive_group()
     form.add_argument("--raw", action="store_true", help="write the payload's bytes and nothing else")
     form.add_argument("--json", action="store_true", help="print each response as one JSON object")
@@ -132,6 +133,7 @@ def main(argv: list[str]) -> int:
             sign=arguments.sign,
             compress=arguments.compress,
             unordered=arguments.unordered,
+            need_worker=arguments.need_worker,
         )
     except ValueError as error:
         complain(PROG, printable(str(error)))

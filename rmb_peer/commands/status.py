@@ -116,6 +116,7 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
         **_durable(status["durable"]),
         **_workers(live.get("workers")),
         **_refused(live.get("refused")),
+        **_unread(live.get("unread")),
         **_topics(live.get("topics"), live.get("topic_counts")),
         **_order(live.get("order")),
         **_connections(live.get("connections")),
@@ -230,6 +231,13 @@ def _slow_receivers(counts: Any) -> dict[str, str]:
     if not isinstance(counts, dict) or not counts:
         return {}
     return {"slow receivers": ", ".join(f"{number} wait for twin {to}" for to, number in counts.items())}
+
+
+def _unread(unread: dict[str, int] | None) -> dict[str, str]:
+    if not unread or not any(unread.values()):
+        return {}
+    text = "{responses} in {lists} list(s), see `rmb-peer queues`; {deleted} deleted by --unread-age"
+    return {"unread responses": text.format_map(unread)}
 
 
 def _refused(refused: Any) -> dict[str, str]:

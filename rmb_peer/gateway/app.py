@@ -392,6 +392,8 @@ class Gateway:
                 ordered=parts.ordered,
                 connections=path.connections,
                 listener=parts.listener,
+                waiting=path.waiting,
+                unread=path.unread,
             )
         )
         if parts.workers is not None:
@@ -406,7 +408,7 @@ class Gateway:
             endpoint.run(),
             path.writer.run(),
             parts.ordered.run(),
-            Deadlines(queues, time.time, journal, guests=endpoint.guests).run(),
+            Deadlines(queues, time.time, journal, guests=endpoint.guests, explain=path.causes.explain).run(),
             self._rules.refresher.run(self.names, on_current=restrict_streams),
             store.run_janitor(journal),
             queues.dead_letters.run(),

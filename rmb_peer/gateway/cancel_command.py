@@ -63,6 +63,7 @@ class CancelCommand:
 
     Attributes:
         end_stream: ends the stream with this source and uid, and returns whether there was one.
+        on_removed: gets the mark of a request that was removed before a worker took it.
         end_durable: gets the mark of a request that was found.
         earlier_durable: waits until the durable messages received so far from a twin are in their lists.
     """
@@ -91,6 +92,7 @@ class CancelCommand:
             marks: the cancelled requests, if another part reads them too.
             end_stream, end_durable, earlier_durable: see the class.
         """
+        self.on_removed: Callable[[str], None] = lambda _: None
         self.end_stream = end_stream
         self.end_durable = end_durable
         self.earlier_durable = earlier_durable
@@ -199,6 +201,8 @@ class CancelCommand:
         del self._next_search[command]
 
     def _found(self, mark: str, outcome: RemoteOutcome) -> None:
+        if outcome == "removed":
+            self.on_removed(mark)
         source, _, uid = mark.rpartition(" ")
         self._journal.note(uid, "cancelled", source=source, outcome=outcome)
         wanted = self._wanted.get(mark)

@@ -119,6 +119,7 @@ class GatewayConfig:
     waiting_bytes_max: int = min(WaitingLimits().bytes_max, memory_bytes() // 4 or WaitingLimits().bytes_max)
     sender_share: int = WaitingLimits().share_percent
     keep_overdue: bool = False
+    unread_age: int = field(default=0, kw_only=True)
     known_commands_only: bool = False
     sealed_only: bool = False
     any_schema: bool = False

@@ -9,7 +9,9 @@ A request to a guest that may no longer be reached ends in the same way, before 
 import asyncio
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Sequence
+
+import orjson
 
 from rmb_peer.protocol.errors import NoAnswer, NotShared, RmbError
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
@@ -21,6 +23,7 @@ from rmb_peer.queues.base import (
     DeliveryResult,
     LocalQueues,
     OverdueRequest,
+    PendingRequest,
     RequestEnding,
 )
 from rmb_peer.queues.destinations import addressed
@@ -74,6 +77,7 @@ class Deadlines:
         clock: Callable[[], float] = time.monotonic,
         *,
         guests: KnownGuests | None = None,
+        explain: Callable[[Sequence[tuple[PendingRequest, int]]], Awaitable[list[str]]] | None = None,
     ) -> None:
         """Create the task that reports request timeouts.
 
@@ -83,7 +87,9 @@ class Deadlines:
             journal: the per-message event log, in which each timeout is noted.
             clock: returns monotonic seconds, to time requests out even if the wall clock was set back.
             guests: the sites of partner networks.
+            explain: returns the field `explanation` for each pair of a request and a silent twin.
         """
+        self._explain = explain
         self._guests = guests
         self._changed_guests: set[int] = set()
         if guests is not None:
@@ -112,13 +118,21 @@ class Deadlines:
         errors: list[Delivery] = []
         letters: list[DeadLetter] = []
         finished: list[str] = []
+        silent: list[tuple[PendingRequest, int]] = []
         for request in overdue:
             if isinstance(request.waiting, DamagedRecord):
                 letters.append(self._damaged(request, request.waiting))
             if isinstance(request.waiting, DamagedRecord) or not request.silent:
                 finished.append(request.uid)
             else:
-                errors += [self._error(request, twin) for twin in request.silent[: ERRORS_MAX - len(errors)]]
+                for twin in request.silent[: ERRORS_MAX - len(errors)]:
+                    errors.append(self._error(request, twin))
+                    silent.append((request.waiting, twin))
+        if silent and self._explain is not None:
+            errors = [
+                error._replace(value=orjson.dumps(orjson.loads(error.value) | {"explanation": text}))
+                for error, text in zip(errors, await self._explain(silent), strict=True)
+            ]
         outcomes = await self._queues.conclude(errors, letters, ())
         for error, outcome in zip(errors, outcomes, strict=True):
             if outcome is not DeliveryResult.REPEATED and error.ending is not None:

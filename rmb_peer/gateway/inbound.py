@@ -19,6 +19,7 @@ from rmb_peer.gateway.extra_answers import ExtraAnswers
 from rmb_peer.gateway.known_commands import KnownCommands
 from rmb_peer.gateway.outbox_writer import OutboxWriter
 from rmb_peer.gateway.pending import PendingRequests
+from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import (
     CannotDecrypt,
     InvalidSignature,
@@ -119,8 +120,8 @@ class Inbound:
         """Returns whether a request's caller has cancelled it already; it is then dropped."""
         self.takes_frame: Callable[[Arrival], bool] = lambda _: False
         """Handles a response if it is a frame of a connection, and returns whether it was."""
-        self.on_queued: Callable[[str, int], None] = lambda _command, _ends_s: None
-        """Gets the command and the expiry of each request that was pushed."""
+        self.on_queued: Callable[[Envelope, int], None] = lambda _request, _ends_s: None
+        """Gets each request that was pushed, and the Unix time of its expiry."""
         self.streams = streams
         self._names = names
         self._endpoint = endpoint
@@ -341,7 +342,7 @@ class Inbound:
     def _delivered(self, arrival: Arrival, delivery: Delivery, result: DeliveryResult) -> None:
         if arrival.kind == "request" and result in _IN_LIST:
             life_s = min(arrival.ttl_s, arrival.envelope.expiration)
-            self.on_queued(arrival.envelope.request.command, _received_s(arrival) + life_s)
+            self.on_queued(arrival.envelope, _received_s(arrival) + life_s)
         if result is not DeliveryResult.DELIVERED:
             self._not_delivered(arrival, delivery, result)
             return

@@ -19,10 +19,12 @@ from rmb_peer.gateway.outbound import Outbound
 from rmb_peer.gateway.outbox_writer import OutboxWriter
 from rmb_peer.gateway.pending import PendingRequests
 from rmb_peer.gateway.site_store import SiteStore
+from rmb_peer.gateway.timeout_causes import TimeoutCauses
+from rmb_peer.gateway.waiting_requests import WaitingRequests
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND, CANCELLED, CANCELLED_TEXT
 from rmb_peer.queues.cancel_search import CancelSearch
 from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.overdue_search import OverdueSearch
+from rmb_peer.queues.unread import UnreadResponses
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.group_members import GroupMembers
 from rmb_peer.registry.site_names import SiteNames
@@ -93,10 +95,12 @@ class MessagePath:
         self.inbound = Inbound(
             endpoint, queues, pending, writer, tasks, journal, known, letters, names, streams=streams
         )
-        if not config.keep_overdue:
-            overdue = OverdueSearch(queues.store, queues.service_lists.removed, journal)
-            self.inbound.on_queued = overdue.expect
-            tasks.create_task(overdue.run())
+        self.waiting = WaitingRequests(queues.store, queues.service_lists, journal, keep_overdue=config.keep_overdue)
+        self.inbound.on_queued, outbound.on_response = self.waiting.queued, self.waiting.responded
+        self.unread = UnreadResponses(queues.store, config.unread_age)
+        self.causes = TimeoutCauses(queues.store, endpoint, names.peek_name)
+        tasks.create_task(self.waiting.run())
+        tasks.create_task(self.unread.run())
         self.connections = Switch(endpoint)
         self.inbound.takes_frame = self.connections.takes
         self.cancel_command = CancelCommand(
@@ -110,6 +114,7 @@ class MessagePath:
             end_durable=durable.cancelled,
             earlier_durable=durable.receiver.wait_for_earlier_batches,
         )
+        self.cancel_command.on_removed = self.waiting.unanswered.removed
         endpoint.on_request(CANCEL_COMMAND, self.cancel_command.answer)
         self.inbound.is_cancelled = self.cancel_command.drops  # each of the two needs the other
         departed = DepartedSites(

@@ -9,7 +9,7 @@ A message that cannot be sent becomes a dead letter, and its caller gets an erro
 import asyncio
 import logging
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from rmb_peer.endpoint.endpoint import Endpoint
@@ -136,6 +136,7 @@ class Outbound:
         )
         self.streams = streams
         self.durable = durable
+        self.on_response: Callable[[OutgoingResponse], None] = lambda _: None
         self.last_handled = "0-0"
         """The id of the last outbox entry that was read and, if it is a request, recorded."""
         self._in_flight = 0
@@ -318,6 +319,7 @@ class Outbound:
 
     def _read_response(self, taken: TakenItem, large: LargeDat | None, again: bool) -> Outgoing | None:
         response = without_large(parse_response, taken, large)
+        self.on_response(response)
         if response.error is not None:
             large = None  # an error has no payload
         if not again and self.durable is not None and self.durable.add_response(taken, response, large):

@@ -149,10 +149,16 @@ class Peers:
             if isinstance(error, ErrorAnswer) and not error.from_relay:
                 denied, detail = error.code == NotAllowed.code, f"error {error.code}: {error}"
                 return Peer(twin, None, "online", _since_ms(began_s), denied=denied, detail=detail)
-            if isinstance(error, ErrorAnswer | RefusedByRelay) and OFFLINE in str(error):
+            if is_offline(error):
                 return Peer(twin, None, "offline")
             return Peer(twin, None, "unknown", detail=str(error))
         return Peer(twin, None, "online", _since_ms(began_s), _version(response.payload))
+
+
+def is_offline(error: RmbError) -> bool:
+    """Return whether a relay has rejected a `fail-fast` request because its destination is not connected."""
+    is_of_relay = error.from_relay if isinstance(error, ErrorAnswer) else isinstance(error, RefusedByRelay)
+    return is_of_relay and OFFLINE in str(error)
 
 
 def _since_ms(began_s: float) -> float:

@@ -310,8 +310,9 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
         Setting(
             "keep_overdue",
             _SWITCH,
-            "keep expired requests (default: a service's list is deleted when its newest request expires)",
+            "keep expired requests (default: they are removed from the services' lists)",
         ),
+        Setting("unread_age", _DURATION, "delete a reply list that has not changed for this long (default 0: never)"),
         Setting(
             "durable_bytes_max",
             _SIZE,

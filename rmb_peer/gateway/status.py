@@ -27,6 +27,7 @@ from rmb_peer.gateway.durable_metrics import backlog_metrics
 from rmb_peer.gateway.outbound import Outbound
 from rmb_peer.gateway.own_name import OwnName
 from rmb_peer.gateway.probe import Prober
+from rmb_peer.gateway.waiting_requests import WaitingRequests
 from rmb_peer.gossip.topics import Topics
 from rmb_peer.monitoring import prometheus
 from rmb_peer.order.lists import OrderedLists
@@ -34,6 +35,7 @@ from rmb_peer.protocol import errors
 from rmb_peer.queues.base import LocalQueues
 from rmb_peer.queues.dead_totals import DeadTotals, read_totals
 from rmb_peer.queues.journal import CODES, Journal
+from rmb_peer.queues.unread import UnreadResponses
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.http_response import CLOCK_S_MAX
 from rmb_peer.runtime.logs import event, get_logger
@@ -80,6 +82,8 @@ class GatewayComponents:
     ordered: OrderedLists | None = None
     connections: Switch | None = None
     listener: Listener | None = None
+    waiting: WaitingRequests | None = None
+    unread: UnreadResponses | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -309,6 +313,8 @@ class StatusCollector:
             arrivals = self.parts.endpoint.counts
             fields["refused"] = {name: arrivals[error.__name__] for name, error in REFUSALS.items()}
             fields["refused"] |= {name: arrivals[name] for name in (EXCLUDED, NOT_SHARED) if arrivals[name]}
+            fields["unserved"] = list(self.parts.waiting.unserved()) if self.parts.waiting else []
+            fields["unread"] = self.parts.unread.status() if self.parts.unread else None
             fields["in_flight"] = self.parts.outbound.in_flight
             fields["waiting_for_relay"] = pool.pending
             fields["waiting_for_receivers"] = pool.deferred.counts()
@@ -376,6 +382,10 @@ class StatusCollector:
         lines += family("rmb_gateway_waiting_for_receivers", "gauge", "Outgoing messages that a relay deferred.", slow)
         lines += self.ordered.metrics() if self.ordered else []
         lines += backlog_metrics(self._backlogs, live["at_s"])
+        if unread := live.get("unread"):
+            lines += family("rmb_gateway_unread_responses", "gauge", "Unread responses.", [({}, unread["responses"])])
+            deleted: list[prometheus.Sample] = [({}, unread["deleted"])]
+            lines += family("rmb_gateway_unread_deleted_total", "counter", "Responses deleted unread.", deleted)
         lines += dead_letter_metrics(self._dead_letters)
         lines += self.streams.metrics() if self.streams else []
         if self.parts is not None:

@@ -105,6 +105,9 @@ def gateway_problems(live: Mapping[str, Any], store_problem: str | None) -> Iter
         yield Problem(
             "store data", text, "the gateway's log says when; messages of that time may be lost or duplicated"
         )
+    for command in live.get("unserved") or ():
+        text = f"Requests for {command!r} keep ending before a worker takes them"
+        yield Problem("service", text, "start the service, or give it more workers")
     yield from _dead_letter_problems(live.get("dead_letters") or {})
     relays = _objects(live.get("relays"))
     is_cut_off = not any(relay.get("connected") for relay in relays)

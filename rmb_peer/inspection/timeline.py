@@ -16,7 +16,7 @@ from rmb_peer.queues.journal_chunks import Event
 
 Verdict = Literal["answered", "delivered", "failed", "under way", "unknown"]
 
-_FAILED = {"answered-error", "expired", "unshared", "not-sent", "cancelled", "overdue"}
+_FAILED = {"answered-error", "expired", "unshared", "not-sent", "cancelled", "overdue", "no-worker"}
 _BAD = {"refused", "not-queued", "service-failed", *_FAILED}
 _GOOD = {"answered", "delivered", "finished"}
 _ENDINGS = {"answered", "finished", *_FAILED}

@@ -30,6 +30,9 @@ The Rust gateway and relay send each envelope as one WebSocket frame and accept 
 MESSAGE_BYTES_MIN = 128
 """Lowest usable message size limit: the size of a signed request with an empty payload."""
 
+NEED_WORKER = "need-worker"
+"""The tag that asks the receiving gateway for an error if no worker is there to take the request."""
+
 FAIL_FAST = "fail-fast"
 """Tag that makes relays reject a message immediately if the destination is offline (spec rmb 6.6)."""
 
@@ -194,6 +197,7 @@ __all__ = [
     "FAIL_FAST",
     "MESSAGE_BYTES_MAX",
     "MESSAGE_BYTES_MIN",
+    "NEED_WORKER",
     "Envelope",
     "destination_of",
     "error_reply",

@@ -33,6 +33,7 @@ CODES = {
     "queued": "pushed to the service's list",
     "repeated": "dropped as a duplicate",
     "overdue": "removed from the service's list, because it expired there",
+    "no-worker": "removed from the service's list, because no worker was there",
     "service-failed": "a worker left it unfinished",
     "streaming": "its response is being streamed",
     "reply-taken": "the service's response was dequeued",

@@ -9,40 +9,50 @@ import math
 import time
 from collections.abc import Callable
 
+import orjson
+
 from rmb_peer.queues import keys
-from rmb_peer.queues.cancel_search import ListSearch, search_script, twin_of
-from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.cancel_search import ListSearch, search_script
 from rmb_peer.queues.retrying_store import RetryingStore
+
+NO_WORKER = 404
+"""The error code for a request with the tag `need-worker` that no worker is there to take."""
 
 LIST_SPARE_S = 1
 """Seconds for which a list outlives its last request, so that the search finds and counts that request."""
 
 
-class OverdueSearch(ListSearch[None]):
-    """The remover of expired requests."""
+class OverdueSearch(ListSearch[bytes]):
+    """The remover of requests that must wait no longer. Each step gets the error for `need-worker`, or no bytes."""
 
     def __init__(
         self,
         store: RetryingStore,
-        refund: Callable[[str, int, int], None],
-        journal: Journal,
+        on_removed: Callable[[str, str, str, str, int], None],
+        on_needed: Callable[[str], None],
         wall_clock: Callable[[], float] = time.time,
+        *,
+        keep_overdue: bool = False,
     ) -> None:
-        """`refund` gets the list, sender and size of each removed request."""
+        """`on_removed` gets the cause, command, source, uid and size of each removed request.
+
+        `on_needed` gets the command of each request with `need-worker` that stays.
+        """
         super().__init__(store)
-        self._refund, self._journal, self._wall_clock = refund, journal, wall_clock
+        self._on_removed, self._on_needed, self._wall_clock = on_removed, on_needed, wall_clock
+        self._keep_overdue = keep_overdue
         self._script = search_script("overdue_search.lua", keys.EARLIER)
         self._due_s: dict[str, int] = {}
 
     def expect(self, command: str, ends_s: int) -> None:
         """Note that a request for `command`, which is in Redis by now, expires at this Unix time."""
-        if ends_s < self._due_s.get(command, math.inf):
+        if ends_s < self._due_s.get(command, math.inf) and not self._keep_overdue:
             self._due_s[command] = ends_s
 
     async def run(self) -> None:
         """Search what an earlier run has left, then remove requests as they expire, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self.remove_everywhere(None))
+            tasks.create_task(self.remove_everywhere(b""))
             while True:
                 await asyncio.sleep(1.01 - self._wall_clock() % 1)  # requests expire at whole seconds
                 await self.sweep()
@@ -52,16 +62,23 @@ class OverdueSearch(ListSearch[None]):
         now_s = self._wall_clock()
         for command in [command for command, due_s in self._due_s.items() if due_s <= now_s]:
             del self._due_s[command]
-            await self.remove(command, None, lambda: True)
+            await self.remove(command, b"", lambda: True)
 
-    async def _step(self, at: int, place: tuple[str, ...], found: None) -> int:
-        at, *rows = await self._store.run(self._script, (at, *place, int(self._wall_clock())))
+    async def fail_without_worker(self, command: str) -> None:
+        """Replace the waiting requests for `command` that have the tag `need-worker` by errors to their callers."""
+        text = f"no worker for '{command}': check the command, or start its service; the request was not run"
+        error = orjson.dumps({"code": NO_WORKER, "message": text})
+        await self._search(("list", keys.command_list(command)), error, lambda: True)
+
+    async def _step(self, at: int, place: tuple[str, ...], found: bytes) -> int:
+        now_s = 0 if self._keep_overdue else int(self._wall_clock())
+        at, *rows = await self._store.run(self._script, (at, *place, now_s, found))
         for *texts, number in rows:
             what, command, *request = (text.decode(errors="replace") for text in texts)
             if what == "due":
                 self.expect(command, number)
+            elif what == "needs":
+                self._on_needed(command)
             else:
-                source, uid = request
-                self._refund(place[1], twin_of(source), number)
-                self._journal.note(uid, what, source=source, list=place[1])
+                self._on_removed(what, command, request[0], request[1], number)
         return at

@@ -6,7 +6,7 @@
 import asyncio
 import math
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -81,6 +81,7 @@ class ServiceLists:
         self._store = store
         self._quotas = SenderQuotas(limits)
         self.share: ShareOf = share_of
+        self.on_pushed: Callable[[Delivery], None] = lambda _: None
         self._measured_s = -math.inf
         self._follows_redis = limits.follows_redis
         self._charged: Lru[tuple[str, int], int] = Lru(keys.LIST_ENTRIES_MAX)
@@ -192,6 +193,7 @@ class ServiceLists:
         `length` is the list's new length, or 0 if the push failed, which refunds the sender's quota.
         """
         if length:
+            self.on_pushed(request)
             self._quotas.pushed(request.list_name, length)
         else:
             self._quotas.not_pushed(
@@ -201,6 +203,10 @@ class ServiceLists:
     def removed(self, name: str, twin: int, size_bytes: int) -> None:
         """Update the quotas after a cancelled request of `twin` was removed from the list `name`."""
         self._quotas.removed(name, self.share(twin), self._charged.get((name, size_bytes)) or size_bytes)
+
+    async def lengths(self, names: Iterable[str]) -> list[int]:
+        """Return the lengths of lists; 0 for a key of another type."""
+        return await self._query_integers([("LLEN", name) for name in names])
 
     async def find_earlier(self) -> None:
         """Scan Redis for requests that were queued for services before this gateway started, and count them against the

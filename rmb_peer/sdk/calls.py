@@ -5,6 +5,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from rmb_peer.protocol.envelope import NEED_WORKER
 from rmb_peer.protocol.errors import CommandRefused
 from rmb_peer.protocol.groups import is_marked_group
 from rmb_peer.protocol.names import check_command
@@ -99,6 +100,7 @@ class Call:
         sign: bool = False,
         compress: bool = False,
         unordered: bool = False,
+        need_worker: bool = False,
     ) -> None:
         """Create and validate the request.
 
@@ -112,6 +114,7 @@ class Call:
             sign: attach a signature that third parties can verify (docs/operations/key-management.md).
             compress: compress the request and its response if both sides support it; see SECURITY.md for the risk.
             unordered: let later messages overtake the request and its response while they are being transferred.
+            need_worker: add the tag "need-worker": fail with error 404 within 2 s if the command has no worker.
 
         Raises:
             ValueError: an argument is invalid.
@@ -133,7 +136,7 @@ class Call:
         self.twins = twins
         self.command = command
         self.payload = encode(payload)
-        self.tag = tag
+        self.tag = ",".join(filter(None, (tag, NEED_WORKER))) if need_worker else tag
         self.sign = sign
         self.compress = compress
         self.unordered = unordered

@@ -5,15 +5,19 @@ The journal is written with a delay and may be turned off, so a timeout may rema
 
 import asyncio
 import contextlib
+import difflib
 import math
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from typing import Any
 
+from rmb_peer.protocol.discovery import CommandList
 from rmb_peer.protocol.site_names import is_site_label
 from rmb_peer.queues import keys
 from rmb_peer.queues.journal import NAMED_MAX
 from rmb_peer.queues.journal_chunks import Event, events_about
 from rmb_peer.sdk.errors import NoAnswer
+from rmb_peer.store.address import Command
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.library import AWAY
 
@@ -25,6 +29,9 @@ REQUESTS_MAX = 100
 
 READS_PER_S_MAX = 10
 """Maximum number of journal searches per second and client, so that mass timeouts do not add to an overload."""
+
+SITES_MAX = 10
+"""Maximum number of silent sites that are asked."""
 
 PAGE = 8
 """Number of batches of journal events that are read with one Redis command."""
@@ -55,7 +62,40 @@ def explain(error: NoAnswer, events: Sequence[Event], site: str) -> None:
             error.explanation = _SENTENCES[event.code].format(time=clock, site=site)
 
 
-def _has_left(events: Sequence[Event]) -> bool:
+def service_state(listed: CommandList, command: str) -> str | None:
+    """Describe the service for `command` as far as a site's list of commands shows it. No I/O."""
+    workers = {offered.command: offered.workers for offered in listed.commands}
+    if command in workers:
+        count = workers[command]
+        if count is None:
+            return None
+        return f"`{command}` has {count} running worker(s) there" if count else f"no service is running `{command}`"
+    if listed.truncated:
+        return None
+    # A service that only pops its list is invisible, so absence does not prove that none runs.
+    similar = "".join(f" (did you mean `{name}`?)" for name in difflib.get_close_matches(command, workers, 1, 0.8))
+    return f"no service there has announced `{command}`{similar}"
+
+
+def add_finding(error: NoAnswer, listed: CommandList | None, command: str) -> None:
+    """Append to an explanation what the site's list of commands shows now; `None` means that it is offline. No I/O."""
+    finding: str | None = "a relay reports that the site is offline now"
+    if listed is not None:
+        finding = service_state(listed, command) if error.last_seen == AT_PEER else "the site is online now"
+    if finding is not None:
+        error.explanation = f"{error.explanation}; {finding}"
+
+
+async def journal_pages(call: Callable[[Command], Awaitable[Any]], age_s: float) -> AsyncIterator[list[bytes]]:
+    """Yield the journal's batches of the last `age_s` seconds, oldest first, a few at a time."""
+    seconds, _ = await call(("TIME",))
+    start = str(int((int(seconds) - age_s - 1) * 1000))
+    while rows := await call(("XRANGE", keys.JOURNAL, start, "+", "COUNT", PAGE)):
+        yield [chunk for _, (_, chunk, *_) in rows]
+        start = "(" + rows[-1][0].decode()
+
+
+def has_left(events: Sequence[Event]) -> bool:
     """Return whether a request's events show that a relay has confirmed the copies for all its destinations."""
     destinations = events[0].fields.get("dst") if events else None
     confirmed = {event.fields.get("twin") for event in events if event.code in _SENTENCES and event.code != AT_GATEWAY}
@@ -103,16 +143,13 @@ class TimeoutExplainer:
 
         Reading stops when a relay has confirmed every copy of every request, because no later step is reported.
         """
-        seconds, _ = await self._redis.call(("TIME",))
-        start = str(int((int(seconds) - (time.monotonic() - began_s) - 1) * 1000))
         by_uid: dict[str, list[Event]] = {}
-        while rows := await self._redis.call(("XRANGE", keys.JOURNAL, start, "+", "COUNT", PAGE)):
-            for _, (_, chunk, *_) in rows:
+        async for chunks in journal_pages(self._redis.call, time.monotonic() - began_s):
+            for chunk in chunks:
                 if len(by_uid) < len(events):
                     taken = (event for event in events_about(chunk, list(events)) if event.code == AT_GATEWAY)
                     by_uid |= {event.uid: events.get(str(event.fields.get("ref")), []) for event in taken}
                 for event in events_about(chunk, list(by_uid)):
                     by_uid.get(event.uid, []).append(event)
-            if all(map(_has_left, events.values())):
+            if all(map(has_left, events.values())):
                 return
-            start = "(" + rows[-1][0].decode()

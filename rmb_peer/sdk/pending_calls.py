@@ -99,6 +99,7 @@ class Caller(ABC):
         tag: str | None = None,
         compress: bool = False,
         unordered: bool = False,
+        need_worker: bool = False,
     ) -> Answer:
         """Send a request to one twin and return its response.
 
@@ -107,14 +108,14 @@ class Caller(ABC):
             command: the command name, such as "zos.system.version".
             payload: bytes, a `Payload`, or a JSON-serialisable value.
             timeout_s: the call's timeout, which is also the request's lifetime.
-            tag, compress, unordered: see `Call`.
+            tag, compress, unordered, need_worker: see `Call`.
 
         Raises:
             CallError: the call failed; the subclass gives the cause.
             StoreUnavailable: Redis is unavailable.
             ValueError: an argument is invalid.
         """
-        call = Call(twin, command, payload, tag=tag, compress=compress, unordered=unordered)
+        call = Call(twin, command, payload, tag=tag, compress=compress, unordered=unordered, need_worker=need_worker)
         (outcome,) = await self.call_many([call], timeout_s=timeout_s)
         if isinstance(outcome, CallError):
             raise outcome

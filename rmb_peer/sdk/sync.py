@@ -80,11 +80,19 @@ class SyncClient:
         tag: str | None = None,
         compress: bool = False,
         unordered: bool = False,
+        need_worker: bool = False,
     ) -> Answer:
         """Send a request to one twin and block until it responds. Arguments and errors are as in `Client.call`."""
         return self._wait(
             lambda _: self._client.call(
-                twin, command, payload, timeout_s=timeout_s, tag=tag, compress=compress, unordered=unordered
+                twin,
+                command,
+                payload,
+                timeout_s=timeout_s,
+                tag=tag,
+                compress=compress,
+                unordered=unordered,
+                need_worker=need_worker,
             ),
             timeout_s,
         )

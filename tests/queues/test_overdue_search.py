@@ -1,16 +1,21 @@
-"""The removal of expired requests from the services' lists, on a real Redis and with a clock that the test sets."""
+"""Expired requests, missing workers and unread responses, on a real Redis and with a clock that the test sets."""
 
+import hashlib
 from types import SimpleNamespace
 
 import pytest
 
 from rmb_peer.durable.keys import OWED_PREFIX
+from rmb_peer.gateway.waiting_requests import OVERRUN_S, WaitingRequests
 from rmb_peer.protocol.address import Address
 from rmb_peer.queues import keys
+from rmb_peer.queues.base import Delivery
 from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.messages import incoming_request
-from rmb_peer.queues.overdue_search import OverdueSearch
+from rmb_peer.queues.messages import OutgoingResponse, incoming_request, incoming_response, parse_response
+from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.queues.service_lists import ServiceLists
+from rmb_peer.queues.unread import UnreadResponses
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.library import open_redis
@@ -24,10 +29,18 @@ async def site(store_of_worker):
     await site.redis.flushall()
     client = StoreClient(StoreAddress.of(site.redis))
     site.store = RetryingStore(client)
-    site.search = OverdueSearch(site.store, lambda *one: site.refunds.append(one), site.journal, lambda: site.now_s)
+    site.lists = ServiceLists(client, WaitingLimits())
+    site.lists.removed = lambda *one: site.refunds.append(one)
+    await restart(site)
     yield site
     await client.close()
     await site.redis.aclose()
+
+
+async def restart(site, **settings):
+    site.waiting = WaitingRequests(site.store, site.lists, site.journal, wall_clock=lambda: site.now_s, **settings)
+    site.search = site.waiting.search
+    await site.waiting.load()
 
 
 def entry(uid, life_s, **fields):
@@ -44,7 +57,7 @@ async def left_at(site, now_s):
 async def test_each_request_of_an_earlier_run_is_removed_at_its_time_and_counted(site):
     entries = [entry(f"{n:03}", (60, 5, 30)[n % 3]) for n in range(300)]
     await site.redis.lpush(LIST, *entries)
-    await site.search.remove_everywhere(None)
+    await site.search.remove_everywhere(b"")
     assert await left_at(site, 1004) == entries
     assert await left_at(site, 1005) == [one for n, one in enumerate(entries) if n % 3 != 1]
     assert site.refunds == [(LIST, 7, len(entries[1]))] * 100
@@ -54,7 +67,7 @@ async def test_each_request_of_an_earlier_run_is_removed_at_its_time_and_counted
 
 async def test_a_sender_whose_clock_is_ahead_gets_no_more_time(site):
     await site.redis.lpush(LIST, entry("a", 5, timestamp_s=1500, received_s=1000))
-    await site.search.remove_everywhere(None)
+    await site.search.remove_everywhere(b"")
     assert await left_at(site, 1004)
     assert not await left_at(site, 1005)
 
@@ -62,7 +75,7 @@ async def test_a_sender_whose_clock_is_ahead_gets_no_more_time(site):
 async def test_a_leased_request_is_removed_only_if_it_has_returned(site):
     await site.redis.sadd(keys.LEASES, LEASE)
     await site.redis.lpush(LEASE, running := entry("running", 1), entry("returns", 5))
-    await site.search.remove_everywhere(None)
+    await site.search.remove_everywhere(b"")
     await site.redis.lmove(LEASE, LIST)
     assert not await left_at(site, 1005)
     assert await site.redis.lrange(LEASE, 0, -1) == [running]
@@ -81,3 +94,98 @@ async def test_other_entries_stay(site):
     await site.redis.lpush(LIST, entry("plain", 5), *kept)
     site.search.expect("work", 1005)
     assert await left_at(site, 2000) == kept
+
+
+async def arrive(site, uid, life_s=9000, command="work", tags="a,need-worker"):
+    value = entry(uid, life_s, command=command, tags=tags)
+    length = await site.redis.lpush(name := keys.command_list(command), value)
+    site.lists.pushed(Delivery(name, value, (), life_s, sender=7), length)
+    await site.search.remove_everywhere(b"")
+    await site.waiting.check()
+    return value
+
+
+async def failed_after(site, seconds):
+    site.now_s += seconds
+    await site.waiting.tidy()
+    await site.waiting.check()
+    return [parse_response(raw).uid for raw in await site.redis.lrange(keys.LOCAL_REPLIES, 0, -1)]
+
+
+def respond(site, uid, **fields):
+    site.waiting.responded(OutgoingResponse(uid, b"", Address(7), None, 0, None, **fields))
+
+
+@pytest.mark.parametrize("keep_overdue", [False, True])
+async def test_only_a_request_that_asks_for_it_and_never_ran_fails_without_a_worker(site, keep_overdue):
+    await restart(site, keep_overdue=keep_overdue)
+    kept = [await arrive(site, "patient", tags="need-workers"), await arrive(site, "retried")]
+    await site.redis.set(keys.TRIES_PREFIX + hashlib.sha1(kept[1]).hexdigest(), 1)
+    await arrive(site, "a")
+    assert await failed_after(site, 0.5) == []
+    assert await failed_after(site, 0.5) == ["a"]
+    assert await left_at(site, 1001) == kept
+    await site.search.remove_everywhere(b"")
+    assert await left_at(site, 10_000) == kept * keep_overdue
+
+
+@pytest.mark.parametrize("command", ["work", "its-other-command"])
+async def test_a_plain_worker_is_present_until_it_has_responded(site, command):
+    await site.redis.sadd(keys.COMMANDS, "work")
+    await arrive(site, "long", 5, command)
+    await site.redis.rpop(keys.command_list(command))
+    await arrive(site, "a")
+    await arrive(site, "typo", command="wrok")
+    respond(site, "long", more=True)
+    assert await failed_after(site, 100) == ["typo"]
+    site.now_s += 1
+    respond(site, "long")
+    assert await failed_after(site, 0.5) == ["typo"]
+    assert await failed_after(site, 1) == ["a", "typo"]
+    await site.waiting.tidy()
+    assert not await site.redis.exists(keys.BUSY)
+
+
+async def test_a_busy_worker_is_remembered_after_a_restart_but_not_for_ever(site):
+    await arrive(site, "long", 5)
+    await site.redis.rpop(LIST)
+    await restart(site)
+    await arrive(site, "a")
+    assert await failed_after(site, 100) == []
+    assert await failed_after(site, OVERRUN_S) == ["a"]
+
+
+async def test_a_worker_with_a_lease_is_present_while_it_has_a_heartbeat(site):
+    await site.redis.sadd(keys.LEASES, LEASE)
+    await site.redis.set(keys.ALIVE_PREFIX + "w", 1)
+    await arrive(site, "a")
+    assert await failed_after(site, 1) == []
+    await site.redis.delete(keys.ALIVE_PREFIX + "w")
+    assert await failed_after(site, 1) == ["a"]
+
+
+async def test_a_command_is_reported_while_its_requests_keep_expiring(site):
+    for life_s in (5, 20, 35):
+        assert not list(site.waiting.unserved())
+        await arrive(site, "a", life_s, tags=None)
+        await left_at(site, 1000 + life_s)
+    assert list(site.waiting.unserved()) == ["work"]
+    site.now_s += 30
+    assert not list(site.waiting.unserved())
+
+
+@pytest.mark.parametrize("age_s", [0, 60])
+async def test_unread_responses_are_reported_and_deleted_only_on_request(site, age_s):
+    def response(reference):
+        return incoming_response(reference=reference, payload=b"x", source="7", schema=None, timestamp_s=1, error=None)
+
+    unread = UnreadResponses(site.store, age_s, lambda: site.now_s)
+    await site.redis.lpush("abandoned", response(None), response("a"))
+    await site.redis.lpush("of-a-program", "x")
+    await site.redis.lpush(LIST, entry("a", 5))
+    for site.now_s, lists in ((1000, 0), (1030, 2), (1060, 1 if age_s else 2)):
+        await site.redis.lpush("growing", response(str(site.now_s)))
+        await unread.scan()
+        assert unread.status()["lists"] == lists
+    assert (unread.status()["deleted"], await site.redis.llen("abandoned")) == ((2, 0) if age_s else (0, 2))
+    assert await site.redis.exists("growing", "of-a-program", LIST) == 3
