@@ -106,6 +106,7 @@ async def test_a_second_gateway_on_one_redis_is_refused(net: Network) -> None:
     assert "another gateway uses this Redis database" in str(second.events[-1])
     await a.push(a.twin, cmd="rmb.version")
     assert (await a.pop())["err"] is None
+    await until(lambda: a.redis.xlen(keys.OUTBOX), equals=0)  # another key gets only an idle database
     await a.gateway.kill()
     await second.start()
     await second.connected()
