@@ -31,7 +31,7 @@ class Admission:
     """Checks of each incoming bridge request: its size, the access rules, and the sender's quota of open requests.
 
     Attributes:
-        closed: what earlier rules have closed. The caller updates and stores it.
+        closed: what earlier rules have closed. The caller stores it.
         counts: rejected requests, by reason.
         on_regrouped: called with the twins that have joined or left a network's group.
         guest_problems: returns a text and advice for each recently rejected request of a partner's site (a guest).
@@ -78,6 +78,19 @@ class Admission:
             return f'to let it read a stream or bucket, add "{name}" to its `readers`'
 
         gate.guests.permits, gate.guests.advise, self.guest_problems = permits, advise, gate.guests.problems
+
+    @contextmanager
+    def reloading(self) -> Iterator[None]:
+        """Apply the settings that the block installs, also to the requests that are waiting for data."""
+
+        def rights(peer: int) -> set[str]:
+            return {one for one in (MESSAGES, OBJECTS) if self._permits(peer, one)} | self._settings().readable_by(peer)
+
+        before = {peer: rights(peer) for peer in set(self._reading.values())}
+        yield
+        self.closed.update(self._settings().rules)
+        self.regroup({peer for peer, had in before.items() if had - rights(peer)})
+        self.recheck_guests()
 
     def recheck_guests(self) -> None:
         """Make the guests whose requests are waiting for data repeat them, because the settings have changed."""

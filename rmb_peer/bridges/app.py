@@ -129,11 +129,10 @@ class Bridge:
         check_settings(settings, self.author)
         if settings.without_entries() != self.settings.without_entries():
             event(_LOG, logging.WARNING, "only entries, rules and logins are reloaded: restart for the other changes")
-        self.settings, self.reload_failure = self.settings.with_entries_of(settings), ""
-        self._groups.use(settings.rules.groups)
+        with self._admission.reloading():
+            self.settings, self.reload_failure = self.settings.with_entries_of(settings), ""
+            self._groups.use(settings.rules.groups)
         self._rules_digest = rules_digest(self.settings.canonical_access())
-        self._admission.closed.update(settings.rules)
-        self._admission.recheck_guests()
         self._changed.set()
 
     async def run(self) -> None:

@@ -175,15 +175,23 @@ class BridgeSettings:
             return False
         return self.rules.permits(twin, command)
 
-    def canonical_access(self) -> list[object]:
-        """Return the access rules and the readers of each entry, as JSON values that do not depend on their order."""
+    def _offers(self) -> list[tuple[str, Readers]]:
         offers = [(f"stream {one.stream} {one.subject}", one.readers) for one in self.publish]
         offers += [(f"copy {one.source} {one.subject}", one.readers) for one in self.subscribe]
         if self.buckets is not None:
             for one in self.buckets.publish:
                 offers.append((f"bucket {one.bucket} {one.prefix!r} {sorted(set(one.exclude))}", one.readers))
             offers += [(f"mirror {one.remote} {one.local}", one.readers) for one in self.buckets.subscribe]
-        readers = sorted(f"{what}: {who and listed(who)}" for what, who in offers if who is None or who)
+        return offers
+
+    def readable_by(self, twin: int) -> set[str]:
+        """Return a label for each entry that has a twin among its readers."""
+        is_guest = self.rules.live.is_guest(twin)
+        return {what for what, who in self._offers() if includes(who, twin, is_guest=is_guest)}
+
+    def canonical_access(self) -> list[object]:
+        """Return the access rules and the readers of each entry, as JSON values that do not depend on their order."""
+        readers = sorted(f"{what}: {who and listed(who)}" for what, who in self._offers() if who is None or who)
         return [readers, *(rules and rules.canonical() for rules in (self.rules.allow, self.rules.deny))]
 
     def may_know(self, twin: int) -> bool:

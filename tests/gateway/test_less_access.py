@@ -10,6 +10,7 @@ from rmb_peer.bridges.admission import Admission
 from rmb_peer.bridges.positions import FilePositions
 from rmb_peer.commands.bridge_file import BridgeFile
 from rmb_peer.commands.diagnostics.access import examine_rules
+from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.outsiders import Outsiders
@@ -158,8 +159,10 @@ async def test_a_bridge_stays_closed_across_a_reload_and_a_restart(tmp_path, oth
     assert Admission(lambda: settings).excludes(8)
     settings = read("7,*@acme")
     admission = await started()
-    settings = read("*@acme")
-    admission.closed.update(settings.rules)
+    with admission.unless_regrouped(7), admission.reloading():
+        settings = read("7,9,*@acme")
+    with pytest.raises(ErrorAnswer, match="have changed"), admission.unless_regrouped(7), admission.reloading():
+        settings = read("*@acme")  # while a read waits for data
     for one in (admission, await started()):
         assert one.excludes(7) and one.closed.problems()
         with pytest.raises(NotAllowed):
