@@ -45,7 +45,7 @@ def build_parser() -> argparse.ArgumentParser:
         "remove", help="remove a relay for good", description="Remove a relay for good.", allow_abbrev=False
     )
     remove.add_argument(
-        "name", metavar="NAME", type=flag_type(_read_relay), help="its name or id in `rmb-relay relays`"
+        "name", metavar="NAME", type=flag_type(_read_relay), help="its name, or its id in `rmb-relay relays`"
     )
     add_network_flags(remove)
     for action in remove._actions:  # or a default would replace a flag that was given before `remove`
