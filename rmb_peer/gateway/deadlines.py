@@ -26,7 +26,7 @@ from rmb_peer.queues.base import (
     PendingRequest,
     RequestEnding,
 )
-from rmb_peer.queues.destinations import addressed
+from rmb_peer.queues.destinations import addressed, is_extended
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.messages import local_error
 from rmb_peer.registry.guests import KnownGuests, no_response
@@ -118,7 +118,7 @@ class Deadlines:
         errors: list[Delivery] = []
         letters: list[DeadLetter] = []
         finished: list[str] = []
-        silent: list[tuple[PendingRequest, int]] = []
+        silent: dict[int, tuple[PendingRequest, int]] = {}
         for request in overdue:
             if isinstance(request.waiting, DamagedRecord):
                 letters.append(self._damaged(request, request.waiting))
@@ -126,13 +126,13 @@ class Deadlines:
                 finished.append(request.uid)
             else:
                 for twin in request.silent[: ERRORS_MAX - len(errors)]:
+                    if is_extended(request.waiting):
+                        silent[len(errors)] = request.waiting, twin
                     errors.append(self._error(request, twin))
-                    silent.append((request.waiting, twin))
         if silent and self._explain is not None:
-            errors = [
-                error._replace(value=orjson.dumps(orjson.loads(error.value) | {"explanation": text}))
-                for error, text in zip(errors, await self._explain(silent), strict=True)
-            ]
+            for index, text in zip(silent, await self._explain(list(silent.values())), strict=True):
+                fields = orjson.loads(errors[index].value) | {"explanation": text}
+                errors[index] = errors[index]._replace(value=orjson.dumps(fields))
         outcomes = await self._queues.conclude(errors, letters, ())
         for error, outcome in zip(errors, outcomes, strict=True):
             if outcome is not DeliveryResult.REPEATED and error.ending is not None:

@@ -19,6 +19,7 @@ from rmb_peer.protocol.errors import OtherError, RmbError
 from rmb_peer.protocol.groups import Groups
 from rmb_peer.protocol.ids import request_uid
 from rmb_peer.queues.base import UNRESOLVED, LocalQueues, PendingRequest
+from rmb_peer.queues.destinations import BESIDE_NAMES
 from rmb_peer.queues.journal import Journal
 from rmb_peer.registry.group_members import MEMBERS_MAX, GroupMembers
 from rmb_peer.registry.live_groups import LiveGroups
@@ -107,7 +108,10 @@ class NameRouting:
         if request is None or not request.names:
             return (plan,)
         named = [self._part(plan, index, name) for index, name in enumerate(request.names, len(request.destinations))]
-        return [replace(plan, is_part=True), *named] if request.destinations else named
+        if not request.destinations:
+            return named
+        assert plan.waiting is not None
+        return [replace(plan, waiting=plan.waiting._replace(written=BESIDE_NAMES), is_part=True), *named]
 
     def _uid(self, plan: Outgoing, index: int) -> str:
         return request_uid(self._uid_key, f"{plan.taken.entry}/{index}") if index else plan.uid

@@ -303,11 +303,11 @@ class Outbound:
                 self._writer.acknowledge((taken.entry,))  # its deadline reports the open destinations
             elif isinstance(error, RequestExpired) and taken.found_since_s is not None:
                 # An earlier run may have reported some destinations; the same deduplication keys prevent duplicates.
-                for index, site in enumerate(request.sites):
+                for index, site in enumerate(request.labels):
                     self._report_error(request.reply_to, request.reference, error, f"told:{taken.entry}:{index}", site)
                 self._reject(taken, error, None, None)
             else:
-                self._reject(taken, error, request.reply_to, request.reference, request.sites)
+                self._reject(taken, error, request.reply_to, request.reference, request.labels)
             return None
         ttl_s, twins = base.expiration, request.destinations
         deadline_s = base.timestamp + ttl_s + GRACE_S

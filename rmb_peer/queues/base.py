@@ -54,7 +54,7 @@ class PendingRequest(NamedTuple):
         wants_json: whether responses get the field `json`, because the request had it.
         command: the command that was called; empty in the records of other implementations and older releases.
         stream: whether the caller accepts a response in parts.
-        written: the site name or group in `dst`; empty for twin ids.
+        written: the site name or group in `dst`; for twin ids, empty or `destinations.BESIDE_NAMES`.
         member, expected: for a group, the member that this record is about, and the number of members.
     """
 

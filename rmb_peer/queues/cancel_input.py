@@ -49,5 +49,5 @@ async def remove_unsent(
 
 async def _remove(store: RetryingStore, name: str, raw: bytes, request: OutgoingRequest) -> bool:
     error = local_error(request.reference, CANCELLED, CANCELLED_TEXT)
-    errors = [with_destination(error, site) for site in request.sites]
+    errors = [with_destination(error, site) for site in request.labels]
     return bool(await store.run(_SCRIPT, (name, "remove", raw, request.reply_to, *errors), len(raw) >= LARGE_BYTES))

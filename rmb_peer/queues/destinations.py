@@ -5,6 +5,14 @@ import orjson
 from rmb_peer.protocol.groups import MARK
 from rmb_peer.queues.base import PendingRequest
 
+BESIDE_NAMES = "#"
+"""`PendingRequest.written` for the twin ids of a request that also has site names."""
+
+
+def is_extended(request: PendingRequest) -> bool:
+    """Return whether outcomes get `dst` and `explanation`: not if `rmb-rs` accepts the request too."""
+    return request.wants_json or bool(request.written)
+
 
 def with_destination(entry: bytes, destination: int | str | None, member: str = "", expected: int = 0) -> bytes:
     """Add `dst` to a serialised entry, if it is known. An error for a whole group is its only outcome."""
@@ -18,6 +26,9 @@ def with_destination(entry: bytes, destination: int | str | None, member: str = 
 
 def addressed(entry: bytes, request: PendingRequest, twin: int = 0) -> bytes:
     """Like `with_destination`, for a recorded request. `twin` is needed only if that has several destinations."""
+    if not is_extended(request):
+        return entry
     if len(request.destinations) == 1:
         twin = request.destinations[0]
-    return with_destination(entry, request.written or twin, request.member, request.expected)
+    site = twin if request.written in ("", BESIDE_NAMES) else request.written
+    return with_destination(entry, site, request.member, request.expected)

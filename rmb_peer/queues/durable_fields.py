@@ -52,6 +52,11 @@ def is_key(value: object) -> bool:
         return False
 
 
+def has_durable_fields(fields: dict[str, Any]) -> bool:
+    """Return whether a request sets an option of durable messages, even to an invalid value."""
+    return any(value is not None and value is not False for value in map(fields.get, _FIELDS))
+
+
 def durability_of(fields: dict[str, Any]) -> Durability | None:
     """Return the durability options of a request; `None` if it is not a durable message.
 

@@ -15,7 +15,7 @@ from rmb_peer.protocol.lifetime import LIFETIME_S_DEFAULT
 from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.queues import base64_text, json_fields, keys, lenient_json, plain_json, short_form
-from rmb_peer.queues.durable_fields import Durability, durability_of
+from rmb_peer.queues.durable_fields import Durability, durability_of, has_durable_fields
 from rmb_peer.queues.stream_credit import FIRST_CREDIT
 
 API_VERSION = 1
@@ -35,7 +35,7 @@ class MalformedMessage(BadRequest):
         reply_to: the Redis list on which the program awaits responses (`ret`), if it could be extracted.
         reference: the id that the program gave its request (`ref`), if it could be extracted.
         responds_to: for a service's response, the caller's address and the request's uid, if both could be extracted.
-        sites: the entries of a request's `dst`, if all are valid.
+        sites: the entries of a request's `dst`, if all are valid and its error may name them.
     """
 
     def __init__(
@@ -86,6 +86,11 @@ class OutgoingRequest(NamedTuple):
     def sites(self) -> tuple[int | str, ...]:
         """All entries of `dst`, the twin ids first."""
         return (*self.destinations, *self.names)
+
+    @property
+    def labels(self) -> tuple[int | str, ...]:
+        """For each of `sites`, the `dst` of its error: 0, for none, if `rmb-rs` accepts the request too."""
+        return self.sites if self.wants_json or self.names or self.durability else (0,) * len(self.destinations)
 
     @property
     def group(self) -> str | None:
@@ -142,7 +147,7 @@ def parse_request(raw: bytes) -> OutgoingRequest:
             f"malformed request: {error}",
             reply_to=_not_own(lenient_json.readable(fields.get("ret"))),
             reference=lenient_json.readable(fields.get("ref")),
-            sites=_valid_sites(fields.get("dst")),
+            sites=_labels(fields),
         ) from None
 
 
@@ -330,8 +335,11 @@ def _request(fields: dict[str, Any]) -> OutgoingRequest:
     )
 
 
-def _valid_sites(value: Any) -> tuple[int | str, ...]:
-    sites = tuple(lenient_json.request_fields({"dst": value})["dst"])
+def _labels(fields: dict[str, Any]) -> tuple[int | str, ...]:
+    sites = tuple(lenient_json.request_fields({"dst": fields.get("dst")})["dst"])
+    is_long = "ver" in fields and not short_form.is_short(fields)
+    if is_long and not has_durable_fields(fields) and all(type(one) is int for one in sites):
+        return ()
     valid = (
         1 <= one <= TWIN_ID_MAX if type(one) is int else names_a_site(one) or is_marked_group(one) for one in sites
     )

@@ -21,7 +21,7 @@ from tests.support.scripted_relay import ScriptedRelay, scripted_relay
 from tests.support.workers import running
 
 
-def error(code: int, message: str, dst: int, ref: str | None = "my-ref") -> dict[str, Any]:
+def error(code: int, message: str, ref: str | None = "my-ref") -> dict[str, Any]:
     """The object of spec rmb 5.4."""
     return {
         "ver": 1,
@@ -31,7 +31,6 @@ def error(code: int, message: str, dst: int, ref: str | None = "my-ref") -> dict
         "shm": None,
         "now": 0,
         "err": {"code": code, "message": message},
-        "dst": dst,
     }
 
 
@@ -40,21 +39,21 @@ async def test_unknown_destination() -> None:
     async with scripted_relay() as relay, two_nodes(relay.url) as (a, _):
         a.request(4711)
         answer = await a.popped("my-ret")
-        assert answer == error(103, "unknown twin id '4711'", 4711)
-        assert list(answer) == ["ver", "ref", "dat", "src", "shm", "now", "err", "dst"]
+        assert answer == error(103, "unknown twin id '4711'")
+        assert list(answer) == ["ver", "ref", "dat", "src", "shm", "now", "err"]
         await a.until_idle()
         assert not a.memory.outbox
 
 
 async def test_the_error_text_is_compact() -> None:
-    """Byte for byte what the Rust gateway pushes (C 15), followed by `dst`."""
+    """Byte for byte what the Rust gateway pushes (C 15)."""
     async with scripted_relay() as relay, two_nodes(relay.url) as (a, b):
         a.request(4711, b.twin.id, ref=None)
         await b.popped("msgbus.test.echo")
         await a.until_idle()
         assert a.memory.pop_oldest("my-ret") == (
             b'{"ver":1,"ref":null,"dat":"","src":"","shm":null,"now":0,'
-            b'"err":{"code":103,"message":"unknown twin id \'4711\'"},"dst":4711}'
+            b'"err":{"code":103,"message":"unknown twin id \'4711\'"}}'
         )
 
 
@@ -69,7 +68,7 @@ async def test_registry_unavailable() -> None:
     """Code 500 `other: <detail>` at once (C 15)."""
     async with scripted_relay() as relay, running_node(SilentRegistry(), [relay.url]) as a:
         a.request(4711)
-        assert await a.popped("my-ret") == error(500, "other: connection refused", 4711)
+        assert await a.popped("my-ret") == error(500, "other: connection refused")
 
 
 @pytest.mark.slow
@@ -78,7 +77,7 @@ async def test_expired_while_relays_are_down() -> None:
     registry = MemoryRegistry()
     async with running_node(registry, [f"ws://localhost:{CLOSED_2}"], wait_connected=False) as a:
         a.request(a.twin.id, exp=3)
-        assert await a.popped("my-ret") == error(500, "other: response has expired before sending!", a.twin.id)
+        assert await a.popped("my-ret") == error(500, "other: response has expired before sending!")
         await a.until_idle()
         assert not a.memory.outbox
 

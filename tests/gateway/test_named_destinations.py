@@ -216,3 +216,11 @@ async def test_large_json_goes_to_each_twin_and_back() -> None:
         ghent.respond(second, b"7", json=value)  # it reuses the request's object
         entries = [await ghent.popped("my-ret") for _ in range(2)]
         assert {one["dst"]: one["json"] for one in entries} == {lisbon.twin.id: value, ghent.twin.id: 7}
+
+
+async def test_errors_have_no_dst_for_the_long_form_with_twin_ids() -> None:
+    async with sites() as (_, _, ghent, _):
+        for fault in ({}, {"cmd": ""}, {"now": 1}, {"tag": []}):
+            for site, form, label in ((4711, {}, None), (4711, {"dat": ..., "json": 1}, 4711), ("faro", {}, "faro")):
+                ghent.request(site, **fault, **form)
+                assert (await ghent.popped("my-ret")).get("dst") == label, (fault, form)

@@ -30,7 +30,7 @@ async def test_encrypted_to_encrypted(key_types: tuple[KeyType, KeyType], most_f
         assert (request["ret"], payload(request)) == ("msgbus.system.reply", b"ping")
         b.respond(request, b"pong")
         response = await a.popped("my-ret")
-        assert list(response) == ["ver", "ref", "dat", "src", "shm", "now", "err", "dst"]
+        assert list(response) == ["ver", "ref", "dat", "src", "shm", "now", "err"]
         assert (response["ref"], response["src"], response["err"]) == ("my-ref", str(b.twin.id), None)
         assert payload(response) == b"pong"
         await a.until_idle()
@@ -51,7 +51,7 @@ async def test_only_a_short_request_gets_json_in_its_response() -> None:
             b.respond(request, ver=..., now=..., dat=..., json=[3])
         short, long = await a.popped("my-ret"), await a.popped("long")
         assert (short["json"], payload(short), payload(long)) == ([3], b"[3]", b"[3]")
-        assert list(long) == ["ver", "ref", "dat", "src", "shm", "now", "err", "dst"]
+        assert list(long) == ["ver", "ref", "dat", "src", "shm", "now", "err"]
 
 
 async def test_encrypted_to_plain() -> None:

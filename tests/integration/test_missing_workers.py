@@ -33,5 +33,7 @@ async def test_need_worker_fails_a_mistyped_command_and_waits_for_a_busy_worker(
 
 async def test_a_timeout_says_where_the_request_was_last_seen(net: Network) -> None:
     a, b = net.sites
-    await a.push(b.twin, cmd="test.stopped", exp=3, now=0)
+    await a.push(b.twin, cmd="test.stopped", exp=3, now=0, ret="long")
+    await a.push(b.twin, cmd="test.stopped", exp=3, now=0, dat=..., json=1)
+    assert list(await a.pop("long")) == ["ver", "ref", "dat", "src", "shm", "now", "err"]
     assert (await a.pop())["explanation"].startswith(("delivered to twin", "a relay accepted it"))
