@@ -16,7 +16,7 @@ from rmb_peer.gossip.core.publication import Publication
 from rmb_peer.gossip.quota import Quota
 from rmb_peer.gossip.store import FULL, NO_LIST, PUSHED, TOO_OLD, Push, TopicStore
 from rmb_peer.protocol.shares import ShareOf, share_of
-from rmb_peer.queues.topic_messages import Subscription, topic_message
+from rmb_peer.queues.topic_messages import Subscription, charged_size, topic_message
 from rmb_peer.runtime.logs import event, get_logger
 
 BATCH_COUNT, BATCH_BYTES = 256, 4 * 1024 * 1024
@@ -46,7 +46,7 @@ class Subscriber:
         since_s: Unix time at which the subscription started.
         ends_at_s: monotonic time at which it expires unless renewed.
         held: new messages with their publishers, held back until the requested past messages have been delivered.
-        held_bytes: their size as list entries.
+        held_bytes: their size as list entries, without `json`.
         behind: by publisher, the last message that the subscriber missed and has not been told about yet.
         full_since_s: monotonic time since which the list has been full.
         given: by publisher, the last message pushed to the list, without its content.
@@ -165,8 +165,8 @@ class Subscribers:
             self._add(subscriber, author, _push(subscriber, author, publication, "o" if old else "m", value))
         elif not old:
             subscriber.held.append((author, publication))
-            subscriber.held_bytes += len(value)
-            self._quota.add(subscriber.wants.topic, author, len(value))
+            subscriber.held_bytes += charged_size(value)
+            self._quota.add(subscriber.wants.topic, author, charged_size(value))
 
     def release(self, subscriber: Subscriber) -> None:
         """Stop holding back live messages for a new subscriber, and queue them for its Redis list.
@@ -177,7 +177,7 @@ class Subscribers:
         held, subscriber.held, subscriber.held_bytes = subscriber.held or [], None, 0
         for author, publication in held:
             value = message_of(topic, author, publication)
-            self._quota.remove(topic, author, len(value))
+            self._quota.remove(topic, author, charged_size(value))
             self._add(subscriber, author, _push(subscriber, author, publication, "m", value))
 
     def missed(self, subscriber: Subscriber, author: PeerId, publication: Publication) -> None:
@@ -200,13 +200,13 @@ class Subscribers:
 
     def _add(self, subscriber: Subscriber, author: PeerId, push: Push) -> None:
         self._waiting.append(_PendingPush(subscriber, author, push))
-        self._quota.add(subscriber.wants.topic, author, len(push.value))
+        self._quota.add(subscriber.wants.topic, author, charged_size(push.value))
         self._added += 1
         self._wakeup.set()
 
     def _pushed(self, waiting: _PendingPush, outcome: int) -> None:
         subscriber, author, push = waiting
-        self._quota.remove(subscriber.wants.topic, author, len(push.value))
+        self._quota.remove(subscriber.wants.topic, author, charged_size(push.value))
         if outcome == PUSHED:
             subscriber.full_since_s = None
             _note_given(subscriber, author, push)

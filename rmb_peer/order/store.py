@@ -34,7 +34,7 @@ TAKE_ENTRIES = 4
 LIST_BYTES_MAX = 64 << 20
 """Size in bytes at which an ordered list in Redis is full, so that no more messages are delivered to it.
 
-It is also full at `keys.LIST_ENTRIES_MAX` entries.
+The field `json` does not count. A list is also full at `keys.LIST_ENTRIES_MAX` entries.
 """
 
 TRAIL_MAX = 4096
@@ -212,7 +212,12 @@ class OrderStore:
         """
         checksums = checksums or {}
         arguments: list[str | bytes] = [group, keys.ORDER_PREFIX + group, keys.ORDER_TRAIL_PREFIX + group]
-        arguments += (before.stored(), after.stored(), str(checksums.get(after.number, "")))
+        arguments += (
+            keys.ORDER_SIZES_PREFIX + group,
+            before.stored(),
+            after.stored(),
+            str(checksums.get(after.number, "")),
+        )
         for number, value in values:
             arguments += (Position(after.cluster, number).stored(), str(checksums.get(number, "")), value)
         large = any(len(value) >= LARGE_BYTES for _, value in values)

@@ -344,6 +344,9 @@ Each entry holds a recent message's checksum and log position, newest first. The
 replicated log (px).
 """
 
+ORDER_SIZES_PREFIX = "rmb:order:sizes:"
+"""Prefix of the Redis lists with running totals of an ordered list's entry sizes without `json`, newest first."""
+
 ORDER_POSITIONS = "rmb:order:positions"
 """Hash. Records the gateway's progress in delivering messages to each ordered list.
 

@@ -23,6 +23,8 @@ HISTORY_MAX = 256
 Peers send this many to a gateway that joins the topic.
 """
 
+_MISSED = b',"missed":'
+
 Parsed = TypeVar("Parsed")
 
 
@@ -184,7 +186,13 @@ def topic_message(
         "now": now_s,
         "err": None if error is None else {"code": error[0], "message": error[1]},
     }
-    return plain_json.with_declared_json(orjson.dumps(fields), data, schema)[:-1] + b',"missed":'
+    return plain_json.with_declared_json(orjson.dumps(fields), data, schema)[:-1] + _MISSED
+
+
+def charged_size(message: bytes) -> int:
+    """Return the size of a `topic_message` without `json` or `json_omitted`, which count against no quota."""
+    at = message.find(b',"json')
+    return len(message) if at < 0 else at + len(_MISSED)
 
 
 def read_message(raw: bytes) -> TopicEntry:

@@ -96,6 +96,23 @@ async def test_a_flood_does_not_fill_the_queue_to_the_store(monkeypatch):
     assert (list(flooded.behind), flooded.behind[9].number, other.behind) == ([9], 99, {})
 
 
+@pytest.mark.parametrize("is_held", [False, True])
+@pytest.mark.parametrize("data", [b'"%b"' % (b"x" * 1000), b"no JSON"], ids=["json", "json_omitted"])
+def test_the_field_json_counts_against_no_quota(monkeypatch, data, is_held):
+    def capacity(schema):
+        lists, count = Subscribers(None, None), 0
+        reader = Subscriber(Subscription(None, "news", "mine"), 0.0, held=[] if is_held else None)
+        while not reader.behind:
+            publication = Publication(1, count := count + 1, 1, schema, data)
+            lists.give(reader, 9, publication, subscribers.message_of("news", 9, publication))
+            if count == 40:
+                lists.release(reader)
+        return count
+
+    monkeypatch.setattr(subscribers, "WAITING_BYTES_MAX", 100_000)
+    assert capacity("application/json") == capacity("application/text")
+
+
 async def test_messages_that_wait_for_the_registry_count_in_decoded_size():
     counts, received = Counter(), []
     announcements = IHave((Announcement(Stamp(9, 1, 1), 0),) * 1400)

@@ -185,6 +185,32 @@ async def test_a_full_list_holds_up_no_other(place: Place, monkeypatch, module, 
         assert await place.data(5) + await place.data(1, keys.ORDER_PREFIX + "taken") == [*data, b"t"]
 
 
+@pytest.mark.parametrize("earlier", [0, 3])
+@pytest.mark.parametrize("batch", [1, 20])
+async def test_the_field_json_does_not_fill_a_list(place: Place, monkeypatch, batch: int, earlier: int) -> None:
+    """Ten entries fit, also if the `earlier` ones have no `json`, and again after some have been read."""
+
+    async def fill() -> int:
+        while True:
+            (before,) = await kept.positions(["g"])
+            values = [(before.number + 1 + n, with_json) for n in range(batch)]
+            if (await kept.hand_over("g", before, store.Position("c", values[-1][0]), values)).obstacle:
+                return await place.redis.llen(LIST)
+
+    entry = OrderedEntry(None, "g", "7", 1, b'"%b"' % (b"x" * 12_000), "application/json")
+    with_json, without = write_entry(entry), write_entry(entry._replace(schema="application/text"))
+    monkeypatch.setattr(store, "LIST_BYTES_MAX", 10 * len(without))
+    for _ in range(earlier):
+        await place.redis.lpush(LIST, without)
+    kept = store.OrderStore(StoreAddress.of(place.redis))
+    try:
+        for read in (4, 10, 1):
+            assert await fill() == 10
+            await place.redis.rpop(LIST, read)
+    finally:
+        await kept.close()
+
+
 async def test_a_gateway_that_the_cluster_forgot_goes_on(place: Place, monkeypatch) -> None:
     """Other programs have pushed it out of the table of clients; their lines are in no list."""
     monkeypatch.setattr(clients, "CLIENTS_MAX", 1)
