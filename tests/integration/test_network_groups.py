@@ -14,7 +14,7 @@ import pytest_asyncio
 
 from rmb_peer.commands.bridge_file import BridgeFile
 from rmb_peer.durable.keys import STATE_PREFIX
-from rmb_peer.queues.keys import DEAD
+from rmb_peer.queues.keys import DEAD, LOCAL_REQUESTS
 from rmb_peer.sdk import Client, RemoteError, Service
 from tests.sdk.test_service import serving
 from tests.support import bridge_programs
@@ -83,6 +83,33 @@ async def test_a_durable_message_waits_for_its_senders_group(net, payload):
     await net.group("add", "shops", "porto")
     assert base64.b64decode((await net.hub.pop("msgbus.stock.set"))["dat"]) == payload
     await net.group("remove", "shops", "porto")
+
+
+async def test_a_group_is_a_destination(net):
+    async def command(*words):
+        result = await run_peer(*words, "--json", "--redis", net.hub.store.url)
+        assert result.code == 0, result
+        return list(map(json.loads, result.out.splitlines())) if words[0] == "call" else json.loads(result.out)
+
+    async def has_members():
+        await net.hub.push(net.hub.twin, cmd="rmb.peers", dat=..., json={"members_of": "@shops"})
+        return len((await net.hub.pop()).get("json", {}).get("members", ())) == 2
+
+    shops = {"braga": await net.site("braga"), "porto": net.porto}
+    for name, shop in shops.items():
+        shop.serve("shop.name", lambda _, name=name: json.dumps(name).encode())
+    await net.group("add", "shops", *shops)
+    await until_slowly(has_members)
+    for options in ({}, {"keep": 600}):
+        request = {"cmd": "shop.name", "dst": "@shops", "json": None, "ret": "names"}
+        await net.hub.redis.lpush(LOCAL_REQUESTS, json.dumps(request | options))
+        entries = await net.hub.pop_all(2, "names")
+        outcomes = {(one["dst"], one["expected"], one["member"], one["json"]) for one in entries}
+        assert outcomes == {("@shops", 2, name, name) for name in shops}
+    assert sorted(line["payload"] for line in await command("call", "@shops", "shop.name")) == list(shops)
+    assert {peer["name"] for peer in (await command("peers"))["peers"] if "shops" in peer["groups"]} == set(shops)
+    assert not await net.hub.redis.exists("names")
+    await net.group("remove", "shops", *shops)
 
 
 async def test_leaving_ends_a_stream(net):
