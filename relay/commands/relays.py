@@ -25,8 +25,8 @@ _EXAMPLES = f"""\
 examples:
   rmb-relay relays
   rmb-relay relays remove 203.0.113.8:8443        at the primary; cannot be undone
-  rmb-relay relays remove 9f2c41d07be3a856        by its id, which stays when the relay moves
 
+`remove` also takes a relay's id, which stays when the relay moves.
 `copy` says whether this relay has all changes of the other one. To add a relay, use `rmb-relay invite --relay`.
 {EXIT_CODES}
 {LOCATOR_HELP}"""

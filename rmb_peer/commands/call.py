@@ -48,7 +48,6 @@ examples:
   rmb-peer call lisbon rmb.version
   rmb-peer call 7 echo '{"hello": "world"}'
   rmb-peer call 7,8,9 zos.system.version --timeout 10
-  rmb-peer call @shops stock.count 17
   rmb-peer call 7 store @photo.jpg --schema image/jpeg
   date | rmb-peer call 7 echo - --raw
   rmb-peer call lisbon backup.fetch --stream > backup.tar
@@ -56,7 +55,7 @@ examples:
 DATA is the payload itself, - for standard input, or @FILE. Without DATA the payload is empty.
 
 One destination: the payload is printed unchanged (a newline is added to text that has none; --raw adds nothing).
-Several, or a group: one line per response, `SOURCE<tab>PAYLOAD`, in order of arrival.
+Several, or a group such as @shops: one line per response, `SOURCE<tab>PAYLOAD`, in order of arrival.
 --json: one object per line: src, shm, dat (base64), payload (the JSON value or text, null for other bytes), err, ms;
 also src_name if the responding site has a name. A timeout is a line with err.code 408, and with twin, name, uid,
 last_seen, last_seen_s and explanation, each null if unknown. An error has its destination in dst.

@@ -2,7 +2,6 @@
 
 import re
 import shlex
-import shutil
 import subprocess
 from importlib.util import find_spec
 
@@ -28,9 +27,12 @@ def test_every_example_without_a_mark_can_be_run():
 
 
 def test_an_example_with_a_mark_is_parsed():
-    """Not the files of Caddy and nginx. tests/test_helm.py also gives the chart's values to Helm."""
+    """Not the files of Caddy and nginx. tests/test_helm.py also gives the chart's values to Helm.
+
+    tests/workers runs the JavaScript.
+    """
     marked = [example for example in all_examples() if example.reason]
-    assert {example.language for example in marked} <= {"sh", "yaml", "go", "caddyfile", "nginx"}
+    assert {example.language for example in marked} <= {"sh", "yaml", "js", "caddyfile", "nginx"}
     for example in marked:
         if example.language == "yaml":
             assert isinstance(yaml.safe_load(example.code), dict)
@@ -42,13 +44,6 @@ def test_an_example_with_a_mark_is_parsed():
                     check_command_line(words)
                 elif words[:2] == ["python", "-m"]:
                     assert find_spec(words[2]), example
-
-
-@pytest.mark.skipif(shutil.which("gofmt") is None, reason="gofmt is not installed")
-def test_go_is_parsed():
-    for example in all_examples():
-        if example.language == "go":
-            subprocess.run(["gofmt", "-e"], input=example.code, text=True, stdout=subprocess.DEVNULL, check=True)
 
 
 def test_every_row_of_the_tables_is_used():
