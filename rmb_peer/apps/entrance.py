@@ -13,9 +13,10 @@ from typing import Any
 from urllib.parse import unquote
 
 import orjson
+from redis.exceptions import ResponseError
 
 from rmb_peer.apps.listening import listen, remove_unused
-from rmb_peer.apps.logins import APPLIED, CHANGED, LOGINS, Login, read_logins
+from rmb_peer.apps.logins import APPLIED, CHANGED, LOGINS, SEEN, Login, read_logins
 from rmb_peer.apps.session import Rejected, Session
 from rmb_peer.embedded.valkey import url_in
 from rmb_peer.runtime.logs import event, get_logger
@@ -70,9 +71,11 @@ class Entrance:
             with suppress(*AWAY):  # other tasks report that
                 async with redis, redis.pubsub() as changes:
                     await changes.subscribe(CHANGED)  # its confirmation is the first message
+                    stored: dict[bytes, bytes] = {}  # a login may have been removed while there was no subscription
                     while True:
                         message = await changes.get_message(timeout=RETRY_S if self._logins else None)
-                        await self._apply(read_logins(await redis.hgetall(LOGINS)))
+                        stored = await _read_or_restore(redis, stored)
+                        await self._apply(read_logins(stored))
                         if message and message["type"] == "message":
                             await redis.publish(APPLIED.encode() + message["data"], orjson.dumps(self.problems))
             await asyncio.sleep(RECONNECT_S)
@@ -131,3 +134,15 @@ class Entrance:
             self._warn_at_s = now_s + WARN_EVERY_S
             text = "rejected an application's connection"
             event(_LOG, logging.WARNING, text, address=address, reason=reason, since_start=self._rejected)
+
+
+async def _read_or_restore(redis: Any, before: dict[bytes, bytes]) -> dict[bytes, bytes]:
+    """Return the hash `LOGINS`. If Redis was flushed since it held `before`, first write those logins back."""
+    stored: dict[bytes, bytes] = await redis.hgetall(LOGINS)
+    if SEEN not in stored and (stored or SEEN in before):
+        writes = redis.pipeline()
+        for name, value in (before if SEEN in before else {SEEN: b""}).items():
+            writes.hsetnx(LOGINS, name, value)
+        with suppress(ResponseError):  # a full Redis, which other tasks report, must still admit its readers
+            *_, stored = await writes.hgetall(LOGINS).execute()
+    return stored

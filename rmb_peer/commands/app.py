@@ -189,9 +189,13 @@ def _list(redis: Any, arguments: argparse.Namespace, _data: Path, _is_alone: boo
 
 
 def _remove(redis: Any, arguments: argparse.Namespace, _data: Path, _is_alone: bool) -> None:
-    if not redis.hdel(LOGINS, arguments.name):
-        raise ValueError(f"there is no login {arguments.name}: see `{PROG} list`")
+    existed = redis.hdel(LOGINS, arguments.name)
     _apply(redis)
+    while redis.hdel(LOGINS, arguments.name):  # the gateway has written it back after a flush
+        existed = True
+        _apply(redis)
+    if not existed:
+        raise ValueError(f"there is no login {arguments.name}: see `{PROG} list`")
     redis.acl_deluser(USER_PREFIX + arguments.name)
     print(f"removed {arguments.name}")
 

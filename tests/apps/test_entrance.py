@@ -18,6 +18,7 @@ from redis.exceptions import AuthenticationError, NoPermissionError, ResponseErr
 from rmb_peer.apps import entrance
 from rmb_peer.apps.logins import LOGINS
 from rmb_peer.cli import main
+from rmb_peer.commands import app
 from rmb_peer.queues import keys
 from rmb_peer.queues.janitor import Janitor
 from rmb_peer.registry.known_twins import KNOWN_TWINS
@@ -209,3 +210,36 @@ async def test_an_external_redis_gets_an_acl_line(site):
         assert (await redis.client_info())["db"] == 3
         with pytest.raises(NoPermissionError):
             await redis.get(keys.PREKEYS)
+
+
+async def test_logins_outlive_a_flush_unless_they_are_removed(site):
+    async def names():
+        return [row["name"] for row in json.loads((await site.app("list", "--json")).out)]
+
+    url, *_ = [await site.add(name) for name in ("shop", "before", "after")]
+    assert (await site.app("remove", "before")).code == 0
+    await site.admin.flushall()
+    assert (await site.app("remove", "after")).code == 0
+    await site.admin.flushall()
+    await site.add("till")
+    await site.admin.flushall()
+    await until(lambda: site.admin.hexists(LOGINS, "shop"))
+    async with sent(url):
+        assert await names() == ["shop", "till"]
+    for name in await names():
+        await site.app("remove", name)
+    await site.admin.flushall()
+    assert await names() == []
+
+
+async def test_a_flush_during_a_removal_does_not_undo_it(site, monkeypatch):
+    def flush_first(redis):
+        monkeypatch.setattr(app, "_apply", apply)
+        redis.flushall()
+        return apply(redis)
+
+    apply = app._apply
+    await site.add("shop")
+    monkeypatch.setattr(app, "_apply", flush_first)
+    assert (await site.app("remove", "shop")).code == 0
+    assert json.loads((await site.app("list", "--json")).out) == []
