@@ -118,7 +118,7 @@ async def _findings(config: "GatewayConfig", identity: "Identity", twins: list[i
     from rmb_peer.commands.diagnostics.findings import good
     from rmb_peer.commands.diagnostics.messages import ask_twins, find_record, greet_by
     from rmb_peer.commands.diagnostics.relay import examine_relay
-    from rmb_peer.commands.diagnostics.store import examine_store, gateway_runs, store_url
+    from rmb_peer.commands.diagnostics.store import examine_owner, examine_store, gateway_runs, store_url
     from rmb_peer.commands.shared.site_registry import site_registry, with_pins_of
 
     reported = set()
@@ -150,7 +150,7 @@ async def _findings(config: "GatewayConfig", identity: "Identity", twins: list[i
         twin, about_record = await find_record(config, identity, registry)
         if view is not None and twin is not None:
             about_record += network.examine_membership(config, view, sorted(twin.relays))
-        for finding in about_record:
+        for finding in about_record + await examine_owner(config, identity.account, registry):
             yield finding
         if twin is None:
             return

@@ -100,3 +100,14 @@ async def test_join_checks_the_redis_before_it_uses_the_invitation(store, tmp_pa
         await join(porto, tmp_path / "replacement", "-r", url, *saved)
         early = await join(porto, tmp_path / "early", "-r", f"redis://127.0.0.1:{CLOSED}", *saved)
         assert "could not be checked" in early["warnings"]["store"]
+        assert "needs no password" not in str(early["warnings"])
+
+
+async def test_doctor_reports_the_database_of_another_site(store, tmp_path):
+    async with named_relay(tmp_path / "relay") as relay:
+        for name in ("porto", "faro"):
+            await join(await relay.invite("--for", name), tmp_path / name, "-r", store[0])
+        async with gateway(tmp_path / "porto"):
+            code, out = await command("doctor", "--config", tmp_path / "faro")
+            assert (code, "belongs to twin" in out) == (1, True), out
+            assert "belongs to" not in (await command("doctor", "--config", tmp_path / "porto"))[1]

@@ -1,7 +1,9 @@
 """Checks of a gateway's Redis: reachability, eviction policy, persistence, and whether a gateway uses it."""
 
+import asyncio
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
+from functools import partial
 from typing import Any
 
 from redis import Redis
@@ -12,10 +14,12 @@ from rmb_peer.commands.diagnostics.findings import Finding, doubtful, good, wron
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.embedded.valkey import checked_url_in
 from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.database_owner import OWN_DATABASE, read_owner
 from rmb_peer.inspection.health import DENY_RULES, is_locked_out, site_problems
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues import keys
+from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable
 from rmb_peer.store.advice import advice_if_full
 from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.errors import reason_of
@@ -58,6 +62,19 @@ def has_owner(url: str) -> bool:
     with suppress(RedisError), open_synchronous_redis(url, answer_s_max=ANSWER_S_MAX) as redis:
         return bool(redis.exists(keys.OWN_RECORD, keys.STATUS))
     return False
+
+
+async def examine_owner(config: GatewayConfig, account: bytes, registry: Registry) -> list[Finding]:
+    """Return a finding if the database belongs to another site than the one with the key `account`."""
+    with (
+        suppress(RedisError, RegistryUnavailable, RegistryRefused),  # other checks report those
+        open_synchronous_redis(store_url(config), answer_s_max=ANSWER_S_MAX) as redis,
+    ):
+        owner = await read_owner(partial(asyncio.to_thread, redis.execute_command))
+        if owner and (other := await owner.unless_own(config, account, lambda: nullcontext(registry))):
+            advice = f"{OWN_DATABASE}. If that site is no longer used, start the gateway once with --take-over"
+            return [wrong("store", f"this Redis database belongs to {other}", advice)]
+    return []
 
 
 def examine_store(config: GatewayConfig) -> Iterator[Finding]:

@@ -44,8 +44,10 @@ def _warnings(config: GatewayConfig, relay: str, enrolment: Enrolment) -> dict[s
     risk = "can send as this site and read its messages and short-lived keys"
     if not is_embedded(config.redis):
         if is_open_to_all(config.redis):
+            is_checked = "store" not in dict(enrolment.store_warnings)
+            fact = "this Redis needs no password, so" if is_checked else "the URL has no password; if Redis accepts it,"
             found["redis"] = (
-                f"this Redis needs no password, so every user who can reach it {risk}; set a password, or use a "
+                f"{fact} every user who can reach it {risk}; set a password, or use a "
                 "private Redis: join --private-redis"
             )
     elif config.embedded_port is not None:
