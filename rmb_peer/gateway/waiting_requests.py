@@ -28,6 +28,9 @@ CHECK_EVERY_S, TIDY_EVERY_S = 0.25, 5.0
 STORED_SPARE_S = 60
 """Added to the times in `keys.BUSY`, so that a command in constant use needs one write a minute."""
 
+RECOUNTED_MAX = 100
+"""Maximum requests of the last run that are read from one list. With more, a busy worker is assumed."""
+
 UNSERVED_S, UNSERVED_MAX = 25.0, 10
 """A command is reported once its requests have been removed for this long, without a gap of this length."""
 
@@ -53,6 +56,8 @@ class WaitingRequests:
         """By command that may have a waiting request with `need-worker`: when to look for a worker."""
         self._stored_s: dict[str, float] = {}
         self._unstored: set[str] = set()
+        self._unheld: set[str] = set()
+        """The commands whose time in `keys.BUSY` is negated."""
         self._unserved_s: Lru[str, tuple[float, float]] = Lru(UNSERVED_MAX)
         self._has_news = SingleWaiterEvent()
         lists.on_pushed = self._pushed
@@ -80,25 +85,35 @@ class WaitingRequests:
         await self.load()
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.search.run())
-            tidied_s = time.monotonic()
+            tidy_at_s = time.monotonic() + TIDY_EVERY_S
             while True:
                 self._has_news.clear()
+                if self._unstored:  # they are stored as busy, which a restart must not find if it is wrong
+                    tidy_at_s = min(tidy_at_s, time.monotonic() + CHECK_EVERY_S)
                 await self.check()
-                if time.monotonic() - tidied_s >= TIDY_EVERY_S:
-                    tidied_s = time.monotonic()
+                if time.monotonic() >= tidy_at_s:
+                    tidy_at_s = time.monotonic() + TIDY_EVERY_S
                     await self.tidy()
-                await is_set_within(self._has_news, CHECK_EVERY_S if self._needed_s else TIDY_EVERY_S)
+                await is_set_within(self._has_news, CHECK_EVERY_S if self._needed_s else tidy_at_s - time.monotonic())
 
     async def load(self) -> None:
         """Read which commands had unanswered requests when the last run ended."""
         flat = await self._store.call(("ZRANGE", keys.BUSY, 0, -1, "WITHSCORES"))
-        for name, until_s in zip(flat[::2], map(float, flat[1::2]), strict=True):
-            self.unanswered.assume(command := name.decode(errors="replace"), until_s)
+        for name, score in zip(flat[::2], map(float, flat[1::2]), strict=True):
+            command, until_s = name.decode(errors="replace"), abs(score)
+            if score < 0:
+                self._unheld.add(command)
+            if score >= 0 or (length := (await self._lengths([command]))[command]) > RECOUNTED_MAX:
+                self.unanswered.assume(command, until_s)
+            elif length:
+                for entry in await self._store.call(("LRANGE", keys.command_list(command), -length, -1)):
+                    self._count(command, entry, until_s)
             self._stored_s[command] = max(until_s, self._stored_s.get(command, 0))
 
     async def check(self) -> None:
         """Store the newly used commands, and fail the requests that have waited in vain for a worker."""
         if unstored := [("ZADD", keys.BUSY, self._stored_s[name], name) for name in self._unstored]:
+            self._unheld -= self._unstored
             self._unstored.clear()
             await self._store.call_many(unstored)
         now_s = self._wall_clock()
@@ -109,31 +124,48 @@ class WaitingRequests:
                 await self.search.fail_without_worker(command)
 
     async def tidy(self) -> None:
-        """Forget the commands that have no unanswered request."""
+        """Forget the commands that have no unanswered request, and store which others have a busy plain worker."""
         known, now_s = self.unanswered, self._wall_clock()
         known.forget_old(now_s)
         if idle := [name for name in self._stored_s.keys() - self._unstored if not known.is_busy(name, 0, now_s)]:
             for command in idle:
                 del self._stored_s[command]
             await self._store.call(("ZREM", keys.BUSY, *idle))
+        unheld = set(self._stored_s)
+        if unheld:
+            unheld -= (await self._find_workers([]))[2]
+        changed, self._unheld = (unheld ^ self._unheld) & self._stored_s.keys(), unheld
+        if scores := {name: self._stored_s[name] * (-1 if name in unheld else 1) for name in changed}:
+            await self._store.call_many([("ZADD", keys.BUSY, score, name) for name, score in scores.items()])
 
     async def _without_worker(self, commands: list[str]) -> list[str]:
         """Return those of `commands` that have no worker. The others are checked again while requests wait."""
-        offered = await read_offered(lambda *words: self._store.call(words))
-        workers, known = {one.command: one.workers for one in offered.commands}, self.unanswered
-        names, now_s = list({*commands, *self._stored_s}), self._wall_clock()
-        lengths = await self._store.until_done(lambda: self._lists.lengths(map(keys.command_list, names)))
-        waiting = dict(zip(names, lengths, strict=True))
-        busy = {name for name in names if not workers.get(name) and known.is_busy(name, waiting[name], now_s)}
+        waiting, leased, busy = await self._find_workers(commands)
         missing = []
         for command in filter(waiting.get, commands):
-            # A worker without leases may pop several lists, and be busy with another of them.
-            is_plain = workers[command] is None if command in workers else known.answered_s.get(command)
-            if workers.get(command) or offered.truncated or command in busy or (is_plain and busy):
+            if command in leased or command in busy:
                 self._need_worker(command)
             else:
                 missing.append(command)
         return missing
+
+    async def _find_workers(self, commands: list[str]) -> tuple[dict[str, int], set[str], set[str]]:
+        """Examine these and the stored commands.
+
+        Return the lengths of their lists, those that may have a worker with a lease, and those with a busy plain one.
+        """
+        offered = await read_offered(lambda *words: self._store.call(words))
+        workers, known = {one.command: one.workers for one in offered.commands}, self.unanswered
+        names, now_s = list({*commands, *self._stored_s}), self._wall_clock()
+        waiting = await self._lengths(names)
+        busy = {name for name in names if not workers.get(name) and known.is_busy(name, waiting[name], now_s)}
+        if busy:  # a worker without leases may pop several lists, and be busy with another of them
+            busy.update(one for one in names if (workers[one] is None if one in workers else known.answered_s.get(one)))
+        return waiting, {name for name in names if workers.get(name) or offered.truncated}, busy
+
+    async def _lengths(self, commands: list[str]) -> dict[str, int]:
+        lengths = await self._store.until_done(lambda: self._lists.lengths(map(keys.command_list, commands)))
+        return dict(zip(commands, lengths, strict=True))
 
     def _need_worker(self, command: str) -> None:
         if command not in self._needed_s:
@@ -145,14 +177,18 @@ class WaitingRequests:
             return
         command = request.list_name.removeprefix(keys.COMMAND_PREFIX)
         until_s = self._wall_clock() + request.ttl_s + OVERRUN_S
-        if head := _HEAD.match(request.value):
-            self.unanswered.add(command, mark_of(head[2].decode(), head[1].decode()), until_s)
-        else:
-            self.unanswered.assume(command, until_s)
+        self._count(command, request.value, until_s)
         if until_s > self._stored_s.get(command, 0):
             self._stored_s[command] = until_s + STORED_SPARE_S
             self._unstored.add(command)
             self._has_news.set()
+
+    def _count(self, command: str, entry: bytes, until_s: float) -> None:
+        if head := _HEAD.match(entry):
+            uid, source = (part.decode(errors="replace") for part in head.groups())
+            self.unanswered.add(command, mark_of(source, uid), until_s)
+        else:
+            self.unanswered.assume(command, until_s)
 
     def _removed(self, cause: str, command: str, source: str, uid: str, size_bytes: int) -> None:
         name, now_s = keys.command_list(command), self._wall_clock()

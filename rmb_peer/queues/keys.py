@@ -102,7 +102,8 @@ CANCELLED = "rmb:cancelled"
 """Sorted set. Received requests that their callers have cancelled, as `<src> <uid>`, scored by Unix time of expiry."""
 
 BUSY = "rmb:busy"
-"""Sorted set. The commands with unanswered requests, scored by the Unix time until which a worker may hold one."""
+"""Sorted set. The commands with unanswered requests, scored by the Unix time until which a worker may hold one.
+The score is negated while no worker without a lease is busy."""
 
 DEPARTED = "rmb:departed"
 """Hash. The twins whose received requests become dead letters, each with the reason; see `departed.py`."""
