@@ -60,6 +60,10 @@ class Owner:
     accounts: frozenset[str]
     network: bytes | None = None
 
+    def is_of_another_network(self, config: GatewayConfig) -> bool:
+        """Return whether this owner and the site with these settings are in different named networks."""
+        return self.network is not None and network_key_of(config.registry) not in (None, self.network)
+
     async def unless_own(self, config: GatewayConfig, account: bytes, open_registry: OpenRegistry) -> str | None:
         """Return a description of this owner, or `None` if it is the site with these settings and this key.
 
@@ -67,7 +71,7 @@ class Owner:
             RegistryUnavailable: the key is new to the database, and the registry cannot say whose it is.
             RegistryRefused: the key has been revoked.
         """
-        if self.network is not None and network_key_of(config.registry) not in (None, self.network):
+        if self.is_of_another_network(config):
             return f"{self.label} of another network"
         if encode_account(account) in self.accounts:
             return None
@@ -94,7 +98,7 @@ async def check_owner(config: GatewayConfig, account: bytes, open_at: OpenAtRela
     """Return once the gateway with the key `account` may use the database at `url`. Nothing is written.
 
     Raises:
-        OtherError: messages of another site wait in it, or the registry rejects the key.
+        OtherError: messages of another site wait in it, it belongs to another network, or the registry rejects the key.
         RedisError: Redis is unavailable.
     """
 
@@ -128,6 +132,11 @@ async def check_owner(config: GatewayConfig, account: bytes, open_at: OpenAtRela
         raise OtherError(
             f"this Redis database belongs to {other}, whose messages wait in it. Nothing was changed. {OWN_DATABASE}. "
             "To send those messages as this site, start once with --take-over"
+        )
+    if owner.is_of_another_network(config) and not config.take_over:
+        raise OtherError(
+            f"this Redis database belongs to {other}. Nothing was changed. {OWN_DATABASE}. "
+            "If that site is no longer used, start once with --take-over"
         )
     event(_LOG, logging.WARNING, "taking over the Redis database of another site", owner=other)
 

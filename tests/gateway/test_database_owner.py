@@ -27,7 +27,7 @@ PRODUCTION, STAGING = network_url(b"p" * 32), network_url(b"s" * 32)
 
 @pytest.fixture
 def check(redis, redis_url):
-    async def run(account, *answers, registry=None):
+    async def run(account, *answers, **settings):
         """Each of `answers` is the record for one lookup, or `None` for an outage. All must be used."""
         left = list(answers)
 
@@ -36,7 +36,7 @@ def check(redis, redis_url):
                 raise RegistryUnavailable("offline")
             return nullcontext(MemoryRegistry([twin]))
 
-        await check_owner(GatewayConfig(registry=registry), account, opened, redis_url, redis.execute_command)
+        await check_owner(GatewayConfig(**settings), account, opened, redis_url, redis.execute_command)
         assert not left
 
     return run
@@ -65,3 +65,11 @@ async def test_another_key_gets_only_an_idle_database(redis, check, waiting, cap
     await redis.execute_command(*waiting, "1")
     with pytest.raises(OtherError, match=r"belongs to twin 7.*--take-over"):
         await check(NEW, STRANGER)
+
+
+async def test_another_network_needs_the_flag_even_for_an_idle_database(redis, check):
+    await redis.set(keys.OWN_RECORD, encode_twin(STORED, PRODUCTION))
+    with pytest.raises(OtherError, match=r"of another network\. Nothing.*--take-over"):
+        await check(NEW, registry=STAGING)
+    await check(NEW, registry=STAGING, take_over=True)
+    await check(NEW, STRANGER, registry=PRODUCTION)
