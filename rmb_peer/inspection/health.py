@@ -75,8 +75,9 @@ def gateway_problems(live: Mapping[str, Any], store_problem: str | None) -> Iter
     if problem := live.get("exclusion"):
         yield Problem("membership", f"This site is shut out: {problem}", "ask the registry's operator", True)
     for name in live.get("doubtful_leases") or ():
-        advice = "restart its worker if that is idle; for long jobs, see docs/guides/leases.md"
-        yield Problem("leases", f"A request has been in {name} for over 10 minutes, and may be stranded", advice)
+        text = f"A request in {name} may be stranded: a newer one finished first, or it is over 10 minutes old"
+        advice = "if its worker is idle, stop that until its heartbeat expires; otherwise see docs/guides/leases.md"
+        yield Problem("leases", text, advice)
     if problem := live.get("pins_problem"):
         advice = "compare the sites' fingerprints, then run `rmb-peer twin accept --all` and restart the gateway"
         yield Problem("pinned keys", f"The pins have started again: {problem}", advice)

@@ -1,7 +1,8 @@
 """Recognizes requests that lie in a live worker's lease list without its knowledge. No I/O.
 
 A library that repeats BLMOVE after a lost reply strands the first request. That looks like a long job, so time alone
-proves nothing: the worker must be seen to finish a newer request, or to wait for one, in the same slot.
+proves nothing: the worker must be seen to wait for another request in the same slot. A slot that has held two requests
+at once may be shared by two workers, one of them still busy, so its requests are only reported.
 
 Of a blocked command, Redis shows only the total size of its arguments. So a slot counts as waiting only if there is a
 connection of that size for every slot of a similar size, beyond those of other programs before the request came.
@@ -34,18 +35,20 @@ class _Held:
     since_s: float
     other_waiters: float
     waits_since_s: float = math.inf
+    is_overtaken: bool = False
 
 
 class StrandedRequests:
     """Compares successive looks at the lease lists.
 
     Attributes:
-        doubtful: the lists whose oldest request has been there for `DOUBT_S`.
+        doubtful: the lists whose oldest request has been there for `DOUBT_S`, or has outlasted a newer one.
     """
 
     def __init__(self) -> None:
         self.doubtful: list[LeaseList] = []
         self._held: dict[LeaseList, _Held] = {}
+        self._maybe_shared: set[LeaseList] = set()
         self._earlier: deque[tuple[Counter[int], Counter[int]]] = deque(maxlen=_LOOKS)
 
     def look(
@@ -60,6 +63,7 @@ class StrandedRequests:
         """
         slots = Counter(map(_size, lists))
         waiting = _waiters(client for client in clients if int(client.get("idle", 0)) <= WAIT_S_MAX)
+        self._maybe_shared = {one for one in lists if one in self._maybe_shared or len(lists[one] or ()) > 1}
         before, self._held, stranded = self._held, {}, []
         for lease, digests in lists.items():
             if not digests:
@@ -71,12 +75,15 @@ class StrandedRequests:
             similar = sum(slots[size + apart] for apart in range(1 - _TIMEOUT_BYTES_MAX, _TIMEOUT_BYTES_MAX))
             waits = waiting[size] >= similar + held.other_waiters
             held.waits_since_s = min(held.waits_since_s, now_s) if waits else math.inf
-            if not set(held.digests) <= set(digests) or now_s - held.waits_since_s > WAIT_S_MAX + 2:
+            held.is_overtaken |= not set(held.digests) <= set(digests)
+            if lease not in self._maybe_shared and now_s - held.waits_since_s > WAIT_S_MAX + 2:
                 stranded.append(lease)  # and forget it: the same slot may take it again
             else:
                 held.digests, self._held[lease] = digests, held
         self._earlier.append((_waiters(clients), Counter(_size(lease) for lease in lists if lists[lease] == [])))
-        self.doubtful = [lease for lease, held in self._held.items() if now_s - held.since_s >= DOUBT_S]
+        self.doubtful = [
+            lease for lease, held in self._held.items() if held.is_overtaken or now_s - held.since_s >= DOUBT_S
+        ]
         return stranded
 
 

@@ -48,18 +48,20 @@ async def site(tmp_path, monkeypatch):
         await end_tasks(made.waits)
 
 
-@pytest.mark.parametrize(("beat", "recovered"), [("1", 1), ("script", 0), ("checks", 0), ("host 12", 0)])
-async def test_a_request_that_a_newer_one_overtook_is_requeued(site, beat, recovered):
-    await site.hold(first := entry(), beat)
+@pytest.mark.parametrize(("beat", "reported"), [("1", 1), ("script", 0), ("checks", 0), ("host 12", 0)])
+async def test_a_request_that_a_newer_one_overtook_is_reported_and_stays(site, beat, reported):
+    await site.sweeps(2)
+    await site.hold(entry(), beat)
     await site.hold(entry(ref="second"), beat)
-    assert await site.sweeps(3) == 0  # it may be working on either
-    await site.redis.lset(LEASE, 0, third := entry(ref="third"))
-    assert await site.sweeps(1) == recovered
-    assert await site.redis.lrange("msgbus.x", 0, -1) == [first] * recovered
-    assert await site.redis.lindex(LEASE, 0) == third
-    await site.redis.delete(LEASE, "msgbus.x")
-    await site.hold(first, beat)
-    assert await site.sweeps(3) == 0  # now it works on that request
+    assert (await site.sweeps(1), site.stranded.doubtful) == (0, [])
+    await site.redis.lpop(LEASE)
+    for _ in range(2):
+        assert (await site.sweeps(1), len(site.stranded.doubtful)) == (0, reported)
+    await site.wait("msgbus.x", LEASE)  # this may be a second worker with the same name and slot
+    assert await site.sweeps(3) == 0
+    await site.redis.lset(LEASE, 0, entry(ref="next"))
+    assert (await site.sweeps(1), site.stranded.doubtful) == (0, [])
+    assert await site.sweeps(3) == 0
 
 
 async def test_a_worker_that_waits_again_gets_its_request_back_and_keeps_it(site):
