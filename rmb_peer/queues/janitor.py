@@ -7,6 +7,7 @@ nothing if another janitor was first. A sweep's reads and memory use are bounded
 import asyncio
 import hashlib
 import logging
+import math
 import re
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -110,6 +111,7 @@ class Janitor:
         self._forget = redis.register_script(script_source("forget.lua"))
         self._cursor = 0
         self._due_s: float | None = None  # when `run` should next reach Redis
+        self._grace_until_s = -math.inf
 
     async def run(self) -> None:
         """Every `period_s` seconds, recover the requests held by dead workers and requeue those due for a retry.
@@ -168,6 +170,7 @@ class Janitor:
             await call_despite_full(self._redis.execute_command, "SADD", keys.LEASES, *names)
 
     async def _dead_leases(self) -> list[LeaseList]:
+        began_s = monotonic()
         announced = await announced_leases(self._redis)
         workers = sorted({lease.worker for lease in announced})
         async with self._redis.pipeline(transaction=False) as pipe:
@@ -175,13 +178,26 @@ class Janitor:
                 pipe.ttl(keys.ALIVE_PREFIX + worker)
             left_s = dict(zip(workers, await pipe.execute(), strict=True))
         late_s = 0.0 if self._due_s is None else monotonic() - self._due_s
-        if late_s > OUTAGE_S_MIN:  # the workers' retry delays have grown with the outage
-            await extend_heartbeats(self._redis, min(RECONNECT_S, 2 * (late_s + self._period_s)))
+        # The workers' retry delays have grown with the outage.
+        grace_s = min(RECONNECT_S, 2 * (late_s + self._period_s)) if late_s > OUTAGE_S_MIN else 0
+        must_wait = await self._allow_reconnects(grace_s, began_s)
+        if self._due_s is not None:  # Redis has responded, even if the rest of this pass fails
+            self._due_s = monotonic() + self._period_s
+        if must_wait:
             return []
         for worker in workers:
             if left_s[worker] > leases.TRIES_S_MAX:  # longer than any request lives: the clock was set back
                 await self._redis.expire(keys.ALIVE_PREFIX + worker, int(LEASE_S_MAX))
         return [lease for lease in announced if left_s[lease.worker] == _NO_SUCH_KEY]
+
+    async def _allow_reconnects(self, grace_s: float, read_at_s: float) -> bool:
+        """Give workers `grace_s` to reconnect; return whether to ignore the heartbeats read at `read_at_s`.
+
+        A blocking handler also makes a service's janitor late, so this must not delay other janitors.
+        """
+        if grace_s:
+            self._grace_until_s = max(self._grace_until_s, monotonic() + grace_s)
+        return read_at_s < self._grace_until_s
 
     async def _inspect(self, lease: LeaseList, now_s: int, *, is_stranded: bool = False) -> _Abandoned | None:
         entry = await cast(Awaitable[bytes | None], self._redis.lindex(lease.list_name, -1 if is_stranded else 0))

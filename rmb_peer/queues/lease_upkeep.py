@@ -12,7 +12,7 @@ from redis.asyncio import Redis
 from redis.exceptions import ResponseError
 
 from rmb_peer.queues import keys
-from rmb_peer.queues.janitor import RECONNECT_S, Janitor, announced_leases, extend_heartbeats
+from rmb_peer.queues.janitor import PERIOD_S, RECONNECT_S, Janitor, announced_leases, extend_heartbeats
 from rmb_peer.queues.leases import LeaseList
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.queues.stranded import StrandedRequests
@@ -25,6 +25,9 @@ FINISH_S_MAX = 25.0
 
 With 5 s to send and 20 s for Redis to stop, this fits into the 60 s that the units, Compose and the chart allow.
 """
+
+_EXTENSIONS_MAX = 3
+"""Extensions of the heartbeats in a row. The last must then run out, so that dead workers are found."""
 
 _EXEMPT = re.compile(rb"script|awaited|checks|\S+ \d+")
 """Heartbeat values of workers that strand nothing, the SDK's "host pid" included, or that have yet to reconnect."""
@@ -82,8 +85,9 @@ async def _digests(redis: Redis, leases: Sequence[LeaseList]) -> dict[LeaseList,
 class GatewayJanitor(Janitor):
     """The janitor of a gateway, which also recovers the requests that live workers have stranded."""
 
-    def __init__(self, redis: Redis, stranded: StrandedRequests) -> None:
-        super().__init__(redis)
+    def __init__(self, redis: Redis, stranded: StrandedRequests, *, period_s: float = PERIOD_S) -> None:
+        super().__init__(redis, period_s=period_s)
+        self._extensions = 0
         self._stranded = stranded
         self._may_list_clients = True
 
@@ -91,6 +95,16 @@ class GatewayJanitor(Janitor):
         """Restore the workers' script if Redis has lost it, and run one pass."""
         await publish_script(self._redis)
         return await super().sweep() + await self._recover_stranded()
+
+    async def _allow_reconnects(self, grace_s: float, read_at_s: float) -> bool:
+        """Extend the heartbeats in Redis, so that janitors that did not see the outage wait too."""
+        if grace_s and self._extensions < _EXTENSIONS_MAX:
+            await extend_heartbeats(self._redis, grace_s)
+            self._extensions += 1
+            return await super()._allow_reconnects(grace_s, read_at_s)
+        if read_at_s >= self._grace_until_s:
+            self._extensions = 0
+        return False
 
     async def _recover_stranded(self) -> int:
         leases = await announced_leases(self._redis)

@@ -1,14 +1,18 @@
 """Leases while Redis or the gateway restarts."""
 
 import asyncio
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
+from types import SimpleNamespace
 
 import pytest
+from redis.exceptions import ResponseError
 
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.site_store import open_store
 from rmb_peer.queues import janitor, keys, lease_upkeep
 from rmb_peer.queues.janitor import Janitor
+from rmb_peer.queues.lease_upkeep import GatewayJanitor
+from rmb_peer.queues.stranded import StrandedRequests
 from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.store.library import open_redis
 from tests.support.requests import entry
@@ -69,7 +73,7 @@ async def test_time_without_redis_is_not_silence(tmp_path, monkeypatch, caplog):
     async with valkey(tmp_path, port=0) as (server, redis):
         await hold(redis)
     async with open_redis(server.url) as client:
-        running = asyncio.create_task(Janitor(client, period_s=0.05).run())
+        running = asyncio.create_task(GatewayJanitor(client, StrandedRequests(), period_s=0.05).run())
         await until(lambda: "cannot check leases" in caplog.text)
         now_s = 35
         async with valkey(tmp_path, port=server.port) as (_, redis):
@@ -78,3 +82,51 @@ async def test_time_without_redis_is_not_silence(tmp_path, monkeypatch, caplog):
             await redis.delete(ALIVE)
             await until(lambda: redis.exists("msgbus.x"))
             await end_tasks((running,))
+
+
+async def passes(one, redis, monkeypatch, pauses_s):
+    """Run a janitor with simulated pauses beside a dead worker. Return which of its keys exist after each pause."""
+    now_s, left, seen = 0, list(pauses_s), []
+
+    async def sleep(_):
+        nonlocal now_s
+        if now_s:
+            seen.append({key for key in (LEASE, ALIVE) if await redis.exists(key)})
+        else:
+            await hold(redis)
+        if not left:
+            raise EOFError
+        now_s += left[0]
+        await redis.expire(ALIVE, await redis.ttl(ALIVE) - left.pop(0))
+
+    monkeypatch.setattr(janitor, "monotonic", lambda: now_s)
+    monkeypatch.setattr(janitor, "asyncio", SimpleNamespace(sleep=sleep, timeout=asyncio.timeout))
+    with suppress(EOFError):
+        await one.run()
+    return seen
+
+
+async def test_a_late_janitor_of_a_service_waits_and_extends_nothing(tmp_path, monkeypatch):
+    async with valkey(tmp_path, port=0) as (_, redis):
+        assert await passes(Janitor(redis), redis, monkeypatch, [35, 5, 5, 5, 5]) == [{LEASE}] * 4 + [set()]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pauses_s", [[10] * 6, [10, 5] * 5, [35] * 4])
+async def test_a_gateway_that_is_often_late_still_recovers_requests(tmp_path, monkeypatch, pauses_s):
+    async with valkey(tmp_path, port=0) as (_, redis):
+        one = GatewayJanitor(redis, StrandedRequests())
+        for _ in range(2):  # the second time shows that it extends heartbeats again
+            await redis.flushall()
+            seen = await passes(one, redis, monkeypatch, [*pauses_s, 5, 5, 5, 5])
+            assert (seen[0], seen[len(pauses_s) - 1]) == ({LEASE, ALIVE}, set())
+
+
+async def test_a_lasting_error_late_in_the_pass_is_no_outage(tmp_path, monkeypatch):
+    class Failing(GatewayJanitor):
+        async def sweep(self):
+            await super().sweep()
+            raise ResponseError("NOPERM")
+
+    async with valkey(tmp_path, port=0) as (_, redis):
+        assert await passes(Failing(redis, StrandedRequests()), redis, monkeypatch, [5]) == [set()]
