@@ -55,7 +55,10 @@ LONG_LIST_FRACTION = 0.7
 """The part of the memory quotas at which a long list pauses, so that a stopped service leaves room for the others."""
 
 LARGE_JSON_FRACTION = 0.2
-"""The part of Redis's room for requests up to which a large payload is repeated in `json`, which no quota counts."""
+"""The part of the room for requests up to which a large payload is repeated in `json`.
+
+The copy is not charged on arrival, but after a restart it counts against the total.
+"""
 
 SCAN_COUNT = 1000
 
@@ -84,12 +87,14 @@ class ServiceLists:
         self.on_pushed: Callable[[Delivery], None] = lambda _: None
         self._measured_s = -math.inf
         self._follows_redis = limits.follows_redis
+        self._bytes_max = limits.bytes_max or math.inf
         self._charged: Lru[tuple[str, int], int] = Lru(keys.LIST_ENTRIES_MAX)
         """By list and size, the bytes that were charged for an entry with a large `json`."""
 
     def has_spare_room(self, size_bytes: int) -> bool:
-        """Return whether an entry of this size leaves Redis far from its `maxmemory`."""
-        return self._quotas.bytes + size_bytes <= self._quotas.redis_bytes_max * LARGE_JSON_FRACTION
+        """Return whether an entry of this size stays far below the total quota and Redis's `maxmemory`."""
+        room_bytes = min(self._bytes_max, self._quotas.redis_bytes_max)
+        return self._quotas.bytes + size_bytes <= room_bytes * LARGE_JSON_FRACTION
 
     async def follow_redis(self) -> None:
         """Keep the total quota below Redis's `maxmemory`, if the limits say so, until cancelled."""

@@ -165,6 +165,15 @@ async def test_what_waits_from_an_earlier_run_counts(tmp_path: Path) -> None:
         await again.close()
 
 
+@pytest.mark.parametrize(("bytes_max", "has_room"), [(40_000_000, False), (0, True)])
+async def test_json_is_repeated_only_far_below_the_total(tmp_path: Path, bytes_max: int, has_room: bool) -> None:
+    """After a restart the copies count, and would get other requests rejected."""
+    async with setup(tmp_path, WaitingLimits(bytes_max, 100)) as (queues, _, _):
+        assert await queues.has_spare_room(2_400_000)
+        await queues.deliver([request("a", 7, bytes(1_000_000)) for _ in range(6)])
+        assert await queues.has_spare_room(2_400_000) is has_room
+
+
 def service_lists_measured_long_ago(queues: RedisQueues) -> None:
     """Instead of a pause."""
     queues.service_lists._measured_s -= service_lists.MEASURE_EVERY_S
