@@ -208,7 +208,8 @@ class Gateway:
         config, stop, standby = self._config, self._stop, self._standby
         check = partial(check_owner, config, self._identity.account, self._registry)
         if standby is None:
-            return await stack.enter_async_context(open_store(config, stop, None, check_owner=check))
+            opening = open_store(config, stop, None, check_owner=check, journal=self._journal)
+            return await stack.enter_async_context(opening)
         return await stack.enter_async_context(standby.active_store(config, stop, self._step_down, check_owner=check))
 
     async def _run_once(self) -> None:

@@ -15,6 +15,7 @@ from rmb_peer.apps.entrance import Entrance
 from rmb_peer.embedded.valkey import FSYNC_NOT_APPLIED, EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.status import StatusCollector
+from rmb_peer.gateway.waiting_requests import WaitingRequests
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.queues.connection import connect
 from rmb_peer.queues.instance_guard import TIMEOUT_S, AnotherGateway, InstanceGuard, describe, gateway_client_name
@@ -39,6 +40,9 @@ from rmb_peer.store.url import is_embedded, public_url
 
 OwnerCheck = Callable[[str, Call], Awaitable[None]]
 """Reads a database, given its URL and a client, and raises `OtherError` if it is another site's."""
+
+FIRST_SEARCH_S_MAX = 3.0
+"""Seconds for which applications wait at startup while expired requests are removed."""
 
 _LOG = get_logger("gateway")
 
@@ -144,16 +148,23 @@ async def connect_site(url: str, name: str | None = None, fence: Fence | None = 
 
 @asynccontextmanager
 async def open_store(
-    config: GatewayConfig, stop: asyncio.Event, fence: Fence | None, *, check_owner: OwnerCheck | None = None
+    config: GatewayConfig,
+    stop: asyncio.Event,
+    fence: Fence | None,
+    *,
+    check_owner: OwnerCheck | None = None,
+    journal: Journal | None = None,
 ) -> AsyncIterator[SiteStore]:
     """Connect to Redis for the duration of the block.
+
+    With a `journal` to count them, expired requests are removed from an embedded Redis before applications can log in.
 
     Raises:
         OtherError: Redis cannot be used, another gateway uses it, or `check_owner` fails.
         Stopped: `stop` was set first.
     """
     name = gateway_client_name(os.urandom(8)) if fence is None else fence.client_name
-    async with _server(config, stop) as (url, app_problems):
+    async with AsyncExitStack() as after_redis, _server(config, stop) as (url, entrance):
         redis = await unless_stopped(connect_site(url, name, fence), stop)
         guard = InstanceGuard(redis, name, fenced=fence is not None)
         queues = RedisQueues(
@@ -187,7 +198,11 @@ async def open_store(
 
         try:
             await unless_stopped(prepare(), stop)
-            yield SiteStore(url, queues, guard, fence, instance, app_problems=app_problems)
+            if entrance is not None:
+                if journal is not None and not config.keep_overdue:
+                    await unless_stopped(_remove_expired(queues, journal), stop)
+                await after_redis.enter_async_context(entrance.opened())
+            yield SiteStore(url, queues, guard, fence, instance, app_problems=entrance.problems if entrance else {})
             if is_embedded(config.redis):
                 await let_workers_finish(redis)
         finally:
@@ -195,13 +210,21 @@ async def open_store(
             await queues.close()
 
 
+async def _remove_expired(queues: RedisQueues, journal: Journal) -> None:
+    try:
+        async with asyncio.timeout(FIRST_SEARCH_S_MAX):
+            await WaitingRequests(queues.store, queues.service_lists, journal).search.remove_everywhere(b"")
+    except (TimeoutError, RedisError):  # the running gateway searches again
+        event(_LOG, logging.INFO, "admitting applications before the search for expired requests has ended")
+
+
 @asynccontextmanager
-async def _server(config: GatewayConfig, stop: asyncio.Event) -> AsyncIterator[tuple[str, dict[str, str]]]:
-    """Yield the URL of the gateway's Redis and `Entrance.problems`. An embedded server runs meanwhile."""
+async def _server(config: GatewayConfig, stop: asyncio.Event) -> AsyncIterator[tuple[str, Entrance | None]]:
+    """Yield the URL of the gateway's Redis and, for an embedded server, which runs meanwhile, its unopened entrance."""
     if not is_embedded(config.redis):
         if config.redis_fsync == "always":
             event(_LOG, logging.WARNING, FSYNC_NOT_APPLIED)
-        yield config.redis, {}
+        yield config.redis, None
         return
     try:
         starting = EmbeddedValkey.start(
@@ -211,11 +234,8 @@ async def _server(config: GatewayConfig, stop: asyncio.Event) -> AsyncIterator[t
     except (EmbeddedServerFailed, OSError) as error:
         raise OtherError(str(error)) from None
     keeper = asyncio.create_task(embedded.keep_running())
-    async with AsyncExitStack() as after_redis:
-        try:
-            entrance = Entrance(embedded.folder)
-            await after_redis.enter_async_context(entrance.opened())
-            yield embedded.url, entrance.problems
-        finally:
-            await embedded.stop()
-            await keeper
+    try:
+        yield embedded.url, Entrance(embedded.folder)
+    finally:
+        await embedded.stop()
+        await keeper

@@ -51,3 +51,14 @@ local function selects(entry, from, place)
   end
   return false
 end
+
+-- Workers pop the oldest entries, which the search reads last. So each step begins there; that changes no index.
+if ARGV[4] == "list" and no_worker == "" then
+  local list, bytes_left = ARGV[5], tonumber(ARGV[2])
+  for _ = 1, tonumber(ARGV[1]) do
+    local entry = bytes_left > 0 and redis.pcall("LINDEX", list, -1)
+    if type(entry) ~= "string" or not selects(entry, 1, list) then break end
+    redis.call("RPOP", list)
+    bytes_left = bytes_left - #entry
+  end
+end

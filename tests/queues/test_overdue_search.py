@@ -1,15 +1,20 @@
 """Expired requests, missing workers and unread responses, on a real Redis and with a clock that the test sets."""
 
+import asyncio
 import hashlib
+import time
 from types import SimpleNamespace
 
 import pytest
 
 from rmb_peer.durable.keys import OWED_PREFIX
+from rmb_peer.gateway import site_store
+from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.waiting_requests import OVERRUN_S, WaitingRequests
 from rmb_peer.protocol.address import Address
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery
+from rmb_peer.queues.cancel_search import STEP_ENTRIES
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.messages import OutgoingResponse, incoming_request, incoming_response, parse_response
 from rmb_peer.queues.quotas import WaitingLimits
@@ -63,6 +68,35 @@ async def test_each_request_of_an_earlier_run_is_removed_at_its_time_and_counted
     assert site.refunds == [(LIST, 7, len(entries[1]))] * 100
     assert await left_at(site, 1030) == entries[::3]
     assert site.journal.counts == {"overdue": 200}
+
+
+async def test_each_step_begins_at_the_workers_end_of_a_backlog(site):
+    entries = [entry(str(n), 5 if n < STEP_ENTRIES + 10 else 60) for n in range(5 * STEP_ENTRIES)]
+    await site.redis.lpush(LIST, *entries)
+    site.now_s, at = 1005, 0
+    for removed in (STEP_ENTRIES, STEP_ENTRIES + 10):
+        at = await site.search._step(at, ("list", LIST), b"")
+        assert await site.redis.lindex(LIST, -1) == entries[removed]
+        assert site.journal.counts == {"overdue": removed}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("keep_overdue", "search_s", "removed"), [(False, 60, 1), (True, 60, 0), (False, 0, 0)])
+async def test_a_search_precedes_the_applications(tmp_path, monkeypatch, keep_overdue, search_s, removed):
+    config, journal, counts = GatewayConfig(redis="embedded", data=tmp_path, keep_overdue=keep_overdue), Journal(), []
+    async with site_store.open_store(config, asyncio.Event(), None) as store:
+        await store.queues.call("LPUSH", LIST, entry("old", 5), entry("new", 600, timestamp_s=int(time.time())))
+        await store.queues.call("EXPIRE", LIST, 600)
+
+    class Entrance(site_store.Entrance):
+        def opened(self):
+            counts.append(journal.counts.get("overdue", 0))
+            return super().opened()
+
+    monkeypatch.setattr(site_store, "Entrance", Entrance)
+    monkeypatch.setattr(site_store, "FIRST_SEARCH_S_MAX", search_s)
+    async with site_store.open_store(config, asyncio.Event(), None, journal=journal) as store:
+        assert (counts, await store.queues.call("LLEN", LIST)) == ([removed], 2 - removed)
 
 
 async def test_a_sender_whose_clock_is_ahead_gets_no_more_time(site):
