@@ -91,7 +91,9 @@ def test_what_is_written_in_pieces_is_what_is_written_at_one_go(payload: bytes, 
         patch.setattr(large_json, "PIECE_BYTES", 30)
         patch.setattr(plain_json, "PAYLOAD_BYTES_MAX", 0)  # a payload that is written in pieces is too large for `json`
         pieces = list(encoded(payload))
-        assert with_dat(incoming_request(payload=b"", **args), pieces) == incoming_request(payload=payload, **args)
+        assert with_dat(incoming_request(payload=payload, empty_dat=True, **args), pieces) == incoming_request(
+            payload=payload, **args
+        )
         answer: dict[str, Any] = {"reference": tags, "source": "4", "schema": schema, "timestamp_s": 1, "error": None}
         assert with_dat(incoming_response(payload=b"", **answer), pieces) == incoming_response(
             payload=payload, **answer
