@@ -54,7 +54,8 @@ class OverdueSearch(ListSearch[bytes]):
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.remove_everywhere(b""))
             while True:
-                await asyncio.sleep(1.01 - self._wall_clock() % 1)  # requests expire at whole seconds
+                if min(self._due_s.values(), default=math.inf) > self._wall_clock():
+                    await asyncio.sleep(1.01 - self._wall_clock() % 1)  # requests expire at whole seconds
                 await self.sweep()
 
     async def sweep(self) -> None:
@@ -62,6 +63,8 @@ class OverdueSearch(ListSearch[bytes]):
         now_s = self._wall_clock()
         for command in [command for command, due_s in self._due_s.items() if due_s <= now_s]:
             del self._due_s[command]
+            async with self._turn:  # the workers' end must not wait for the search of the leases
+                await self._step(0, ("list", keys.command_list(command)), b"")
             await self.remove(command, b"", lambda: True)
 
     async def fail_without_worker(self, command: str) -> None:
