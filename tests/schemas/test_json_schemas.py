@@ -72,7 +72,7 @@ def test_what_we_write_has_all_keys_in_order(name: str) -> None:
     optional |= {"run", "restarted", "json", "src_name", "one_way", "key", "uid", "dst", "receipt", "duplicate"}
     optional |= {"payload_differs"}
     optional |= {"stream", "credit", "part", "more"}
-    optional |= {"json_omitted", "expected", "received"}
+    optional |= {"json_omitted", "expected", "received", "explanation"}
     assert schema["required"] == [key for key in schema["properties"] if key not in optional]
     for shown in schema["examples"]:
         assert [key for key in shown if key not in optional] == schema["required"]
