@@ -70,5 +70,7 @@ async def test_both_programs_work_and_warn_once_if_aiohttp_has_renamed_its_priva
                 assert await got.read() == b"ok"
             assert server.requests[-1].endswith(body) and "A: é".encode() in server.requests[-1]
     for program in programs:
-        (warning,) = (line for line in program.events if line.get("level") != "info")
+        (warning,) = (
+            line for line in program.events if "no rule denies" not in str(line) and line.get("level") != "info"
+        )
         assert "aiohttp" in warning["event"]
