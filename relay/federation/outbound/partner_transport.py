@@ -1,11 +1,13 @@
 """The transport to a partner's relay: the usual link or posts, at the address and with the pin of the directory."""
 
 import asyncio
+from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 
 from relay.federation.address_policy import AddressForbidden, AddressPolicy
 from relay.federation.outbound.transport import PostResult, QueuedEnvelope, Rejected, RelayTransport, TryAgain
+from relay.network.sent_requests import KEPT_MAX
 from relay.partners.addresses import PartnerAddress
 from relay.partners.border import Border
 from rmb_peer.protocol.directory.partner_facts import PartnerRelay
@@ -26,6 +28,7 @@ class PartnerTransport(RelayTransport):
         self._open_transport = open_transport
         self._stack = AsyncExitStack()
         self._current: tuple[PartnerAddress, RelayTransport] | None = None
+        self._attempted: OrderedDict[str, None] = OrderedDict()
 
     async def deliver(self, batch: Sequence[QueuedEnvelope]) -> Sequence[PostResult]:
         border = self._border
@@ -36,8 +39,8 @@ class PartnerTransport(RelayTransport):
         relay = border.relay_of(self._outbox)
         assert relay is not None
         envelopes = [for_routing(queued.data) for queued in batch]
-        for envelope in envelopes:
-            if envelope.HasField("request"):
+        for queued, envelope in zip(batch, envelopes, strict=True):
+            if envelope.HasField("request") and self._is_first_attempt(queued):
                 border.sent.note(relay.partner, envelope)
 
         def check() -> None:
@@ -62,6 +65,14 @@ class PartnerTransport(RelayTransport):
             unknown = next(one.text for one in results if isinstance(one, Rejected) and _is_unknown(relay, one))
             return [TryAgain("busy", unknown.partition(": ")[2])] * len(batch)
         return results
+
+    def _is_first_attempt(self, queued: QueuedEnvelope) -> bool:
+        """Record an attempt. Otherwise a partner could cause retries, and report another error after each."""
+        is_first = queued.id not in self._attempted
+        self._attempted[queued.id] = None
+        if len(self._attempted) > KEPT_MAX:
+            self._attempted.popitem(last=False)
+        return is_first
 
     async def _transport_to(self, relay: PartnerRelay) -> tuple[PartnerAddress, RelayTransport]:
         address = self._border.address_of(relay)

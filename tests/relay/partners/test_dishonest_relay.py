@@ -13,11 +13,12 @@ from relay.federation.address_policy import AddressForbidden
 from relay.federation.identity import RelayIdentity
 from relay.federation.outbound.outbox import OutboxFull
 from relay.federation.outbound.partner_shares import PartnerShares
+from relay.federation.outbound.partner_transport import PartnerTransport
 from relay.federation.settings import FederationSettings
 from relay.limits.senders import Senders, Via
 from relay.partners.border import NOT_SHARED, outbox_name
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import relay_error
+from rmb_peer.protocol.envelope import parse_envelope, relay_error
 from rmb_peer.protocol.link.outcomes import OutcomeCode
 from tests.support.named_network import named_relay
 from tests.support.relay import request
@@ -79,8 +80,14 @@ async def test_only_its_own_guests_reach_only_shared_sites_and_all_rejections_lo
     assert (await globex.post(bed.relay.name, request(globex.guest, shared)))[0] == 401
 
 
-async def test_it_reports_errors_only_about_requests_that_went_to_it(bed):
-    shared = bed.shared.id
+async def test_it_reports_errors_only_about_requests_that_went_to_it(bed, monkeypatch):
+    shared, attempts, deliver = bed.shared.id, [], PartnerTransport.deliver
+
+    def recorded(transport, batch):
+        attempts.extend(parse_envelope(queued.data).uid for queued in batch)
+        return deliver(transport, batch)
+
+    monkeypatch.setattr(PartnerTransport, "deliver", recorded)
     async with session(bed.relay, bed.shared) as calling, bed.globex.link(bed.relay.name) as link:
         for uid, target in (("own", bed.private.id), ("other", bed.initech.guest), ("its", bed.globex.guest)):
             assert await _is_accepted(calling, request(shared, target, uid))
@@ -91,6 +98,8 @@ async def test_it_reports_errors_only_about_requests_that_went_to_it(bed):
             assert (await bed.globex.post(bed.relay.name, error))[0] == 403
         assert await _is_accepted(link, relay_error("its", "true", int(time()), Address(shared)))
         assert await calling.receive_uids(1) == ["its"]
+        attempts.clear()
+        await until(lambda: "its" in attempts)  # the partner's relay takes nothing, and a retry allows no further error
         for again in (Address(shared), Address(shared, "another")):  # errors count against no share of a mailbox
             assert (await bed.globex.post(bed.relay.name, relay_error("its", "again", int(time()), again)))[0] == 403
 
