@@ -1,12 +1,19 @@
 """`rmb-peer restore`: restores a gateway's backup into an empty Redis."""
 
 import argparse
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any
 
+from rmb_peer.apps.logins import LOGINS, read_logins
 from rmb_peer.commands.backup import GATEWAY, add_place_flags, place_of
 from rmb_peer.commands.shared.command_line import make_parser
 from rmb_peer.embedded.backup_commands import restore_command
 from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.settings import path_type
+from rmb_peer.store.backup import CopyResult, restore
+from rmb_peer.store.data_format import RESTORING
 from rmb_peer.store.url import public_url
 
 PROG = "rmb-peer restore"
@@ -39,4 +46,16 @@ def main(argv: list[str]) -> int:
     arguments = build_parser().parse_args(argv)
     url, data = place_of(arguments)
     place = f"the data directory {data.absolute()}" if url is None else f"the Redis at {public_url(url)}"
-    return restore_command(PROG, GATEWAY, arguments.file, url, data, printable(f"they are in {place}"))
+    work = partial(_restore, arguments.file)
+    return restore_command(PROG, GATEWAY, arguments.file, url, data, printable(f"they are in {place}"), work=work)
+
+
+def _restore(file: Path, redis: Any) -> tuple[CopyResult, list[str]]:
+    """Restore a backup. Logins that Redis still holds are newer than the backup's, which may have been removed."""
+    if redis.exists(LOGINS) and not redis.hexists(GATEWAY.format_key, RESTORING):
+        done = restore(redis, replace(GATEWAY, made_anew=(*GATEWAY.made_anew, LOGINS)), file)
+        return done, ["kept the present application logins instead of the backup's: see `rmb-peer app list`"]
+    done = restore(redis, GATEWAY, file)
+    names = ", ".join(login.name for login in read_logins(redis.hgetall(LOGINS)))
+    advice = "If you had removed one, run `rmb-peer app remove NAME` before you start the gateway"
+    return done, [f"these application logins are valid again: {names}. {advice}"] if names else []
