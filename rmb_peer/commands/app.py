@@ -202,6 +202,11 @@ def _remove(redis: Any, arguments: argparse.Namespace, _data: Path, _is_alone: b
 
 def _external(url: str, arguments: argparse.Namespace) -> None:
     """Say what the administrator of a Redis that is not embedded must run. Nothing connects to that server."""
+    if arguments.is_redis_guessed:
+        raise ValueError("found no site: give its directory with --config, or your own Redis server with --redis")
+    parts = parse_url(split_primary(url)[0])  # type: ignore[no-untyped-call]
+    if parts.get("username", "").startswith(USER_PREFIX):
+        raise ValueError("that Redis URL is an application's login: unset RMB_REDIS, and give the site with --config")
     there = f"{public_url(url)} is not a site's embedded Redis (for one, give --config or --data)"
     if arguments.action == "list":
         raise ValueError(f"{there}. Its logins begin with {USER_PREFIX} in the output of: ACL USERS")
@@ -210,8 +215,7 @@ def _external(url: str, arguments: argparse.Namespace) -> None:
         raise ValueError(f"{there}. Run this on it and on each replica: ACL DELUSER {user}")
     if arguments.listen or arguments.socket:
         raise ValueError(f"{there}, so its own settings decide where it listens")
-    database = parse_url(split_primary(url)[0]).get("db", 0)  # type: ignore[no-untyped-call]
-    line = " ".join(("ACL SETUSER", user, *acl_rules(digest_of(password.encode()), database)))
+    line = " ".join(("ACL SETUSER", user, *acl_rules(digest_of(password.encode()), parts.get("db", 0))))
     complain(PROG, f"{printable(there)}. Run this on it and on each replica, then ACL SAVE or CONFIG REWRITE:\n{line}")
     kept = [pair for pair in parse_qsl(normal_url(url).partition("?")[2]) if pair[0] == "db"]
     print(_with_login(public_url(url), user, password) + (f"?{urlencode(kept)}" if kept else ""))

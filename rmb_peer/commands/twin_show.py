@@ -4,7 +4,7 @@ import argparse
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, add_config_flag, complain
+from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, add_config_flag, complain, select_redis
 from rmb_peer.commands.twin_common import (
     PROG,
     RELAY_DEFAULT,
@@ -23,7 +23,6 @@ from rmb_peer.queues.redis_url import REDIS_VARIABLE
 from rmb_peer.runtime.relay_values import relay_url
 from rmb_peer.runtime.setting_values import several, variable
 from rmb_peer.runtime.settings import flag_type
-from rmb_peer.sdk.site_redis import site_redis
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.twin import Twin
@@ -62,7 +61,7 @@ def add_show(show: argparse.ArgumentParser) -> None:
 def _select_redis(arguments: argparse.Namespace) -> None:
     """Select the Redis whose pinned keys are compared; none unless a flag, a variable or a site names one."""
     if arguments.redis or arguments.config or variable(REDIS_VARIABLE):
-        arguments.redis = site_redis(arguments.redis, arguments.config)
+        select_redis(PROG, arguments)
 
 
 def show(arguments: argparse.Namespace) -> int:

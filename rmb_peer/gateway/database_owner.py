@@ -11,19 +11,14 @@ import random
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from rmb_peer.durable import keys as durable_keys
-from rmb_peer.endpoint.stored_relays import relay_finder
-from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.gateway.own_record import RETRY_S_FIRST, RETRY_S_MAX
-from rmb_peer.gateway.own_relays import relay_policy
-from rmb_peer.gateway.standby_key import OpenRegistry
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues import keys
-from rmb_peer.registry.base import Registry
 from rmb_peer.registry.errors import NotAdmitted, RegistryUnavailable
 from rmb_peer.registry.persistent_cache import decode_twin
 from rmb_peer.registry.urls import network_key_of
@@ -32,7 +27,12 @@ from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.service_manager import waiting_for_registry
 from rmb_peer.store.full import Call
 
-OpenAtRelays = Callable[[Sequence[str]], AbstractAsyncContextManager[Registry]]
+if TYPE_CHECKING:  # shell commands import this module, and must start quickly
+    from rmb_peer.gateway.config import GatewayConfig
+    from rmb_peer.gateway.standby_key import OpenRegistry
+    from rmb_peer.registry.base import Registry
+
+OpenAtRelays = Callable[[Sequence[str]], AbstractAsyncContextManager["Registry"]]
 
 OWN_DATABASE = "Give each site a database of its own, as in --redis redis://HOST:6379/1"
 
@@ -60,18 +60,18 @@ class Owner:
     accounts: frozenset[str]
     network: bytes | None = None
 
-    def is_of_another_network(self, config: GatewayConfig) -> bool:
-        """Return whether this owner and the site with these settings are in different named networks."""
-        return self.network is not None and network_key_of(config.registry) not in (None, self.network)
+    def is_of_another_network(self, registry: str | None) -> bool:
+        """Return whether this owner and a site with this `registry` setting are in different named networks."""
+        return self.network is not None and network_key_of(registry) not in (None, self.network)
 
-    async def unless_own(self, config: GatewayConfig, account: bytes, open_registry: OpenRegistry) -> str | None:
+    async def unless_own(self, config: "GatewayConfig", account: bytes, open_registry: "OpenRegistry") -> str | None:
         """Return a description of this owner, or `None` if it is the site with these settings and this key.
 
         Raises:
             RegistryUnavailable: the key is new to the database, and the registry cannot say whose it is.
             RegistryRefused: the key has been revoked.
         """
-        if self.is_of_another_network(config):
+        if self.is_of_another_network(config.registry):
             return f"{self.label} of another network"
         if encode_account(account) in self.accounts:
             return None
@@ -94,19 +94,22 @@ async def read_owner(call: Call) -> Owner | None:
     return Owner(f"twin {twin_id} ({account})", frozenset({account})) if account else None
 
 
-async def check_owner(config: GatewayConfig, account: bytes, open_at: OpenAtRelays, url: str, call: Call) -> None:
+async def check_owner(config: "GatewayConfig", account: bytes, open_at: OpenAtRelays, url: str, call: Call) -> None:
     """Return once the gateway with the key `account` may use the database at `url`. Nothing is written.
 
     Raises:
         OtherError: messages of another site wait in it, it belongs to another network, or the registry rejects the key.
         RedisError: Redis is unavailable.
     """
+    from rmb_peer.endpoint.stored_relays import relay_finder
+    from rmb_peer.gateway.own_record import RETRY_S_FIRST, RETRY_S_MAX
+    from rmb_peer.gateway.own_relays import relay_policy
 
     async def is_protected() -> bool:
         return not config.take_over and bool(await call("EXISTS", *_UNSENT) or await call("XLEN", keys.OUTBOX))
 
     @asynccontextmanager
-    async def open_registry() -> AsyncIterator[Registry]:
+    async def open_registry() -> AsyncIterator["Registry"]:
         find_relays = relay_finder(config.registry, url, relay_policy(config))  # the configured ones may have moved
         async with open_at(config.relay if find_relays is None else await find_relays()) as registry:
             yield registry
@@ -133,7 +136,7 @@ async def check_owner(config: GatewayConfig, account: bytes, open_at: OpenAtRela
             f"this Redis database belongs to {other}, whose messages wait in it. Nothing was changed. {OWN_DATABASE}. "
             "To send those messages as this site, start once with --take-over"
         )
-    if owner.is_of_another_network(config) and not config.take_over:
+    if owner.is_of_another_network(config.registry) and not config.take_over:
         raise OtherError(
             f"this Redis database belongs to {other}. Nothing was changed. {OWN_DATABASE}. "
             "If that site is no longer used, start once with --take-over"

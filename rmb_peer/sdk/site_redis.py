@@ -56,11 +56,16 @@ def site_redis(redis_url: str | None = None, config: str | Path | None = None, r
     Raises:
         ValueError: the configuration cannot be used.
     """
+    return redis_and_site(redis_url, config, replicas)[0]
+
+
+def redis_and_site(redis_url: str | None, config: str | Path | None, replicas: int | None) -> tuple[str, Path | None]:
+    """Return the result of `site_redis`, and the site's configuration file if that has decided it."""
     given = redis_url or variable(REDIS_VARIABLE)
     if replicas is None and not has_replicas(redis_url or "") and (text := variable(REPLICAS_VARIABLE)) is not None:
         replicas = read_replicas(text)
     if given and not is_embedded(given) and not config:
-        return with_replicas(given, replicas)
+        return with_replicas(given, replicas), None
     try:
         named = named_config(config)
         path = named or nearby_config()
@@ -73,11 +78,12 @@ def site_redis(redis_url: str | None = None, config: str | Path | None = None, r
     if replicas is None and stated != "" and given in (None, own):
         replicas = read_replicas(stated)
     setting = with_replicas(setting, replicas)
+    source = None if given else path
     if not is_embedded(setting):
-        return setting
+        return setting, source
     is_site = named or not given or (given == own and not os.path.lexists(DATA_DEFAULT))
     data = _text(settings, "data", path) if is_site else None
-    return EmbeddedUrl.of(setting, DATA_DEFAULT if data is None else file_path(data))
+    return EmbeddedUrl.of(setting, DATA_DEFAULT if data is None else file_path(data)), source
 
 
 def _text(settings: Mapping[str, Any], name: str, path: Path | None) -> str | None:

@@ -243,3 +243,25 @@ async def test_a_flush_during_a_removal_does_not_undo_it(site, monkeypatch):
     monkeypatch.setattr(app, "_apply", flush_first)
     assert (await site.app("remove", "shop")).code == 0
     assert json.loads((await site.app("list", "--json")).out) == []
+
+
+async def test_no_url_is_printed_for_a_redis_that_is_not_the_gateways(site, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for env, advice in (({}, "--config"), ({"RMB_REDIS": await site.add("shop")}, "unset RMB_REDIS")):
+        ended = await run_here(main, "app", "add", "till", env=env)
+        assert (ended.code, ended.out, advice in ended.err) == (1, b"", True)
+
+
+async def test_a_restore_keeps_the_present_logins_or_names_those_that_return(site, tmp_path):
+    file, place = str(tmp_path / "backup"), ("--data", str(site.server.folder))
+    await site.add("removed")
+    await site.admin.set("order", 1)
+    assert (await run_here(main, "backup", file, *place)).code == 0
+    await site.app("remove", "removed")
+    await site.add("later")
+    await site.admin.delete("order")
+    ended = await run_here(main, "restore", file, *place)
+    assert ended.code == 0 and await site.admin.exists("order"), ended
+    assert [row["name"] for row in json.loads((await site.app("list", "--json")).out)] == ["later"]
+    ended = await run_here(main, "restore", file, "--redis", f"{site.server.url}/1")
+    assert b"logins are valid again: removed." in ended.out

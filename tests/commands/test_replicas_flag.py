@@ -48,6 +48,7 @@ def test_programs_follow_the_flag_then_the_variable_then_the_site(
     monkeypatch.setenv("RMB_REDIS_REPLICAS", "2")
     assert site_redis(config=site) == site_redis(URL) == f"{URL}?replicas=2"
 
+    monkeypatch.setattr("rmb_peer.commands.shared.command_line.check_site_database", lambda *_: None)  # no such host
     parser = make_parser("program", "", "")
     add_redis_flag(parser, replicas=True)
     url = parser.parse_args(["--config", str(site), "--redis-replicas", "0"]).redis

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from redis.exceptions import NoPermissionError
 
 from relay.app import RelayApp
 from relay.settings.config import RelayConfig
@@ -32,7 +33,8 @@ from tests.support.requests import answered, entry
 from tests.support.services import valkey
 from tests.support.waiting import PATIENCE_S
 
-USERS = re.findall(r"(?m)^ACL SETUSER (\w+) on >PASSWORD (.*)$", (ROOT / "docs/operations/redis.md").read_text())
+PAGE = (ROOT / "docs/operations/redis.md").read_text()
+USERS = re.findall(r"(?m)^ACL SETUSER (\w+) on >PASSWORD (.*)$", PAGE)
 
 
 @pytest.fixture
@@ -120,3 +122,16 @@ async def test_a_relay(store: tuple[str, Any]) -> None:
         receipt = await relay.mailboxes.append(Address(7), b"message", 60)
         assert (await relay.mailboxes.read(Address(7), (0, 0))).entries[0].data == b"message"
         await relay.mailboxes.delete(Address(7), [receipt.id])
+
+
+async def test_a_program_cannot_replace_the_script_that_others_run(store: tuple[str, Any]) -> None:
+    url, admin = store
+    await admin.set(keys.WORKER_SCRIPT, "script")
+    with open_synchronous_redis(url_for("program", url), answer_s_max=PATIENCE_S) as program:
+        if not (await admin.info())["redis_version"].startswith("6."):
+            await admin.execute_command(*re.findall(r"`(ACL SETUSER program .*?)`", PAGE)[0].split())
+            assert program.get(keys.WORKER_SCRIPT) == b"script"
+        with pytest.raises(NoPermissionError):
+            program.set(keys.WORKER_SCRIPT, "other")
+    await admin.acl_log_reset()
+    assert [key for key in vars(keys).values() if str(key).startswith("rmb:w")] == [keys.WORKER_SCRIPT]

@@ -53,6 +53,7 @@ def check_command_line(words: list[str]) -> None:
         with (
             patch("rmb_peer.sdk.site_redis.read_config_file", return_value={}),
             patch("rmb_peer.gateway.config.read_config_file", return_value={}),
+            patch("rmb_peer.commands.shared.command_line.check_site_database"),  # it would connect to Redis
             patch.dict(os.environ, {"RMB_CONFIG": "gateway.toml"} if words[1:2] == ["service"] else {}),
         ):
             parser.parse_args(rest)  # the files in the examples do not exist

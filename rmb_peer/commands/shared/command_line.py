@@ -6,6 +6,7 @@ import threading
 from argparse import ArgumentParser, Namespace, RawDescriptionHelpFormatter, _SubParsersAction
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from types import FrameType
 from typing import Never
 
@@ -13,6 +14,7 @@ from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.queues.redis_url import REDIS_DEFAULT, REDIS_VARIABLE
 from rmb_peer.runtime.arguments import DiscreetParser, SuggestingParser
 from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.setting_values import variable
 from rmb_peer.runtime.settings import flag_type
 from rmb_peer.runtime.tables import print_table as print_table
 from rmb_peer.store.advice import advice_if_full
@@ -98,13 +100,34 @@ def add_redis_flag(parser: ArgumentParser, *, replicas: bool = False) -> None:
     )
     if replicas:
         parser.add_argument("--redis-replicas", type=flag_type(read_replicas), metavar="N", help=REPLICAS_HELP)
-    add_config_flag(parser, _select_redis)
+    add_config_flag(parser, lambda arguments: select_redis(parser.prog, arguments))
 
 
-def _select_redis(arguments: Namespace) -> None:
-    from rmb_peer.sdk.site_redis import site_redis
+def select_redis(prog: str, arguments: Namespace) -> None:
+    """Set `redis` to the URL that the flags select, and `is_redis_guessed` if no flag, variable or site gave it.
 
-    arguments.redis = site_redis(arguments.redis, arguments.config, getattr(arguments, "redis_replicas", None))
+    Raises:
+        ValueError, BadRequest: the site's settings are unusable, or name the database of another site.
+    """
+    from rmb_peer.sdk.site_redis import redis_and_site
+
+    url, site = redis_and_site(arguments.redis, arguments.config, getattr(arguments, "redis_replicas", None))
+    arguments.is_redis_guessed = not (site or arguments.redis or variable(REDIS_VARIABLE))
+    arguments.redis = url
+    if site and not isinstance(getattr(arguments, "data", None), Path):  # --data DIR replaces the site's Redis
+        check_site_database(prog, url, site)
+
+
+def check_site_database(prog: str, url: str, site: Path) -> None:
+    """Warn, or raise `ValueError`, if the database at `url` is not that of the site with this configuration file."""
+    from rmb_peer.sdk.site_redis import EmbeddedUrl
+
+    if isinstance(url, EmbeddedUrl) and url.startswith("unix:") and url.data.parent == site.parent.absolute():
+        return  # it is in the site's own directory
+    from rmb_peer.commands.shared.foreign_database import foreign_database
+
+    if warning := foreign_database(url, site):
+        complain(prog, printable(warning))
 
 
 def add_log_flags(parser: ArgumentParser) -> None:

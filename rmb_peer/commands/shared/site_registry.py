@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
-from rmb_peer.commands.shared.command_line import complain
+from rmb_peer.commands.shared.command_line import check_site_database, complain
 from rmb_peer.commands.shared.secret import read_secret
 from rmb_peer.gateway.config import GatewayConfig, load_site
 from rmb_peer.protocol.errors import BadRequest, BadSecret
@@ -19,7 +19,7 @@ from rmb_peer.registry.opening import open_registry
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.site_files import named_config, nearby_config
-from rmb_peer.sdk.site_redis import site_redis
+from rmb_peer.sdk.site_redis import redis_and_site
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.library import AWAY, open_redis
 from rmb_peer.store.url import public_url
@@ -146,15 +146,18 @@ def twin_ids(prog: str, sites: Sequence[int | str], config: str | None) -> list[
     if not split_sites(known)[1]:
         return list(map(int, known))
 
-    async def ask() -> list[int]:
+    async def ask(url: str) -> list[int]:
         async with (
             site_registry(site, _identity_of(site)) as registry,
-            with_pins_of(prog, registry, site_redis(None, path)),
+            with_pins_of(prog, registry, url),
         ):
             return [one if isinstance(one, int) else await resolve_name(registry, one, site) for one in known]
 
     try:
-        return asyncio.run(ask())
+        url, source = redis_and_site(None, path, None)
+        if source:
+            check_site_database(prog, url, source)
+        return asyncio.run(ask(url))
     except ValueError as error:
         raise BadRequest(str(error)) from None
 
