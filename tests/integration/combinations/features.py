@@ -260,8 +260,12 @@ async def s3_bridge(net, shop):
     yield
     for site in (net.office, shop):
         await net.s3.put(site.name, LATE, b"1")
+
+    async def has_arrived():
+        return LATE in await _copies(net, net.office, net.shop)
+
+    await until_slowly(has_arrived)
     await _objects_are_copied(net, net.shop)
-    assert LATE in await _copies(net, net.office, net.shop)
     for way in both_ways(net, shop):
         assert LATE not in await _copies(net, *way)
 
@@ -423,6 +427,8 @@ async def backup_and_restore(net, shop):
     of_relay, of_shop = (net.folder / f"{text()}.backup" for _ in range(2))
 
     async def restore(first_event):
+        if shop.bridge is not None:  # it writes pinned keys to the same Redis, which must stay empty
+            assert await shop.bridge.stop() == 0
         await shop.stop()
         await relay.program.stop()
         await shop.redis.flushall()
@@ -436,6 +442,8 @@ async def backup_and_restore(net, shop):
     await relay.run("backup", of_relay)
     await restore("now connected")
     assert await shop.redis.get("ours") == b"kept"
+    if shop.bridge is not None:
+        await shop.start_bridge()
     await calls_work(net, shop)
     yield
     await restore("a standby's check reached no relay")
