@@ -1,5 +1,7 @@
 """The JSON contracts: valid themselves, true for their examples, strict where a mistake would cost a message."""
 
+import json
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -310,3 +312,11 @@ def test_both_refuse_a_record_without(name: str) -> None:
     assert faults("registry_record", document) != []
     with pytest.raises(BadRequest):
         SignedTwin.from_json(document)
+
+
+def test_every_field_has_a_type_for_code_generators() -> None:
+    paths = list((Path(__file__).parents[2] / "schemas").glob("*.schema.json"))
+    assert paths
+    for path in paths:
+        for name, field in json.loads(path.read_text())["properties"].items():
+            assert field.keys() & {"type", "$ref", "enum", "const", "anyOf", "oneOf", "tsType"}, (path.name, name)
