@@ -4,7 +4,7 @@ from typing import Any
 
 import orjson
 
-from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.errors import BadRequest, NoAnswer, RequestExpired
 from rmb_peer.protocol.lifetime import cap
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.protocol.trace_context import traceparent_of
@@ -110,8 +110,12 @@ def reply_entry(
     stage: Stage | None = None,
     error: tuple[int, str] | None = None,
     response: Message | None = None,
+    last_seen: str = "",
 ) -> bytes:
-    """Serialise a receipt, an error or a response for the program's `ret` list. `source` 0 is this gateway."""
+    """Serialise a receipt, an error or a response for the program's `ret` list. `source` 0 is this gateway.
+
+    `last_seen` says how far the message got. It becomes the `explanation` of a timeout.
+    """
     body = response or Message()
     entry = incoming_response(
         reference=optional(record, "reference"),
@@ -126,6 +130,8 @@ def reply_entry(
     extra: dict[str, Any] = {"uid": record.message.uid}
     if stage is not None:
         extra["receipt"] = stage
+    if last_seen and error is not None and error[0] in (NoAnswer.code, RequestExpired.code):
+        extra["explanation"] = f"{last_seen}; see `rmb-peer where {record.message.uid}`"
     if record.duplicate:
         extra["duplicate"] = True
     if record.payload_differs:

@@ -170,7 +170,8 @@ class Outcomes:
                 if message.kind == Message.RESPONSE:
                     change.bury(DeadLetter("record", message.payload, f"a response did not reach its caller: {text}"))
                 return change
-            change.tell(record.reply_to, reply_entry(record, error=outcome.error))
+            seen = f"last seen in the local gateway; no delivery to {self._site(record, twin)} was confirmed"
+            change.tell(record.reply_to, reply_entry(record, error=outcome.error, last_seen=seen))
             if message.one_way and code != CANCELLED:
                 change.bury(_letter(record if message.command else None, text, with_key=True))
         elif not is_request:
@@ -282,7 +283,8 @@ class Outcomes:
         source, source_name = (twin, self._names.peek_name(twin)) if is_remote else (0, None)
         entry = partial(reply_entry, record, source=source, source_name=source_name, now_s=now_s)
         if report.HasField("error_code"):
-            change.tell(record.reply_to, entry(error=(report.error_code, report.error_text)))
+            seen = f"delivered to {self._site(record, twin)}, but {_what_is_missing(report, message)}"
+            change.tell(record.reply_to, entry(error=(report.error_code, report.error_text), last_seen=seen))
             step = "cancelled" if is_cancelled else "answered-error"
             change.note(step, source=str(twin), code=report.error_code, text=report.error_text)
             if message.one_way and not record.duplicate and not is_cancelled:
@@ -316,12 +318,21 @@ class Outcomes:
         )
         return failure_report(message, KEY_USED, text)
 
+    def _site(self, record: Record, twin: int) -> str:
+        return (self._names.peek_name(twin) or f"twin {twin}") if twin else record.destination
+
     async def _spare(self, name: str) -> Record | None:
         return _parsed(await self._store.call(("GET", keys.SPARE_PREFIX + name)))
 
 
 def _uncertain(twin: int, what: str) -> tuple[int, str]:
     return NoAnswer.code, f"twin {twin} {what}: it may be lost or processed"
+
+
+def _what_is_missing(report: Message, request: Message) -> str:
+    if report.untaken:
+        return f"no service there took `{request.command}` from its list"
+    return "no service there responded" if report.no_response else "no result arrived"
 
 
 def _is_optional(request: Message) -> bool:

@@ -12,11 +12,12 @@ from rmb_peer.gateway.peers import is_offline
 from rmb_peer.protocol.discovery import COMMANDS_COMMAND, CommandList, read_commands
 from rmb_peer.protocol.envelope import FAIL_FAST
 from rmb_peer.protocol.errors import RmbError
+from rmb_peer.queues import keys
 from rmb_peer.queues.base import PendingRequest
 from rmb_peer.queues.journal_chunks import Event, events_about
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.sdk.errors import NoAnswer
-from rmb_peer.sdk.last_seen import AT_GATEWAY, SITES_MAX, add_finding, explain, has_left, journal_pages
+from rmb_peer.sdk.last_seen import AT_GATEWAY, AT_PEER, SITES_MAX, add_finding, explain, has_left, journal_pages
 from rmb_peer.store.library import AWAY
 
 READ_S_MAX, ASK_S_MAX = 0.25, 0.5
@@ -40,7 +41,11 @@ class TimeoutCauses:
         if may_ask := began_s - self._renewed_s >= EVERY_S:
             self._read_s_left = READ_S_MAX
         events: dict[str, list[Event]] = {request.uid: [] for request, _ in silent}
+        positions: dict[str, bytes | None] = {}
         with suppress(*AWAY):
+            if streams := [request.uid for request, _ in silent if request.stream]:
+                found = await self._store.call(("HMGET", keys.STREAMS_RECEIVED, *streams))
+                positions = dict(zip(streams, found, strict=True))
             async with asyncio.timeout(self._read_s_left):
                 for life_s in sorted({request.ttl_s for request, _ in silent}):
                     await self._read({one.uid: events[one.uid] for one, _ in silent if one.ttl_s == life_s}, life_s)
@@ -48,7 +53,10 @@ class TimeoutCauses:
         errors, sent = [], []
         for request, twin in silent:
             errors.append(error := NoAnswer("", twin=twin))
-            explain(error, events[request.uid], self._name_of(twin) or f"twin {twin}")
+            explain(error, events[request.uid], site := self._name_of(twin) or f"twin {twin}")
+            if (parts := (positions.get(request.uid) or b"").partition(b" ")[0]).isdigit():
+                error.last_seen = AT_PEER
+                error.explanation = f"{int(parts)} part(s) arrived from {site}, then none for {request.ttl_s} s"
             error.uid = request.uid
             if error.last_seen not in (None, AT_GATEWAY) and request.command:
                 sent.append((error, twin, request.command))

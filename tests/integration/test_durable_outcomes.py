@@ -112,7 +112,10 @@ async def test_a_request_that_no_service_takes_is_removed_and_reported(net: Netw
     a, b = net.sites
     await send(a, exp=1, ref="request", key="order-3")
     await send(a, exp=1, keep=3, one_way=True, ref="one-way")
-    assert {entry["ref"]: entry["err"]["code"] for entry in await a.pop_all(2)} == {"request": 504, "one-way": 102}
+    entries = {entry["ref"]: entry for entry in await a.pop_all(2)}
+    assert {ref: entry["err"]["code"] for ref, entry in entries.items()} == {"request": 504, "one-way": 102}
+    assert "but no service there took `order`" in entries["request"]["explanation"]
+    assert entries["one-way"]["uid"] in entries["one-way"]["explanation"]
     await settled(net)  # the one-way message may have expired at its sender while a copy was in transit
     await send(a, key="order-3")  # its key is free again
     await b.respond(await b.pop("msgbus.order"))

@@ -37,3 +37,12 @@ async def test_a_timeout_says_where_the_request_was_last_seen(net: Network) -> N
     await a.push(b.twin, cmd="test.stopped", exp=3, now=0, dat=..., json=1)
     assert list(await a.pop("long")) == ["ver", "ref", "dat", "src", "shm", "now", "err"]
     assert (await a.pop())["explanation"].startswith(("delivered to twin", "a relay accepted it"))
+
+
+async def test_a_timeout_in_a_stream_says_how_many_parts_arrived(net: Network) -> None:
+    a, b = net.sites
+    await a.push(b.twin, cmd="test.stalls", exp=5, now=0, dat=..., json=1, stream=True)
+    taken = await b.pop("msgbus.test.stalls")
+    await b.redis.lpush(keys.LOCAL_REPLIES, json.dumps({"ref": taken["ref"], "dst": taken["src"], "more": True}))
+    assert (await a.pop())["more"]
+    assert (await a.pop())["explanation"].startswith(f"1 part(s) arrived from twin {b.twin}, then none")
