@@ -22,6 +22,7 @@ from rmb_peer.gossip.swarm import Swarm
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, LocalQueues
+from rmb_peer.queues.large_json import read_in_steps
 from rmb_peer.queues.topic_messages import (
     InvalidTopicRequest,
     NewPublication,
@@ -121,7 +122,7 @@ class Publisher:
             now_ms = int(self._wall_clock() * 1000)
             for raw in batch:
                 try:
-                    new = await resolved_publication(read_publication(raw), self._names)
+                    new = await resolved_publication(await read_in_steps(read_publication, raw), self._names)
                     self._check(new)
                     if new.via and (problem := self._membership.guest_problem(new.topic, new.via)):
                         raise InvalidTopicRequest(problem, new.topic, new.reply_to, new.reference)

@@ -237,6 +237,10 @@ class TopicStore:
         """
         await self._store.call(("HDEL", keys.TOPIC_OUTBOX, *entries))
 
+    async def accepts_value(self, size_bytes: int) -> bool:
+        """Return whether Redis accepts an entry of this size."""
+        return await self._store.accepts_value(size_bytes)
+
     async def push(self, pushes: Sequence[Push], now_ms: int | None = None) -> list[int]:
         """Push topic messages to subscribers' Redis lists, skipping those that a list has already received.
 

@@ -16,7 +16,8 @@ from rmb_peer.gossip.core.publication import Publication
 from rmb_peer.gossip.quota import Quota
 from rmb_peer.gossip.store import FULL, NO_LIST, PUSHED, TOO_OLD, Push, TopicStore
 from rmb_peer.protocol.shares import ShareOf, share_of
-from rmb_peer.queues.topic_messages import Subscription, charged_size, topic_message
+from rmb_peer.queues.plain_json import PAYLOAD_BYTES_MAX, may_be_json
+from rmb_peer.queues.topic_messages import Subscription, charged_size, topic_message, with_large_json
 from rmb_peer.runtime.logs import event, get_logger
 
 BATCH_COUNT, BATCH_BYTES = 256, 4 * 1024 * 1024
@@ -81,6 +82,8 @@ class _PendingPush(NamedTuple):
     subscriber: Subscriber
     author: PeerId
     push: Push
+    large_json: bytes
+    """A payload that has yet to be validated and added as `json`; else empty."""
 
 
 class Subscribers:
@@ -116,11 +119,18 @@ class Subscribers:
         while True:
             await self._wakeup.wait()
             self._wakeup.clear()
+            plain = extended = b""  # all subscribers of a message share one conversion
             while self._waiting:
                 batch: list[_PendingPush] = []
                 size_bytes = 0
                 while self._waiting and len(batch) < BATCH_COUNT and size_bytes < BATCH_BYTES:
-                    batch.append(self._waiting.popleft())
+                    one = self._waiting.popleft()
+                    if one.large_json:
+                        if one.push.value is not plain:
+                            plain = one.push.value
+                            extended = await with_large_json(plain, one.large_json, self._store.accepts_value)
+                        one = one._replace(push=one.push._replace(value=extended))
+                    batch.append(one)
                     size_bytes += len(batch[-1].push.value)
                 outcomes = await self._store.push([waiting.push for waiting in batch])
                 for waiting, outcome in zip(batch, outcomes, strict=True):
@@ -162,7 +172,9 @@ class Subscribers:
         if not self._quota.has_capacity(subscriber.wants.topic, author):
             self.missed(subscriber, author, publication)
         elif subscriber.held is None or earlier:
-            self._add(subscriber, author, _push(subscriber, author, publication, "o" if old else "m", value))
+            self._add(
+                subscriber, author, _push(subscriber, author, publication, "o" if old else "m", value), publication
+            )
         elif not old:
             subscriber.held.append((author, publication))
             subscriber.held_bytes += charged_size(value)
@@ -178,7 +190,7 @@ class Subscribers:
         for author, publication in held:
             value = message_of(topic, author, publication)
             self._quota.remove(topic, author, charged_size(value))
-            self._add(subscriber, author, _push(subscriber, author, publication, "m", value))
+            self._add(subscriber, author, _push(subscriber, author, publication, "m", value), publication)
 
     def missed(self, subscriber: Subscriber, author: PeerId, publication: Publication) -> None:
         """Record that a publication was dropped instead of pushed to a subscriber's list, so that the subscriber is
@@ -198,14 +210,15 @@ class Subscribers:
             value = topic_message(topic, source=str(author), number=push.number, now_s=now_s, run=push.run)
             self._add(subscriber, author, push._replace(kind="n", value=value))
 
-    def _add(self, subscriber: Subscriber, author: PeerId, push: Push) -> None:
-        self._waiting.append(_PendingPush(subscriber, author, push))
+    def _add(self, subscriber: Subscriber, author: PeerId, push: Push, of: Publication | None = None) -> None:
+        large = of.data if of and len(of.data) > PAYLOAD_BYTES_MAX and of.schema and may_be_json(of.schema) else b""
+        self._waiting.append(_PendingPush(subscriber, author, push, large))
         self._quota.add(subscriber.wants.topic, author, charged_size(push.value))
         self._added += 1
         self._wakeup.set()
 
     def _pushed(self, waiting: _PendingPush, outcome: int) -> None:
-        subscriber, author, push = waiting
+        subscriber, author, push, _ = waiting
         self._quota.remove(subscriber.wants.topic, author, charged_size(push.value))
         if outcome == PUSHED:
             subscriber.full_since_s = None

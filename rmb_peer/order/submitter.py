@@ -18,6 +18,7 @@ from rmb_peer.protocol.errors import BadRequest, MessageTooLarge, NoAnswer
 from rmb_peer.px.api.socket_client import Forgotten, MemberSocket, MemberUnavailable, connected
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter, LocalQueues
+from rmb_peer.queues.large_json import read_in_steps
 from rmb_peer.queues.ordered_messages import OrderedEntry, OrderedRequest, read_request, salvage_request, write_entry
 from rmb_peer.runtime.logs import event, get_logger
 
@@ -39,9 +40,9 @@ class _Item:
     number: int | None = None
 
     @classmethod
-    def read(cls, raw: bytes) -> "_Item":
+    async def read(cls, raw: bytes) -> "_Item":
         try:
-            return cls(raw, read_request(raw))
+            return cls(raw, await read_in_steps(read_request, raw))
         except BadRequest as error:
             return cls(raw, salvage_request(raw), (error.code, str(error)))
 
@@ -100,12 +101,12 @@ class Submitter:
             if stamp.client:
                 event(_LOG, logging.WARNING, "ordered messages wait for a start with --order", messages=len(batch))
                 return
-            await self._finish(stamp, list(map(_Item.read, batch)), NO_CLUSTER)
+            await self._finish(stamp, [await _Item.read(raw) for raw in batch], NO_CLUSTER)
 
     async def _order_batch(self, line: MemberSocket, entry_bytes_max: int) -> None:
         new = Stamp(self._client, self._seq, self._twin, entry_bytes_max)
         stamp, batch = await self._store.take(new)
-        items = list(map(_Item.read, batch))
+        items = [await _Item.read(raw) for raw in batch]
         if not stamp.client:
             await self._finish(stamp, items, NO_CLUSTER)
             return

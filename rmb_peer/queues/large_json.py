@@ -5,17 +5,25 @@ into small JSON with an empty `dat`, and the base64 text, which is processed in 
 are parsed whole.
 """
 
+import asyncio
 import binascii
 import re
-from collections.abc import Iterator
-from typing import NamedTuple
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import NamedTuple, TypeVar
 
 import orjson
 import pybase64
 
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.large_envelope import LARGE_BYTES
 from rmb_peer.queues import base64_text
 from rmb_peer.queues.json_scan import value_end
+from rmb_peer.queues.ordered_messages import OrderedRequest
 from rmb_peer.queues.short_form import is_short
+from rmb_peer.queues.topic_messages import NewPublication
+
+Parsed = TypeVar("Parsed", NewPublication, OrderedRequest)
 
 PIECE_TEXT_BYTES = 1024 * 1024
 """Bytes of a large payload's base64 text that are processed in one step, which takes about a millisecond.
@@ -124,6 +132,17 @@ async def cut_json(raw: bytes) -> LightMessage | None:
         return cut_dat(without) if "ver" in others else None
     payload = raw[found.end() : end].lstrip()
     return LightMessage(b"%bnull%b" % (raw[: found.end()], raw[end:]), memoryview(pybase64.b64encode(payload)))
+
+
+async def read_in_steps(read: Callable[[bytes], Parsed], raw: bytes) -> Parsed:
+    """Return `read(raw)`, but let other tasks run while a large, valid payload is converted."""
+    if len(raw) > LARGE_BYTES and (message := cut_dat(raw) or await cut_json(raw)):
+        await asyncio.sleep(0)
+        with suppress(ValueError, BadRequest):
+            for _ in message.decoded(data := bytearray()):
+                await asyncio.sleep(0)
+            return read(message.light)._replace(data=bytes(data))
+    return read(raw)
 
 
 def encoded(payload: bytes | memoryview) -> Iterator[bytes]:

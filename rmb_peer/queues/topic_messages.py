@@ -1,6 +1,6 @@
 """The JSON codec for topics, used by programs and the gateway (schemas/topic_*.schema.json)."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, TypeVar
 
 import orjson
@@ -187,6 +187,12 @@ def topic_message(
         "err": None if error is None else {"code": error[0], "message": error[1]},
     }
     return plain_json.with_declared_json(orjson.dumps(fields), data, schema)[:-1] + _MISSED
+
+
+async def with_large_json(message: bytes, data: bytes, has_room: Callable[[int], Awaitable[bool]]) -> bytes:
+    """Like `plain_json.with_large_json`, for a `topic_message`."""
+    whole = message.removesuffix(_MISSED) + b"}"
+    return (await plain_json.with_large_json(whole, data, lambda size: has_room(size + len(_MISSED))))[:-1] + _MISSED
 
 
 def charged_size(message: bytes) -> int:

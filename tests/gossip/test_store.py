@@ -1,5 +1,6 @@
 """What topics keep in the store: each item in one place, each message once, what was missed named."""
 
+import asyncio
 import json
 from collections.abc import AsyncIterator
 from typing import Any
@@ -8,8 +9,12 @@ import pytest
 import pytest_asyncio
 from redis.asyncio import Redis
 
+from rmb_peer.gossip.core.publication import Publication
 from rmb_peer.gossip.store import FULL, NO_LIST, PUSHED, REPEATED, TOO_OLD, Push, TopicStore
+from rmb_peer.gossip.subscribers import Subscriber, Subscribers, message_of
 from rmb_peer.queues import keys
+from rmb_peer.queues.topic_messages import Subscription
+from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.store.address import StoreAddress
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url
@@ -91,3 +96,21 @@ async def test_names_with_anything_in_them(topic: str, store: TopicStore) -> Non
     await store.published({f"1 {topic}": b"x"}, {topic: (5, 1)})
     await store.keep_neighbors({topic: (7, 8)})
     assert (await store.numbers(), await store.neighbors()) == ({topic: (5, 1)}, {topic: (7, 8)})
+
+
+async def test_subscribers_get_large_json(redis: Any, store: TopicStore) -> None:
+    lists, text = Subscribers(store, None), "x" * 1_000_000
+    live = Subscriber(Subscription(None, "news", "live"), 0.0)
+    held = Subscriber(Subscription(None, "news", "held"), 0.0, held=[])
+    for number, data in enumerate((f'"{text}"', f'"{text}', "7"), 1):
+        publication = Publication(1, number, 1, "application/json", data.encode())
+        value = message_of("news", 9, publication)
+        for reader in (live, held):
+            lists.give(reader, 9, publication, value)
+    lists.release(held)
+    task = asyncio.create_task(lists.run())
+    await lists.written()
+    await end_tasks([task])
+    for name in ("live", "held"):
+        entries = map(json.loads, await redis.lrange(name, 0, -1))
+        assert [one.get("json") or one["json_omitted"] for one in entries] == [7, "not_json", text]

@@ -11,6 +11,7 @@ from rmb_peer.gateway.envelopes import large_dat
 from rmb_peer.protocol.address import Address
 from rmb_peer.queues import backlog, json_scan, ordered_messages, plain_json, program_side, topic_messages
 from rmb_peer.queues.base import PendingRequest
+from rmb_peer.queues.large_json import read_in_steps
 from rmb_peer.queues.messages import MalformedMessage, incoming_request, parse_request, parse_response
 from rmb_peer.queues.plain_json import DEPTH_MAX, PAYLOAD_BYTES_MAX
 
@@ -188,3 +189,12 @@ def test_topics_and_ordered_lists_have_the_short_form(raw: bytes) -> None:
     message = topic_messages.topic_message("news", source="7", number=1, data=new.data, schema=new.schema)
     entry = ordered_messages.write_entry(ordered_messages.OrderedEntry(None, "g", data=new.data, schema=new.schema))
     assert orjson.loads(topic_messages.complete(message))["json"] == orjson.loads(entry)["json"] == [1.1]
+
+
+@pytest.mark.parametrize("read", [topic_messages.read_publication, ordered_messages.read_request])
+@pytest.mark.parametrize("field", [b'"json": [1.10,{"dat":"%b"}] ', b'"dat":"%b"', b'"json":1,"dat":"%b"'])
+async def test_other_tasks_run_while_a_large_publication_or_ordered_message_is_read(read, field) -> None:
+    raw, turns = b'{"ver":1,"top":"news",%b,"ret":"mine"}' % (field % (b"x" * 400_000)), []
+    asyncio.get_running_loop().call_soon(turns.append, 1)
+    assert await read_in_steps(read, raw) == read(raw)
+    assert turns
