@@ -20,6 +20,9 @@ ASK_AGAIN_S = 60.0
 METERED_ASK_AGAIN_S = 3600.0
 """The value of `ASK_AGAIN_S` on a metered link, where every ping of an idle topic would otherwise cost a lookup."""
 
+AFTER_FAILURE = 1 / 60
+"""The fraction of those times that applies if the registry was unavailable."""
+
 SENDERS_MAX = 100_000
 """Maximum number of senders for which the time of the last name lookup is kept; about 15 MB."""
 
@@ -49,7 +52,8 @@ class SenderLookup:
             asked_s = self._asked_s.get(twin_id)
             if asked_s is None:
                 return NOT_CACHED
-            if (now_s := time.monotonic()) - asked_s > self._ask_again_s:
+            pause_s = self._ask_again_s * (AFTER_FAILURE if self._names.was_unanswered(twin_id) else 1)
+            if (now_s := time.monotonic()) - asked_s > pause_s:
                 self._asked_s.put(twin_id, now_s)
                 self._spawn(self._learn(twin_id))
         return known

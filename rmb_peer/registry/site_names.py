@@ -211,6 +211,10 @@ class SiteNames:
             return self._label_guest(twin_id)
         return self._local_names.get(twin_id) or self._labels.by_twin.get(twin_id)
 
+    def was_unanswered(self, twin_id: int) -> bool:
+        """Return whether the registry was unavailable at the last lookup of a twin's name."""
+        return not isinstance(self._failures.get(twin_id), TwinChanged | None)
+
     def expire(self, twin_id: int) -> None:
         """Make the next use of a twin's name ask the registry again."""
         self._fresh_until.drop(twin_id)

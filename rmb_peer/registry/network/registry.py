@@ -1,6 +1,7 @@
 """The registry of a named network. Every record must descend from the account in a signed entry."""
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -35,6 +36,9 @@ if TYPE_CHECKING:
 
 _SITE_BYTES_MAX = 1024 * 1024
 
+_NAME_FRESH_S, _NAME_WAIT_S = 60.0, 0.5
+"""For how long the name that came with a record may replace the next lookup of it, and when that counts as failed."""
+
 
 class _Found(NamedTuple):
     """A site as a relay serves it. `name` is `None` unless it holds its name; `record` is unverified JSON."""
@@ -67,6 +71,7 @@ class NetworkRegistry(RelayHostedRegistry):
         self._exchange = Exchange(hosts, self._copy)
         self._feed = self._changes = NetworkFeed(hosts, self._copy, self._exchange, metered=metered)
         self._sites: Lru[int, Entry] = Lru(PINS_MAX)
+        self._recent_names: Lru[int, tuple[str, float]] = Lru(10_000)
         hosts.prepare, hosts.introduce = self._copy.prepare, self._exchange.introduce
         hosts.find_more = self._copy.read_from_gateway
         self._changes.on_gap = self._on_gap
@@ -80,7 +85,11 @@ class NetworkRegistry(RelayHostedRegistry):
         if is_own and not self._view.directory.is_excluded(twin_id) and (own := await super().get(twin_id)):
             return own  # a gateway gets its own entries from the feed
         knowing = self._pins.version(twin_id)
-        return await self._twin_of(await self._by_id(twin_id), knowing)
+        found = await self._by_id(twin_id)
+        self._recent_names.drop(twin_id)
+        if found is not None and found.name is not None:
+            self._recent_names.put(twin_id, (found.name, time.monotonic() + _NAME_FRESH_S))
+        return await self._twin_of(found, knowing)
 
     async def get_by_account(self, account: bytes) -> Twin | None:
         if (twin := await super().get_by_account(account)) is not None and account == self._account:
@@ -96,7 +105,17 @@ class NetworkRegistry(RelayHostedRegistry):
         return await self._twin_of(found) if found is not None and found.name == name else None
 
     async def name_of(self, twin_id: int) -> str | None:
-        found = await self._by_id(twin_id)
+        recent, until_s = self._recent_names.get(twin_id) or (None, 0.0)
+        self._recent_names.drop(twin_id)
+        is_known = time.monotonic() < until_s and twin_id not in self._view.directory.removed
+        is_known = is_known and twin_id not in self._view.guests.known
+        try:
+            async with asyncio.timeout(_NAME_WAIT_S if is_known else None):
+                found = await self._by_id(twin_id)
+        except (RegistryUnavailable, TimeoutError):
+            if not is_known:
+                raise
+            return recent
         if twin_id in self._view.guests.known:
             return self._view.directory.partners.full_name(twin_id)
         return None if found is None else found.name

@@ -249,3 +249,20 @@ async def test_a_poll_of_the_directory_has_only_the_necessary_headers(tmp_path):
     assert (rejected.status, rejected.heard.by_our_relay, served.status) == (401, True, 200)
     assert set(served.heard.headers) == {"cache-control", "content-type", "content-length", "date"}
     assert set(re.findall(rb"\n([\w-]+):", wire.sent)) == {b"Host", b"User-Agent", b"Authorization"}
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+async def test_the_name_that_came_with_a_record_replaces_a_failed_lookup(tmp_path, monkeypatch, is_silent):
+    async def fail(*_, **__):
+        await asyncio.sleep(NEVER_S if is_silent else 0)
+        raise RegistryUnavailable("busy")
+
+    async with named_relay(tmp_path) as relay:
+        office, lisbon = await relay.join("office"), await relay.join("lisbon")
+        async with site(network_key(relay), [relay.url], office, follows=False) as cache:
+            await cache.get(lisbon.id)
+            monkeypatch.setattr(Host, "request", fail)
+            assert await cache.name_of(lisbon.id) == "lisbon"
+            is_silent = False
+            with pytest.raises(RegistryUnavailable):
+                await cache.name_of(lisbon.id)
