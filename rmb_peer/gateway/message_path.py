@@ -77,7 +77,8 @@ class MessagePath:
             known,
             is_cancelled=lambda twin, uid: marks.has_request(twin, uid, time.time()),
         )
-        durable.items.groups = groups
+        if groups is not None:
+            durable.items.use_groups(groups, tasks)
         self.outbound = outbound = Outbound(
             endpoint,
             queues,

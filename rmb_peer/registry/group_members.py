@@ -9,7 +9,7 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.groups import Groups
 from rmb_peer.protocol.live_sets import LiveSet
 from rmb_peer.protocol.site_names import is_full_name, names_a_site
-from rmb_peer.registry.live_groups import LiveGroups
+from rmb_peer.registry.live_groups import LiveGroups, MustWait
 from rmb_peer.registry.name_queue import LOOKUPS_MAX, UnknownSite
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.lru import Lru
@@ -19,7 +19,7 @@ MEMBERS_MAX = 10_000
 
 NAMES_S_MAX = 1.0
 NAMES_EVERY_S = 10.0
-"""Other messages wait while the names of a group's members are looked up, so this is brief and rare."""
+"""Messages to a group wait while the names of its members are looked up, so this is brief and rare."""
 
 
 class GroupMembers:
@@ -32,11 +32,12 @@ class GroupMembers:
         self._names = names
         self._next_lookup_s: Lru[str, float] = Lru(1000)
 
-    async def of(self, group: str) -> dict[int | str, str]:
+    async def of(self, group: str, *, wait: bool = True) -> dict[int | str, str]:
         """Return each member's twin id or site name, with the text that names it to programs.
 
         Raises:
             RmbError: the group is unknown, empty or too large, or its members cannot be loaded.
+            MustWait: a lookup is needed, and `wait` is false.
         """
         try:
             listed = self._groups().members((group,), "`dst`")
@@ -47,8 +48,8 @@ class GroupMembers:
             if not isinstance(one, LiveSet):
                 sites.append(one)
             else:
-                sites += [one.word] if is_full_name(one.word) else await self._live.destinations(one)
-        await self._look_up(group, sites)
+                sites += [one.word] if is_full_name(one.word) else await self._live.destinations(one, wait=wait)
+        await self._look_up(group, sites, wait)
         by_twin = {site if isinstance(site, int) else self._names.pinned_id(site) or site: site for site in sites}
         if not by_twin:
             raise UnknownSite(f"the group {group} is unknown or has no members: `rmb-peer peers` shows the groups")
@@ -67,11 +68,13 @@ class GroupMembers:
         name = self._names.peek_name(site) if isinstance(site, int) else site
         return name if name and names_a_site(name) else str(site)
 
-    async def _look_up(self, group: str, sites: Sequence[int | str]) -> None:
+    async def _look_up(self, group: str, sites: Sequence[int | str], wait: bool) -> None:
         if not sites or time.monotonic() < (self._next_lookup_s.get(group) or 0):
             return
         names = self._names
         unknown = [one for one in sites if not (names.peek_name(one) if isinstance(one, int) else names.pinned_id(one))]
+        if unknown and not wait:
+            raise MustWait
         with suppress(TimeoutError):
             async with asyncio.timeout(NAMES_S_MAX):
                 for at in range(0, len(unknown), LOOKUPS_MAX):

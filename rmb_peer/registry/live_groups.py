@@ -20,12 +20,16 @@ if TYPE_CHECKING:
     from rmb_peer.registry.network_view import NetworkView
 
 LOAD_S_MAX = 3.0
-"""Seconds for which a message, and those behind it, wait for a relay to list a group."""
+"""Seconds for which a message waits for a relay to list a group."""
 
 RELOAD_S, METERED_RELOAD_S = 10.0, 60.0
 """Least seconds between such requests for a group that is not loaded, and for one that no long poll keeps current."""
 
 _LOG = get_logger("registry")
+
+
+class MustWait(Exception):
+    """A group's members are known only after a lookup, and the caller has asked not to wait."""
 
 
 class LiveGroups:
@@ -75,11 +79,12 @@ class LiveGroups:
         """Return whether a twin is or was a partner's site."""
         return twin in (self._all_guests() or ())
 
-    async def destinations(self, live: LiveSet) -> list[int]:
+    async def destinations(self, live: LiveSet, *, wait: bool = True) -> list[int]:
         """Return the members that have not been removed, and follow the group from now on.
 
         Raises:
             RegistryUnavailable: the group has never been loaded, and no relay lists it now.
+            MustWait: a relay has to be asked, and `wait` is false.
         """
         if (view := self._view) is None:
             return []
@@ -89,6 +94,8 @@ class LiveGroups:
             if name not in view.groups:
                 self._follow()
             if view.source and (view.poll_often or not view.knows_group(name)) and time.monotonic() >= due_s:
+                if not wait:
+                    raise MustWait
                 with suppress(RegistryUnavailable, TimeoutError):
                     async with asyncio.timeout(LOAD_S_MAX):
                         await view.source.catch_up()

@@ -5,6 +5,7 @@ import json
 import time
 from collections import Counter
 from collections.abc import AsyncIterator
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -20,6 +21,7 @@ from rmb_peer.durable.queue import DurableQueue
 from rmb_peer.durable.quota import Quota
 from rmb_peer.durable.receiver import Receiver, Rules
 from rmb_peer.durable.reports import Reply
+from rmb_peer.gateway.durable_items import DurableItems
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.ids import request_uid
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message
@@ -34,6 +36,7 @@ from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.queues.service_lists import ServiceLists
 from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.registry.live_groups import MustWait
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
@@ -464,3 +467,25 @@ async def test_a_long_error_that_is_too_large_for_its_caller_is_replaced_once(si
         (record,) = await site.local.queue.records(ids)
         await site.local.conclude([Outcome(ids[0], record, 7, (413, "\U0001f600" * 400))])
         assert [report.error_code for report in await site.queued("7/reports")] == codes
+
+
+async def test_a_slow_group_frees_the_outbound_path_and_is_not_overtaken(site: Site) -> None:
+    loaded, acknowledged = asyncio.Event(), []
+
+    async def members(group: str, *, wait: bool) -> dict[int, str]:
+        if not wait and not loaded.is_set():
+            raise MustWait
+        await loaded.wait()
+        return {7: "lisbon"}
+
+    items = DurableItems(site.local, SimpleNamespace(acknowledge=acknowledged.extend), site.journal)
+    async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as tasks:
+        items.use_groups(SimpleNamespace(of=members), tasks)
+        for number, to in enumerate((7, "@shops", 7)):
+            taken = await site.take(json.dumps({"cmd": "x", "dst": to, "json": number, "keep": DAY_S}).encode())
+            items.add_request(taken, request_uid(b"key", taken.entry), parse_request(taken.raw), None)
+            if number:
+                await items.hand_over()
+        assert (len(acknowledged), await site.redis.xlen(OUTBOX)) == (1, 2)
+        loaded.set()
+    assert ([one.payload for one in await site.queued()], len(acknowledged)) == ([b"0", b"1", b"2"], 3)
