@@ -33,6 +33,12 @@ MEASURE_S_MAX = 2.0
 FORGET_S = 60.0
 """Seconds after which the estimate of an unused queue is dropped."""
 
+OUTBOX_PARTS = 4
+"""A burst to one twin waits as if the outbox were this many times smaller, so that others at its relay find room.
+
+What waits for other twins shrinks that share in proportion, so several slow receivers leave room too.
+"""
+
 QUEUES_MAX = 16_384
 """Maximum number of estimated queues, and of one sender's paused destinations. Further ones get no deferrals."""
 
@@ -51,17 +57,17 @@ class QueueLoads:
         self._loads: dict[int, QueueLoad] = {}  # by hash, because senders choose the length of a session id
         self._forget_at_s = 0.0
 
-    def of(self, exchange: "Exchange", target: Address | Twin, now_s: float) -> QueueLoad | None:
-        """Return the estimate for an address's mailbox, or for a remote twin's outbox; `None` if nothing waits."""
+    def of(self, exchange: "Exchange", target: Address | Twin, parts: int, now_s: float) -> QueueLoad | None:
+        """Return the estimate for a mailbox, a remote twin's outbox, or its share of that; `None` if nothing waits."""
         if now_s >= self._forget_at_s:
             self._forget_at_s = now_s + FORGET_S
             self._loads = {key: load for key, load in self._loads.items() if now_s - load.used_s < FORGET_S}
-        key = hash(target.relays if isinstance(target, Twin) else target)
+        key = hash((target.relays, parts > 1 and target.id) if isinstance(target, Twin) else target)
         load = self._loads.get(key)
         if load is None and len(self._loads) < QUEUES_MAX:
             if isinstance(target, Twin):
                 assert exchange.federation is not None
-                load = self._loads[key] = QueueLoad(*exchange.federation.outbox_limits)
+                load = self._loads[key] = QueueLoad(*exchange.federation.outbox_limits, parts)
             elif self._retention.when_full != "drop-oldest":
                 load = self._loads[key] = QueueLoad(self._retention.count, self._retention.bytes)
         return load
@@ -73,7 +79,7 @@ class QueueLoads:
             async with asyncio.timeout(MEASURE_S_MAX):
                 if isinstance(target, Twin):
                     assert exchange.federation is not None
-                    load.measured(*await exchange.federation.outbox_state(target), stored)
+                    load.measured(*await exchange.federation.outbox_state(target, load.parts), stored)
                 else:
                     is_connected = await exchange.delivery.connected_anywhere(target)
                     load.measured(*await self._mailbox_size(target), is_connected, stored)
@@ -98,7 +104,7 @@ class Deferrals:
         self._sender = sender
         self._spawn = spawn
         self._paused: set[int] = set()
-        self._admitted: dict[int, tuple[QueueLoad, int]] = {}
+        self._admitted: dict[int, tuple[list[QueueLoad], int]] = {}
 
     def defers(self, destination: Address, size_bytes: int, number: int) -> bool:
         """Return whether envelope `number` must wait. If so, all later ones to its destination do, until `resume`."""
@@ -110,18 +116,26 @@ class Deferrals:
             twin = exchange.lookup.peek(destination.twin)
             if isinstance(twin, Twin) and twin.relays and is_foreign(twin, exchange.domains):
                 target, size_bytes = twin, size_bytes + ENTRY_BYTES
-        load = loads.of(exchange, target, now_s)
-        if load is None or len(self._paused) >= QUEUES_MAX:
+        if len(self._paused) >= QUEUES_MAX:
             return False
-        is_admitted = load.admit((id(self), destination), size_bytes, exchange.presence.others + 1, now_s)
-        if is_admitted:
-            self._admitted[number] = load, size_bytes
-        else:
-            self._paused.add(hash(str(destination)))
-        if load not in loads.measuring and (load.is_notable or not is_admitted):
-            loads.measuring.add(load)
-            self._spawn(loads.measure(exchange, target, load))
-        return not is_admitted
+        for parts in (OUTBOX_PARTS, 1) if isinstance(target, Twin) else (1,):
+            if (load := loads.of(exchange, target, parts, now_s)) is None:
+                continue
+            is_admitted = load.admit((id(self), destination), size_bytes, exchange.presence.others + 1, now_s)
+            if load not in loads.measuring and (load.is_notable or not is_admitted):
+                loads.measuring.add(load)
+                self._spawn(loads.measure(exchange, target, load))
+            if not is_admitted:
+                self._end(number, is_stored=False)
+                self._paused.add(hash(str(destination)))
+                return True
+            self._admitted.setdefault(number, ([], size_bytes))[0].append(load)
+        return False
+
+    def _end(self, number: int, *, is_stored: bool) -> None:
+        if (found := self._admitted.pop(number, None)) is not None:
+            for load in found[0]:
+                load.ended(found[1], is_stored=is_stored)
 
     def resume(self, destination: str) -> None:
         """Accept envelopes for a destination again: the client starts over with the oldest deferred one."""
@@ -133,14 +147,12 @@ class Deferrals:
 
     def settle(self, number: int, outcome: LinkOutcome) -> None:
         """Pass on an acknowledgement."""
-        if (found := self._admitted.pop(number, None)) is not None:
-            found[0].ended(found[1], is_stored=outcome is IS_SAFE)
+        self._end(number, is_stored=outcome is IS_SAFE)
         self._sender.settle(number, outcome)
 
     def refuse(self, number: int, refusal: Refusal) -> None:
         """Pass on a rejection. One by a full queue raises the estimate, so that the queue is measured."""
-        if (found := self._admitted.pop(number, None)) is not None:
-            found[0].ended(found[1], is_stored=refusal.reason in ("mailbox_full", "outbox_full"))
+        self._end(number, is_stored=refusal.reason in ("mailbox_full", "outbox_full"))
         self._sender.refuse(number, refusal)
 
     def leave(self) -> None:

@@ -22,12 +22,15 @@ class QueueLoad:
     Attributes:
         used_s: when an envelope was last offered, in monotonic seconds.
         in_flight: the number of admitted envelopes without an outcome.
+        parts: above 1, this is one receiver's share of an outbox: so many times smaller. Its senders wait even without
+            progress, because nothing else would stop them from filling the outbox.
     """
 
-    def __init__(self, count_max: int, bytes_max: int) -> None:
+    def __init__(self, count_max: int, bytes_max: int, parts: int = 1) -> None:
+        self.parts = parts
         self.used_s = 0.0
         self.in_flight = 0
-        self._count_max, self._bytes_max = count_max, bytes_max
+        self._count_max, self._bytes_max = count_max / parts, bytes_max / parts
         self._count = self._bytes = 0
         self._added = self._added_bytes = 0
         self._in_flight_bytes = 0
@@ -57,10 +60,10 @@ class QueueLoad:
         self.used_s = now_s
         used_bytes = self._bytes + self._added_bytes * processes
         used = max((self._count + self._added * processes) / self._count_max, used_bytes / self._bytes_max)
-        fits = used_bytes + size_bytes <= self._bytes_max
+        fits = self.parts > 1 or used_bytes + size_bytes <= self._bytes_max
         if (fits and used < BURST_FRACTION) or not self._has_reader:
             self._stalled_at_s = math.inf
-        elif now_s < self._stalled_at_s and size_bytes <= self._bytes_max:
+        elif self.parts > 1 or (now_s < self._stalled_at_s and size_bytes <= self._bytes_max):
             self._stalled_at_s = min(self._stalled_at_s, now_s + STALLED_S)
             if int(now_s) != self._light_second:
                 self._light, self._light_second = set(), int(now_s)

@@ -32,6 +32,9 @@ An unproven relay has never accepted an envelope. The value is a percentage of `
 relays with queued envelopes.
 """
 
+COUNTED_FRACTION = 1 / 64
+"""The backlog, as a part of one outbox, from which entries are counted per twin. Ordinary traffic stays below it."""
+
 RETRY_FULL_MS = 5000
 """Retry delay reported for a full outbox. A working relay accepts thousands of envelopes in this time."""
 
@@ -180,6 +183,9 @@ class Federation:
             self.relays.unproven.add(1, len(data), 0)
         self.relays.count += 1
         self.relays.size_bytes += len(data)
+        count_max, bytes_max = self.outbox_limits
+        if max(self.relays.count / count_max, self.relays.size_bytes / bytes_max) > COUNTED_FRACTION:
+            payers = f"{payers} >{twin.id}".lstrip()
         put = self._outboxes.put(name, data, expires_at_s, tried, payers)
         put.add_done_callback(partial(self._on_put, name, len(data)))
         return put
@@ -235,15 +241,23 @@ class Federation:
         """The most envelopes and bytes that one outbox holds."""
         return self._settings.entries_max, self._settings.bytes_max
 
-    async def outbox_state(self, twin: Twin) -> tuple[int, int, bool]:
+    async def outbox_state(self, twin: Twin, parts: int = 1) -> tuple[int, int, bool]:
         """Return the envelopes and bytes in the outbox that `put` would choose, and whether its relay works.
+
+        The envelopes and bytes for other twins are divided by `parts`.
 
         Raises:
             AddressForbidden, OutboxFailed: there is no such outbox, or Redis is unavailable.
         """
         name = self._candidates.choose(twin, self._now_s())
         (view,) = await self._outboxes.look([name])
-        return view.count, view.size_bytes if view.count else 0, self.relays.works(name) or self.relays.is_busy(name)
+        count, size = view.count, view.size_bytes if view.count else 0
+        if parts > 1 and count:
+            own, own_size = await self._outboxes.charged(name, f">{twin.id}")
+            count, size = own + (count - own) // parts, own_size + (size - own_size) // parts
+        elif parts == 1 and self._border is not None and twin.id in self._border.guests:
+            count, size = map(max, (count, size), self._partner_shares.used(name))
+        return count, size, self.relays.works(name) or self.relays.is_busy(name)
 
     def pace_s(self, depth: int) -> float:
         """Return the seconds to delay a client whose envelope was just queued in an outbox of `depth` envelopes.

@@ -26,6 +26,9 @@ ANSWERED_MAX = 10_000
 
 _UNKNOWN = RelayHealth()
 
+MAILBOX_FULL = "mailbox is full"
+"""The words by which a remote relay says that only one receiver is behind."""
+
 BUSY_FAILURES_MAX = 3
 """Consecutive rejections by a full mailbox, five seconds apart, up to which its relay counts as merely busy."""
 
@@ -154,7 +157,7 @@ class KnownRelays:
         """Return whether a relay that worked a moment ago fails only because a receiver's mailbox is full."""
         health = self._health(name)
         is_recent = 0 < health.failures <= BUSY_FAILURES_MAX and not self._paused(name)
-        return is_recent and self.has_answered(name) and "mailbox is full" in health.error
+        return is_recent and self.has_answered(name) and MAILBOX_FULL in health.error
 
     def works(self, name: str) -> bool:
         """Return whether relay `name` is usable.

@@ -501,6 +501,12 @@ class Outboxes:
         """
         return await _wrap_errors(by_group(names, lambda name: name, partial(self._look_at, lease_ms))) if names else []
 
+    async def charged(self, name: str, payer: str) -> tuple[int, int]:
+        """Return the entries and bytes in a relay's outbox that count against `payer`."""
+        found = await _wrap_errors(self._client.hget(outbox_state_key(name), f"${payer}"))
+        count, _, size = (found or b"").partition(b" ")
+        return _number(count), _number(size)
+
     async def poll(self, names: Sequence[str], lease_ms: int) -> dict[str, OutboxView]:
         """Do the same as `look`, by name. On a cluster, omit the outboxes whose shard does not respond."""
         if not self._cluster:

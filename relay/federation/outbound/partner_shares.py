@@ -60,6 +60,12 @@ class PartnerShares:
                 raise OutboxFull(f"too much waits for {whom}")
         self._add(outbox, 1, size_bytes)
 
+    def used(self, outbox: str) -> tuple[int, int]:
+        """Return the envelopes and bytes that `take` holds against an outbox's partner, though some may have left."""
+        if self._counted is not self._relays.views:
+            return 0, 0
+        return self._counts[_partner_of(outbox)], self._bytes[_partner_of(outbox)]
+
     def _add(self, outbox: str, count: int, size_bytes: int) -> None:
         for share in (_partner_of(outbox), _ALL):
             self._counts[share] += count

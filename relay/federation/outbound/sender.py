@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from relay.federation.outbound.certificate import SELF_SIGNED
 from relay.federation.outbound.fallbacks import Fallbacks
 from relay.federation.outbound.health import RETRY_AFTER_S_MAX, BackoffRange, BreakerState, RelayHealth
-from relay.federation.outbound.known_relays import KnownRelays
+from relay.federation.outbound.known_relays import MAILBOX_FULL, KnownRelays
 from relay.federation.outbound.outbox import START, OperatorFlags, Outboxes, OutboxFailed
 from relay.federation.outbound.post_transport import twin_of
 from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Rejected, RelayTransport, TryAgain
@@ -53,6 +53,10 @@ ONE_DESTINATION = frozenset({"failing", "garbage"})
 """
 
 _LOG = get_logger("federation")
+
+
+def _is_mailbox_full(trouble: TryAgain) -> bool:
+    return trouble.reason in ONE_DESTINATION and MAILBOX_FULL in trouble.text
 
 
 class RelaySender:
@@ -113,8 +117,8 @@ class RelaySender:
         self._last_failure: TryAgain | None = None
         if health.failures:
             self._last_failure = TryAgain(health.reason, health.error)
-        self._held: dict[int, float] = {}
-        """End of each destination twin's retry backoff in Unix seconds, by twin id.
+        self._held: dict[int, tuple[float, TryAgain]] = {}
+        """End of each destination twin's retry backoff in Unix seconds, and its cause, by twin id.
 
         After a failed send to a twin, its envelopes are held back until then.
         """
@@ -218,8 +222,11 @@ class RelaySender:
                     gone.append(queued.id)
             elif await self._fallbacks.barred(self.name, queued):
                 gone.append(queued.id)
-            elif self._held and twin_of(queued.data) in self._held:
-                self._expires_at_s = min(self._expires_at_s, queued.expires_at_s)
+            elif self._held and (hold := self._held.get(twin_of(queued.data))):
+                if await self._fallbacks.failing(self.name, queued, hold[1], whole=False):
+                    gone.append(queued.id)
+                else:
+                    self._expires_at_s = min(self._expires_at_s, queued.expires_at_s)
             else:
                 batch.append(queued)
         await self._remove(gone)
@@ -238,7 +245,7 @@ class RelaySender:
     def _end_holds(self, now_s: float) -> None:
         """End the expired backoffs of individual destination twins, and reread the outbox to retry their envelopes."""
         latest_s = now_s + max(self._pause.most_s, RETRY_AFTER_S_MAX)  # a later time means the clock was set back
-        over = [twin for twin, until_s in self._held.items() if not now_s < until_s <= latest_s]
+        over = [twin for twin, (until_s, _) in self._held.items() if not now_s < until_s <= latest_s]
         for twin in over:
             del self._held[twin]
         if over:
@@ -281,10 +288,15 @@ class RelaySender:
         whole = next((trouble for _, trouble in troubles if trouble.reason not in ONE_DESTINATION), None)
         if whole is None and troubles and (not (accepted or refused) or len(self._held) >= HELD_MAX):
             whole = troubles[0][1]
-        if whole is not None:
+        if whole is None:
+            await self._set_health(self.health.succeeded())
+        elif len(self._held) < HELD_MAX and all(_is_mailbox_full(trouble) for _, trouble in troubles):
+            # It counts as a failure, for quotas and the status. But envelopes for other twins must not wait.
+            health = self.health.failed(self._now_s(), whole.reason, whole.text, self._pause, self._random)
+            await self._set_health(health.at_once())
+        else:
             await self._fail(whole)
             return
-        await self._set_health(self.health.succeeded())
         for queued, trouble in troubles:
             await self._hold(queued, trouble)
 
@@ -319,10 +331,10 @@ class RelaySender:
         strikes = self._strikes.get(twin) or 0
         health = RelayHealth(strikes).failed(now_s, "", "", self._pause, self._random, trouble.after_s)
         self._strikes.put(twin, health.failures)
-        self._held[twin] = health.retry_at_s
+        self._held[twin] = health.retry_at_s, trouble
 
     def _next_hold_s(self) -> float:
-        return min(self._held.values(), default=math.inf)
+        return min((until_s for until_s, _ in self._held.values()), default=math.inf)
 
     # --- waiting ------------------------------------------------------------------------------------------------------
 

@@ -1,5 +1,6 @@
 -- Per-sender quota accounting. Fields `$<payer>` hold entries and bytes, in the outbox's state hash and, without a
--- cluster, in a global hash. `names` is a space-separated list of payers.
+-- cluster, in a global hash. `names` is a space-separated list of payers. A last name `>twin` counts the
+-- entries for that destination, and has no quota.
 local function counted(key, name)
   local count, bytes = string.match(redis.call('HGET', key, '$' .. name) or '', '^(%d+) (%d+)$')
   return tonumber(count or 0), tonumber(bytes or 0)
@@ -20,7 +21,7 @@ end
 
 -- limits: indexes 11 to 14 hold the entry and byte quotas for one outbox and for all
 local function over_share(state, all, names, size, limits)
-  for name in string.gmatch(names, '%S+') do
+  for name in string.gmatch((string.gsub(names, '>%d+$', '')), '%S+') do
     local count, bytes = counted(state, name)
     if count > 0 and (count >= tonumber(limits[11]) or bytes + size > tonumber(limits[12])) then return true end
     if all then

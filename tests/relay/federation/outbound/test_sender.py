@@ -110,7 +110,7 @@ async def test_pauses_from_before_the_clock_was_set_back_end() -> None:
         random=random.random,
         now_s=time.time,
     )
-    one._held[9] = ahead_s
+    one._held[9] = ahead_s, TryAgain("failing", "mailbox is full")
     running = asyncio.create_task(one.run())
     await until(lambda: not outbox.waiting)
     one.finish()
