@@ -112,7 +112,7 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
         "running since": clock_text(live["started_at_s"]) if _number(live.get("started_at_s")) else "unknown",
         "bao engine": str(live.get("bao_engine") or identity.get("bao_engine", "unknown")),
         "in flight": f"{live.get('in_flight', 0)}, of which {live.get('waiting_for_relay', 0)} wait for a relay",
-        **_slow_receivers(live.get("waiting_for_receivers")),
+        **_slow_receivers(live.get("waiting_for_receivers"), live.get("waiting_limit_reached")),
         **_durable(status["durable"]),
         **_workers(live.get("workers")),
         **_refused(live.get("refused")),
@@ -226,11 +226,12 @@ def _connections(connections: Any) -> dict[str, str]:
     return {"connections": f"{count} open, of which {lists} use Redis lists; {dropped} frames dropped"}
 
 
-def _slow_receivers(counts: Any) -> dict[str, str]:
+def _slow_receivers(counts: Any, limit: Any) -> dict[str, str]:
     """Return the status line that counts the messages waiting for slow receivers, if there are any."""
     if not isinstance(counts, dict) or not counts:
         return {}
-    return {"slow receivers": ", ".join(f"{number} wait for twin {to}" for to, number in counts.items())}
+    note = f"; the limit of {limit} is reached, so send less to them" if limit else ""
+    return {"slow receivers": ", ".join(f"{number} wait for twin {to}" for to, number in counts.items()) + note}
 
 
 def _unread(unread: dict[str, int] | None) -> dict[str, str]:

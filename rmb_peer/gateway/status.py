@@ -291,6 +291,7 @@ class StatusCollector:
             "in_flight": 0,
             "waiting_for_relay": 0,
             "waiting_for_receivers": {},
+            "waiting_limit_reached": None,
             "workers": None,
             "topics": [],
             "topic_counts": {},
@@ -318,6 +319,7 @@ class StatusCollector:
             fields["in_flight"] = self.parts.outbound.in_flight
             fields["waiting_for_relay"] = pool.pending
             fields["waiting_for_receivers"] = pool.deferred.counts()
+            fields["waiting_limit_reached"] = pool.deferred.limit_reached
             if self.parts.topics is not None:
                 fields["topics"] = self.parts.topics.status()
                 fields["topic_counts"] = self.parts.topics.counts()

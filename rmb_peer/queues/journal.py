@@ -131,7 +131,7 @@ class Journal:
             fields: details; never payloads.
         """
         self._counts[code] += 1
-        if "why" in fields:
+        if "why" in fields and code != "postponed":
             self.last_error = self._wall_clock(), fields["why"]
         if not self._keeps:
             return

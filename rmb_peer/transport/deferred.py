@@ -17,6 +17,14 @@ POSTPONED_MAX, POSTPONED_BYTES_MAX = 32_768, 64 * 1024 * 1024
 Beyond them a request still waits, and slows its owner. A response is rejected: a remote caller must not slow it.
 """
 
+RATE_MIN, RATE_PERIOD_S = 50, 15.0
+"""Requests beyond those limits fail if their destination took fewer envelopes per second in the last period.
+
+A relay slows a sender that cannot wait down to this rate, so a burst that would succeed there does not fail here.
+"""
+
+LIMITS_TEXT = f"{POSTPONED_MAX:,} messages or {POSTPONED_BYTES_MAX // 2**20} MiB"
+
 BATCH_FIRST, BATCH_MAX = 256, 2048
 """Envelopes per batch. The maximum is half of a relay's window."""
 
@@ -33,6 +41,8 @@ class _Backlog:
 
     Attributes:
         why: the relay's latest deferral.
+        rated_at_s: when the current period began; `taken` counts the envelopes that were sent and ended in it.
+        is_overloaded: whether the last period was below `RATE_MIN`.
         heap: the waiting envelopes, by sequence number.
         sent: the envelopes that must end or return before the next batch.
         resume_at_s: when the next batch may go; `None` if the current one was not deferred.
@@ -40,6 +50,9 @@ class _Backlog:
     """
 
     why: LinkOutcome
+    rated_at_s: float
+    taken: int = 0
+    is_overloaded: bool = False
     heap: list[tuple[int, OutgoingEnvelope]] = field(default_factory=list)
     sent: set[OutgoingEnvelope] = field(default_factory=set)
     batch: int = BATCH_FIRST
@@ -64,6 +77,16 @@ class Deferred:
         self._postponed: set[OutgoingEnvelope] = set()
         self._postponed_bytes = 0
 
+    @property
+    def _is_full(self) -> bool:
+        """Whether the limits on waiting envelopes are reached."""
+        return len(self._postponed) >= POSTPONED_MAX or self._postponed_bytes >= POSTPONED_BYTES_MAX
+
+    @property
+    def limit_reached(self) -> str | None:
+        """The limits in words, while they are reached or requests beyond them still slow their owners."""
+        return LIMITS_TEXT if self._is_full or not self._held <= self._postponed else None
+
     def counts(self) -> dict[str, int]:
         """Return the number of waiting envelopes for each destination."""
         return {destination: len(one.heap) + len(one.sent) for destination, one in self.backlogs.items()}
@@ -72,7 +95,7 @@ class Deferred:
         self, parcel: OutgoingEnvelope, why: LinkOutcome, in_flight: Iterable[OutgoingEnvelope], now_s: float
     ) -> None:
         """Keep an envelope that a relay has deferred. `in_flight` are that relay's others for the same destination."""
-        backlog = self.backlogs.setdefault(parcel.destination, _Backlog(why))
+        backlog = self.backlogs.setdefault(parcel.destination, _Backlog(why, now_s))
         if backlog.resume_at_s is None:
             backlog.why, backlog.batch = why, max(1, backlog.batch // 4)
             backlog.resume_at_s = now_s + why.retry_after_ms / 1000 + len(parcel.data) / RESENT_BYTES_PER_S
@@ -93,12 +116,13 @@ class Deferred:
         if parcel in self._held:  # a copy from a second relay
             return
         if parcel not in self._postponed:
-            if len(self._postponed) < POSTPONED_MAX and self._postponed_bytes < POSTPONED_BYTES_MAX:
+            if not self._is_full:
                 self._postponed.add(parcel)
                 self._postponed_bytes += len(parcel.data)
                 parcel.postponed(backlog.why)
-            elif not parcel.is_request:
-                self._fail(parcel, backlog.why)
+            elif backlog.is_overloaded or not parcel.is_request:
+                reason = f"{backlog.why.reason}, and {LIMITS_TEXT} already wait at this gateway; try again later"
+                self._fail(parcel, replace(backlog.why, reason=reason))
                 return
         self._held.add(parcel)
         heappush(backlog.heap, (parcel.number, parcel))
@@ -112,6 +136,7 @@ class Deferred:
         if (backlog := self.backlogs.get(parcel.destination)) is not None and parcel in backlog.sent:
             backlog.sent.remove(parcel)
             backlog.moved = True
+            backlog.taken += 1
 
     def advance(self, destination: str, now_s: float) -> None:
         """Send the next batch to a destination, if it is due."""
@@ -146,4 +171,17 @@ class Deferred:
                 for _, parcel in expired:
                     if not parcel.ended:
                         self._fail(parcel, replace(backlog.why, reason=reason, retry_after_ms=0))
+            if (period_s := now_s - backlog.rated_at_s) >= RATE_PERIOD_S:
+                backlog.is_overloaded = backlog.taken < RATE_MIN * period_s
+                backlog.rated_at_s, backlog.taken = now_s, 0
+                self._hold_again(backlog)
             self.advance(destination, now_s)
+
+    def _hold_again(self, backlog: _Backlog) -> None:
+        """Apply the limits again to the requests that were beyond them, so that they stop slowing their owners."""
+        beyond = sorted(item for item in backlog.heap if item[1] not in self._postponed and not item[1].ended)
+        backlog.heap = [item for item in backlog.heap if item[1] in self._postponed]
+        heapify(backlog.heap)
+        for _, parcel in beyond:
+            self._held.discard(parcel)
+            self.hold(parcel)

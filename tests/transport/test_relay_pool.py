@@ -549,16 +549,25 @@ def test_a_deferred_envelope_expires_with_the_reason(bed: Bed) -> None:
     assert bed.pool.idle and not bed.pool.deferred.counts()
 
 
-def test_beyond_the_memory_limit_a_request_waits_and_a_response_fails(
-    bed: Bed, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("taken", [0, 20])
+def test_beyond_the_memory_limit_only_a_request_to_a_fast_enough_receiver_waits(
+    bed: Bed, monkeypatch: pytest.MonkeyPatch, taken: int
 ) -> None:
+    monkeypatch.setattr(deferred, "RATE_MIN", 1)
     monkeypatch.setattr(deferred, "POSTPONED_MAX", 1)
     bed.connect_both()
+    bed.send(*map(str, range(taken)))
+    earlier = bed.first.carry()
     postponed: list[LinkOutcome] = []
     for uid in ("response", "request", "late response"):
         parcel = bed.endings.parcel(uid)
         parcel.is_request, parcel.postponed = uid == "request", postponed.append
         bed.pool.send(parcel)
     bed.first.end(*bed.first.carry(), how=DEFERRED)
-    assert (postponed, bed.endings.all) == ([DEFERRED], [("late response", DEFERRED)])
-    assert bed.pool.deferred.counts() == {"2": 2}
+    assert (postponed, list(dict(bed.endings.all))) == ([DEFERRED], ["late response"])
+    bed.first.end(*earlier)
+    assert bed.pool.deferred.counts() == {"2": 2} and bed.pool.deferred.limit_reached
+    bed.clock.now_s += deferred.RATE_PERIOD_S
+    bed.pool.sweep()
+    assert bed.pool.deferred.counts() == {"2": 2 if taken else 1}
+    assert ("already wait at this gateway" in str(dict(bed.endings.all).get("request"))) == (not taken)

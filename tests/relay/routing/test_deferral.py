@@ -4,17 +4,20 @@ import asyncio
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from relay.federation.settings import FederationSettings
 from relay.mailboxes.base import LIMITS
 from relay.mailboxes.retention import Retention
 from relay.routing import queue_load
 from relay.routing.queue_load import STALLED_S, QueueLoad
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.link.outcomes import LinkOutcome, Window
+from rmb_peer.protocol.token import make_token
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.transport.inbox import Inbox
@@ -24,7 +27,9 @@ from tests.support.gateways import new_identity, running_node
 from tests.support.link_client import LinkClient, link_client
 from tests.support.many_relays import Place, many_relays
 from tests.support.parcels import Endings
+from tests.support.partners import partner_networks, share
 from tests.support.relay import DOMAIN, Directory, relay, request, signer, token
+from tests.support.scripted_partner import session
 from tests.support.waiting import until
 
 OFFICE, OTHER = 9, 10
@@ -35,10 +40,11 @@ SMALL = Retention(count=40, sender_share=100)
 class Shop:
     """A sender that can wait."""
 
-    def __init__(self, url: str, twin: int) -> None:
+    def __init__(self, url: str, twin: int, key: Any = None) -> None:
         self.twin, self.endings = twin, Endings()
+        login = make_token(key, Address(twin), int(time.time())) if key else token(Address(twin))
         self.pool = RelayPool(
-            [url], Inbox(), make_token=lambda: token(Address(twin, None)), clock=time.monotonic, wall_clock=time.time,
+            [url], Inbox(), make_token=lambda: login, clock=time.monotonic, wall_clock=time.time,
             random=lambda: 0.5, message_bytes_max=10**6, twin=twin,
         )  # fmt: skip
 
@@ -57,8 +63,8 @@ class Shop:
 
 
 @asynccontextmanager
-async def shop(url: str, twin: int) -> AsyncIterator[Shop]:
-    made = Shop(url, twin)
+async def shop(url: str, twin: int, key: Any = None) -> AsyncIterator[Shop]:
+    made = Shop(url, twin, key)
     task = asyncio.create_task(made.pool.run())
     try:
         yield made
@@ -106,23 +112,48 @@ async def test_a_burst_waits_for_the_outbox_to_another_relay(tmp_path: Path) -> 
 
 
 @pytest.mark.slow
-async def test_a_burst_waits_for_a_mailbox_at_another_relay(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("entries_max", [40, 1000])  # the burst fills the outbox, or only its first page
+async def test_a_burst_waits_for_a_mailbox_at_another_relay_and_delays_nobody_else(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, entries_max: int
+) -> None:
+    monkeypatch.setattr(queue_load, "STALLED_S", 3600)
     monkeypatch.setitem(LIMITS, "count", (LIMITS["count"][0], 1))
-    async with nodes(tmp_path, 2, entries_max=40) as [a, b]:
+    async with nodes(tmp_path, 2, entries_max=entries_max) as [a, b]:
         await b.stop()
         await b.start(retention=SMALL, direct_s_max=0.01)
         a.directory.add(1, relays=(a.name,))
         a.directory.add(OFFICE, relays=(b.name,))
-        async with link_client(b, OFFICE, window=NARROW, auto=False) as office, shop(a.app.url, 1) as one:
+        a.directory.add(OTHER, relays=(b.name,))
+        async with (
+            link_client(b, OFFICE, window=NARROW, auto=False) as office,
+            link_client(b, OTHER) as other,
+            shop(a.app.url, 1) as one,
+        ):
             one.send(OFFICE, 1)
             await work_off(office, 1)
             await until(lambda: a.waiting_is(b.name, 0))
             uids = one.send(OFFICE, 120)
             await until(lambda: a.fails(b.name) > 0)
+            assert one.send(OTHER, 20) == await other.receive_uids(20)
             while office.got[-1] != uids[-1]:
                 await work_off(office, 1)
             assert await one.errors() == []
             assert list(dict.fromkeys(office.got)) == uids  # the receiving gateway drops copies
+
+
+@pytest.mark.slow
+async def test_a_first_burst_waits_for_the_room_of_a_partner(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(
+        "relay.federation.settings.FederationSettings", partial(FederationSettings, entries_max=200, look_s=2)
+    )
+    async with partner_networks(tmp_path) as (acme, globex):
+        here, there = await acme.join("shop"), await globex.join("office")
+        await share(acme, globex, here)
+        await share(globex, acme, there)
+        async with session(globex, there) as office, shop(acme.url, here.id, here.signer) as one:
+            uids = one.send(there.id, 300)
+            assert await one.errors() == []
+            assert await office.receive_uids(300) == uids
 
 
 @pytest.mark.slow
@@ -159,6 +190,7 @@ async def test_waiting_copies_stay_in_the_outbox_and_leave_the_limit_in_flight(t
         await until(lambda: node.outbound.in_flight == 0)
         assert len(node.memory.outbox) >= 40
         assert node.journal.counts["postponed"] >= 40
+        assert node.journal.last_error is None
         await work_off(slow, 80)
         await node.until_idle()
         assert slow.got == uids
