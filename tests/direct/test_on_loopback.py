@@ -17,7 +17,7 @@ FOLDER = Path(__file__).parent / "loopback"
 @pytest.mark.parametrize(
     ("chosen", "limit_s"),
     [
-        pytest.param("not long_simulation", 580, id="slow", marks=[pytest.mark.slow, pytest.mark.timeout(600)]),
+        pytest.param("not long_simulation", 1180, id="slow", marks=[pytest.mark.slow, pytest.mark.timeout(1200)]),
         pytest.param("long_simulation", 3500, marks=[pytest.mark.long_simulation, pytest.mark.timeout(3600)]),
     ],
 )

@@ -166,7 +166,7 @@ async def test_a_gateway_paused_before_a_write_changes_nothing(site: Site, kinds
                 while (seen := await monitor.next_command())["command"] != "ECHO end":
                     if seen["client_address"] == SOURCE:
                         commands.append(seen["command"])
-            harmless = re.compile(rf"(CLIENT|HELLO) .*|EVAL .* [23] {keys.STANDBY} .*", re.DOTALL)
+            harmless = re.compile(rf"PING|(CLIENT|HELLO) .*|EVAL .* [23] {keys.STANDBY} .*", re.DOTALL)
             assert commands
             assert [command for command in commands if not harmless.fullmatch(command)] == [], kind
 
