@@ -373,13 +373,20 @@ class Handover:
     def not_backed_up(self, envelope: DirectEnvelope, error: BaseException | None) -> None:
         """Notify the sender that an in-memory envelope was rejected, because writing it to the mailbox failed.
 
-        The write is not retried, since that could put it behind newer envelopes. The envelope may still arrive if it
-        was already sent to the client.
+        The write is not retried, since that could put it behind newer envelopes. If the envelope may have been sent
+        to the client already, the rejection says so.
         """
         self._finish_store()
         if not envelope.told:
             envelope.told = True
-            envelope.sender.refuse(envelope.number, store_failed(self._owner, str(error or MailboxFailed("cancelled"))))
+            reason = str(error or MailboxFailed("cancelled"))
+            if envelope in self._waiting:
+                self._waiting.remove(envelope)
+                self._waiting_bytes -= len(envelope.data)
+                self._wake()
+            else:
+                reason += ". It may still be delivered"
+            envelope.sender.refuse(envelope.number, store_failed(self._owner, reason))
 
     def _put(self, entry: OnLink, data: bytes) -> None:
         self._outgoing.put(entry, data)

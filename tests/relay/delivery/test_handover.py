@@ -343,12 +343,25 @@ async def test_what_the_store_does_not_take_is_refused() -> None:
         await turns()
         refusal = bench.ear.heard[1]
         assert isinstance(refusal, Refusal)
-        assert refusal.text == "failed to route message to peer '9': the disk is full"
+        assert refusal.text == "failed to route message to peer '9': the disk is full. It may still be delivered"
         client.settle(1)
         assert bench.offer(client, b"y")
         client.hear()
         client.settle(2)
         assert bench.ear.heard[2] == IS_AT_PEER
+
+
+async def test_a_refused_envelope_that_was_not_sent_yet_never_arrives() -> None:
+    async with Bench() as bench:
+        client = await bench.connect(Window(1, 10_000))
+        assert bench.offer(client, b"sent") and bench.offer(client, b"waits")
+        client.hear()
+        client.handover.back_up_all()
+        bench.mailboxes.release(MailboxFailed("the disk is full"))
+        await turns()
+        client.settle(1)
+        assert client.data == [b"sent"]
+        assert bench.ear.heard[2].text == "failed to route message to peer '9': the disk is full"
 
 
 async def test_closing_twice_stores_once() -> None:
