@@ -1,5 +1,6 @@
 """What an application's login may do in the gateway's Redis, as ACL rules. No I/O."""
 
+from rmb_peer.durable.keys import OWED_PREFIX
 from rmb_peer.queues import keys
 from rmb_peer.store.replicas import MARKER
 
@@ -10,6 +11,7 @@ WRITTEN = (
     keys.RETRIES,
     keys.TRIES_PREFIX + "*",
     keys.LATER,
+    keys.OVERDUE,
     keys.DEAD,
     keys.COMMANDS,
     keys.DESCRIPTIONS,
@@ -22,6 +24,8 @@ WRITTEN = (
 
 READ = (
     keys.WORKER_SCRIPT,
+    keys.EXPIRY_CLOCK,
+    OWED_PREFIX + "*",
     keys.STATUS,
     keys.STATUS_LIVE,
     keys.NAMES,

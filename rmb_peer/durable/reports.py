@@ -29,7 +29,7 @@ from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.queues.base import DeadLetter, TakenItem
 from rmb_peer.queues.durable_fields import KEEP_S_MAX
-from rmb_peer.queues.keys import LOCAL_REPLIES, command_list
+from rmb_peer.queues.keys import LOCAL_REPLIES, OVERDUE, command_list
 from rmb_peer.queues.leases import ONE_WAY_SPARE_S
 from rmb_peer.queues.messages import OutgoingResponse, incoming_request
 from rmb_peer.registry.site_names import SiteNames
@@ -224,15 +224,17 @@ class Reports:
         return []
 
     async def _find_untaken(self, names: Sequence[str], *, remove: bool) -> set[str]:
-        """Return those of the named requests that are still in their services' lists, and optionally remove them."""
-        by_command, untaken = defaultdict(list), set[str]()
+        """Return those of the named requests that no service has taken, and optionally remove them."""
+        by_list, untaken = defaultdict(list), set[str]()
         for name, owed in zip(names, await self._owed(names), strict=True):
             if owed is not None:
-                by_command[owed.request.command].append(name)
-        for command, wanted in by_command.items():
+                by_list[command_list(owed.request.command)].append(name)
+        if by_list:
+            by_list[OVERDUE] = list(names)  # last, because requests move there
+        for list_name, wanted in by_list.items():
             at = 1  # from the head, where a concurrent push or pop cannot make the scan skip an entry
             while at:
-                arguments = (command_list(command), at - 1, SCAN_COUNT, "remove" if remove else "", *wanted)
+                arguments = (list_name, at - 1, SCAN_COUNT, "remove" if remove else "", *wanted)
                 at, *found = await self._store.run(self._untaken, arguments)
                 untaken.update(name.decode() for name in found)
         return untaken

@@ -5,7 +5,7 @@ import logging
 import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 
 from redis.asyncio import Redis
@@ -24,11 +24,12 @@ from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.keys import FORMAT
 from rmb_peer.queues.lease_events import LeaseEvent, listen
 from rmb_peer.queues.lease_upkeep import GatewayJanitor, await_workers, let_workers_finish
+from rmb_peer.queues.overdue_search import OverdueSearch
 from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.queues.stranded import StrandedRequests
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import unless_stopped
+from rmb_peer.runtime.tasks import end_tasks, unless_stopped
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.data_format import check_format
 from rmb_peer.store.errors import Refused
@@ -44,6 +45,7 @@ OwnerCheck = Callable[[str, Call], Awaitable[None]]
 FIRST_SEARCH_S_MAX = 3.0
 """Seconds for which applications wait at startup while expired requests are removed."""
 
+_FLUSH_S_MAX = 1.0
 _LOG = get_logger("gateway")
 
 
@@ -63,6 +65,7 @@ class SiteStore:
         app_problems: by address, why the gateway does not listen there for applications.
         instance: detects other gateways if `guard` cannot.
         stranded: what the janitor knows of the requests that live workers hold.
+        searching: the task, if any, that removes expired requests until the gateway runs.
     """
 
     url: str
@@ -72,6 +75,7 @@ class SiteStore:
     app_problems: dict[str, str] = field(default_factory=dict, kw_only=True)
     instance: InstanceKey | None = None
     stranded: StrandedRequests = field(default_factory=StrandedRequests)
+    searching: list[asyncio.Task[None]] = field(default_factory=list)
 
     def address(self) -> StoreAddress:
         """Return the address for further `StoreClient`s."""
@@ -114,6 +118,7 @@ class SiteStore:
                 why = f"{happened.step.value}: {happened.detail}"
                 journal.note(happened.uid, "service-failed", cmd=happened.command, why=why)
 
+        await end_tasks(self.searching)
         redis = self.open()
         unsubscribe = listen(note)
         try:
@@ -157,7 +162,8 @@ async def open_store(
 ) -> AsyncIterator[SiteStore]:
     """Connect to Redis for the duration of the block.
 
-    With a `journal` to count them, expired requests are removed from an embedded Redis before applications can log in.
+    With a `journal` to count them, expired requests are removed while the gateway starts and stops, and from an
+    embedded Redis before applications can log in.
 
     Raises:
         OtherError: Redis cannot be used, another gateway uses it, or `check_owner` fails.
@@ -196,24 +202,39 @@ async def open_store(
                 raise RedisUnavailable(f"Redis at {public_url(url)} failed: {error}") from None
             await queues.dead_letters.note_earlier()
 
+        search, searching = None, list[asyncio.Task[None]]()
+        if journal is not None:
+            waiting = WaitingRequests(queues.store, queues.service_lists, journal, keep_overdue=config.keep_overdue)
+            search = waiting.search
         try:
             await unless_stopped(prepare(), stop)
             if entrance is not None:
-                if journal is not None and not config.keep_overdue:
-                    await unless_stopped(_remove_expired(queues, journal), stop)
+                if search is not None and not config.keep_overdue:
+                    await unless_stopped(_remove_expired(search), stop)
                 await after_redis.enter_async_context(entrance.opened())
-            yield SiteStore(url, queues, guard, fence, instance, app_problems=entrance.problems if entrance else {})
+            if search is not None:
+                searching.append(asyncio.create_task(search.run()))
+            problems = entrance.problems if entrance else {}
+            yield SiteStore(url, queues, guard, fence, instance, app_problems=problems, searching=searching)
+            await end_tasks(searching)
             if is_embedded(config.redis):
+                if search is not None:
+                    searching.append(asyncio.create_task(search.run()))
                 await let_workers_finish(redis)
+                if journal is not None:
+                    with suppress(TimeoutError):
+                        await asyncio.wait_for(journal.flush(queues), _FLUSH_S_MAX)
         finally:
+            await end_tasks(searching)
             await instance.release()
             await queues.close()
 
 
-async def _remove_expired(queues: RedisQueues, journal: Journal) -> None:
+async def _remove_expired(search: OverdueSearch) -> None:
     try:
         async with asyncio.timeout(FIRST_SEARCH_S_MAX):
-            await WaitingRequests(queues.store, queues.service_lists, journal).search.remove_everywhere(b"")
+            await search.settle()
+            await search.remove_everywhere(b"")
     except (TimeoutError, RedisError):  # the running gateway searches again
         event(_LOG, logging.INFO, "admitting applications before the search for expired requests has ended")
 

@@ -5,12 +5,14 @@ import re
 import time
 from collections.abc import Callable, Iterator
 
+from rmb_peer.durable.local_messages import may_be_durable
 from rmb_peer.gateway.offered_commands import read_offered
 from rmb_peer.protocol.envelope import NEED_WORKER, Envelope
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery
 from rmb_peer.queues.cancel_search import mark_of, twin_of
 from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.leases import ONE_WAY_SPARE_S
 from rmb_peer.queues.messages import OutgoingResponse
 from rmb_peer.queues.overdue_search import OverdueSearch
 from rmb_peer.queues.retrying_store import RetryingStore
@@ -178,6 +180,8 @@ class WaitingRequests:
         command = request.list_name.removeprefix(keys.COMMAND_PREFIX)
         until_s = self._wall_clock() + request.ttl_s + OVERRUN_S
         self._count(command, request.value, until_s)
+        if (head := _HEAD.match(request.value)) and may_be_durable(head[1].decode(errors="replace")):
+            self.search.expect(command, int(self._wall_clock()) + request.ttl_s - ONE_WAY_SPARE_S)
         if until_s > self._stored_s.get(command, 0):
             self._stored_s[command] = until_s + STORED_SPARE_S
             self._unstored.add(command)

@@ -37,9 +37,9 @@ Found = Callable[[str, RemoteOutcome], None]
 F = TypeVar("F")
 
 
-def search_script(name: str, key: str) -> Script:
+def search_script(name: str, key: str, prelude: str = "") -> Script:
     """Return the search for the requests that the Lua file `name` selects with the help of `key`."""
-    source = DESPITE_FULL + script_source(name) + script_source("list_search.lua")
+    source = DESPITE_FULL + prelude + script_source(name) + script_source("list_search.lua")
     return Script(source, (key, keys.LATER), (STEP_ENTRIES, STEP_BYTES))
 
 

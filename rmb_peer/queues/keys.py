@@ -379,6 +379,12 @@ A worker whose string has expired counts as dead.
 WORKER_SCRIPT = "rmb:worker-script"
 """String. The source of `worker.lua`, which the gateway stores and workers run with EVAL."""
 
+OVERDUE = "rmb:overdue"
+"""List. Expired requests that were kept from their services, until the gateway has counted or reported them."""
+
+EXPIRY_CLOCK = "rmb:expiry-clock"
+"""String. Seconds by which the gateway's clock is ahead of Redis's, for `worker.lua`. Absent with `--keep-overdue`."""
+
 RETRIES = "rmb:retries"
 """Hash. By command: how many times a request is retried after a worker took it but did not finish it.
 

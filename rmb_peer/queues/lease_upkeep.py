@@ -35,7 +35,7 @@ _EXEMPT = re.compile(rb"script|awaited|checks|\S+ \d+")
 _POLL_S, _READ_S_MAX = 0.2, 3.0
 _HELD = script_source("held.lua")
 _LOG = get_logger("leases")
-_SCRIPT = script_source("worker.lua").encode()
+_SCRIPT = (script_source("expiry.lua") + script_source("worker.lua")).encode()
 
 
 async def publish_script(redis: Redis) -> None:

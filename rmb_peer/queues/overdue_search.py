@@ -8,18 +8,25 @@ import asyncio
 import math
 import time
 from collections.abc import Callable
+from contextlib import suppress
 
 import orjson
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.cancel_search import ListSearch, search_script
 from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.queues.scripts import script_source
 
 NO_WORKER = 404
 """The error code for a request with the tag `need-worker` that no worker is there to take."""
 
 LIST_SPARE_S = 1
 """Seconds for which a list outlives its last request, so that the search finds and counts that request."""
+
+SETTLE_EVERY_S = 5.0
+
+CLOCK_ERROR_S = 0.05
+"""Seconds by which `keys.EXPIRY_CLOCK` may be wrong, so that it is rarely written."""
 
 
 class OverdueSearch(ListSearch[bytes]):
@@ -41,7 +48,7 @@ class OverdueSearch(ListSearch[bytes]):
         super().__init__(store)
         self._on_removed, self._on_needed, self._wall_clock = on_removed, on_needed, wall_clock
         self._keep_overdue = keep_overdue
-        self._script = search_script("overdue_search.lua", keys.EARLIER)
+        self._script = search_script("overdue_search.lua", keys.EARLIER, script_source("expiry.lua"))
         self._due_s: dict[str, int] = {}
 
     def expect(self, command: str, ends_s: int) -> None:
@@ -53,18 +60,45 @@ class OverdueSearch(ListSearch[bytes]):
         """Search what an earlier run has left, then remove requests as they expire, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.remove_everywhere(b""))
+            tasks.create_task(self._keep_settling())
             while True:
                 if min(self._due_s.values(), default=math.inf) > self._wall_clock():
                     await asyncio.sleep(1.01 - self._wall_clock() % 1)  # requests expire at whole seconds
                 await self.sweep()
 
+    async def _keep_settling(self) -> None:
+        while True:
+            await self.settle()
+            await asyncio.sleep(SETTLE_EVERY_S)
+
+    async def settle(self) -> None:
+        """Tell the workers' script the gateway's time, and count the requests that it has found expired."""
+        before_s = self._wall_clock()
+        (seconds, micros), (stored,), has_overdue = await self._store.call_many(
+            [("TIME",), ("MGET", keys.EXPIRY_CLOCK), ("EXISTS", keys.OVERDUE)]
+        )
+        redis_s, ahead_s = int(seconds) + int(micros) / 1e6, math.nan
+        least_s, most_s = before_s - redis_s - CLOCK_ERROR_S, self._wall_clock() - redis_s + CLOCK_ERROR_S
+        with suppress(TypeError, ValueError):
+            ahead_s = float(stored)
+        if self._keep_overdue:
+            if stored is not None:
+                await self._store.call(("DEL", keys.EXPIRY_CLOCK))
+        elif not least_s <= ahead_s <= most_s:
+            ahead_s = 0 if least_s <= 0 <= most_s else (least_s + most_s) / 2
+            await self._store.call(("SET", keys.EXPIRY_CLOCK, f"{ahead_s:.3f}"))
+        if has_overdue:
+            await self._search(("list", keys.OVERDUE), b"", lambda: True)
+
     async def sweep(self) -> None:
         """Search the commands of which a request has expired."""
         now_s = self._wall_clock()
-        for command in [command for command, due_s in self._due_s.items() if due_s <= now_s]:
+        due = [command for command, due_s in self._due_s.items() if due_s <= now_s]
+        for command in due:
             del self._due_s[command]
             async with self._turn:  # the workers' end must not wait for the search of the leases
                 await self._step(0, ("list", keys.command_list(command)), b"")
+        for command in due:
             await self.remove(command, b"", lambda: True)
 
     async def fail_without_worker(self, command: str) -> None:

@@ -5,6 +5,7 @@
 --       "finish", request, response: returns 1, or 0 if the request already has an outcome
 local LEASES, LATER, REPLIES = "rmb:leases", "rmb:later", "msgbus.system.reply"
 local NAME, RESPONSES_MAX = "^rmb:lease:([%w_.-]+):([%w_.-]+):(.+)$", 16
+local CLOCK, SKIPPED_MAX, SKIPPED_BYTES_MAX = "rmb:expiry-clock", 250, 1048576
 local lease, step = KEYS[1] or "", ARGV[1]
 local worker, slot, command = lease:match(NAME)
 if not worker or #worker > 64 or #slot > 16 then
@@ -26,11 +27,19 @@ local function withdraw(request)
   end
 end
 
+local function has_expired(entry)
+  local ahead = tonumber(redis.call("GET", CLOCK))
+  if not ahead then return false end
+  local request, time = read(entry, 1), redis.call("TIME")
+  return request.list == queue and request.ends <= time[1] + time[2] / 1e6 + ahead and not is_earlier(request)
+end
+
 if step == "finish" and #ARGV == 3 then
   redis.call("LLEN", REPLIES) -- a key of a wrong type fails here, before anything is removed
   local request, tries = ARGV[2], "rmb:tries:" .. redis.sha1hex(ARGV[2])
   local was_requeued = redis.call("EXISTS", tries) == 1
-  if redis.call("LREM", lease, -1, request) == 0 and not (was_requeued and withdraw(request)) then
+  local is_open = redis.call("LREM", lease, -1, request) == 1 or redis.pcall("LREM", OVERDUE, 1, request) == 1
+  if not is_open and not (was_requeued and withdraw(request)) then
     local held, head = redis.call("LINDEX", lease, -1), request:match('"ref": ?("[^"]+")')
     if held and head and held:match('"ref": ?("[^"]+")') == head then -- the next take would run it again
       return redis.error_reply("ERR finish needs the request exactly as take returned it")
@@ -60,6 +69,14 @@ if step == "renew" then return 1 end
 
 -- A repeated wait has moved several requests. All but the oldest go back, in order.
 for _ = 2, redis.call("LLEN", lease) do redis.call("LMOVE", lease, queue, "LEFT", "RIGHT") end
-local held = redis.call("LINDEX", lease, -1)
-if held or (is_full and redis.call("LLEN", REPLIES) >= RESPONSES_MAX) then return held or "" end
-return redis.call("LMOVE", queue, lease, "RIGHT", "LEFT") or ""
+local may_take, bytes = not is_full or redis.call("LLEN", REPLIES) < RESPONSES_MAX, 0
+for _ = 1, SKIPPED_MAX do
+  local entry = redis.call("LINDEX", lease, -1) or may_take and redis.call("LMOVE", queue, lease, "RIGHT", "LEFT")
+  if not entry then break end
+  local is_known, is_expired = pcall(has_expired, entry)
+  if not (is_known and is_expired) then return entry end
+  redis.call("LMOVE", lease, OVERDUE, "RIGHT", "LEFT") -- only the gateway deletes a request
+  bytes = bytes + #entry
+  if bytes > SKIPPED_BYTES_MAX then break end
+end
+return "" -- if requests are left, the worker's wait ends at once

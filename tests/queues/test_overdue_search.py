@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from rmb_peer.apps.rights import acl_rules
 from rmb_peer.durable.keys import OWED_PREFIX
 from rmb_peer.gateway import site_store
 from rmb_peer.gateway.config import GatewayConfig
@@ -16,6 +17,7 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery
 from rmb_peer.queues.cancel_search import STEP_ENTRIES
 from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.lease_upkeep import publish_script
 from rmb_peer.queues.messages import OutgoingResponse, incoming_request, incoming_response, parse_response
 from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.queues.retrying_store import RetryingStore
@@ -24,6 +26,7 @@ from rmb_peer.queues.unread import UnreadResponses
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.library import open_redis
+from tests.support.waiting import until
 
 LIST, LEASE = "msgbus.work", keys.lease_list("w", "1", "work")
 
@@ -120,7 +123,7 @@ async def test_other_entries_stay(site):
     await site.redis.hset(keys.EARLIER, "until_ms", 900_000)
     kept = [
         b"not JSON",
-        entry("durable", 5),
+        entry("durable", 5000),
         entry("retried-dead-letter", 5, one_way=True, source_name="shop"),
         entry("moved-by-a-program", 5, command="other"),
         entry("of-0.1.0", 5, timestamp_s=800),
@@ -128,6 +131,64 @@ async def test_other_entries_stay(site):
     await site.redis.lpush(LIST, entry("plain", 5), *kept)
     site.search.expect("work", 1005)
     assert await left_at(site, 2000) == kept
+
+
+@pytest.fixture
+async def step(site, store_of_worker):
+    """Run the workers' script with an application's rights. Redis's clock is decades ahead of the gateway's."""
+    await publish_script(site.redis)
+    await site.redis.execute_command("ACL", "SETUSER", "app", *acl_rules(hashlib.sha256(b"secret").hexdigest()))
+    script, site.now_s = await site.redis.get(keys.WORKER_SCRIPT), 1010
+    await site.search.settle()
+    async with open_redis(store_of_worker) as client:
+        await client.auth("secret", "app")
+        yield lambda *arguments: client.eval(script, 1, LEASE, *arguments)
+    await site.redis.acl_deluser("app")
+
+
+async def test_take_skips_expired_requests_and_each_is_counted_once(site, step):
+    fresh = entry("fresh", 900, payload=b'{"a":1,"exp":1,"now":1}')
+    large = entry("large", 5, payload=bytes(8 << 20))
+    await site.redis.lpush(LIST, large, entry("a", 5), entry("ahead", 5, timestamp_s=5000, received_s=1000), fresh)
+    await site.redis.brpoplpush(LIST, LEASE)
+    assert [await step("take", 30) for _ in range(3)] == [b"", fresh, fresh]
+    for _ in range(2):
+        await site.search.settle()
+        assert site.journal.counts == {"overdue": 3}
+    assert not await site.redis.exists(keys.OVERDUE, keys.LOCAL_REPLIES)
+
+
+@pytest.mark.parametrize(("keep_overdue", "now_s"), [(True, 2000), (False, 1000)])
+async def test_requests_return_in_order_if_the_gateway_disagrees_with_take(site, step, keep_overdue, now_s):
+    await site.redis.set(keys.EXPIRY_CLOCK, 0)
+    await site.redis.lpush(LIST, first := entry("a", 900), second := entry("b", 900))
+    assert await step("take", 30) == b""
+    site.now_s = now_s
+    await restart(site, keep_overdue=keep_overdue)
+    await site.search.settle()
+    assert (await step("take", 30), await left_at(site, now_s), site.journal.counts) == (first, [second], {})
+
+
+@pytest.mark.parametrize("is_swept", [False, True])
+async def test_an_expired_durable_message_is_kept_for_its_report_or_else_delivered(site, step, is_swept):
+    await site.redis.hset(OWED_PREFIX + "7 a", "request", "")
+    await site.redis.lpush(LIST, message := entry("a", 5, one_way=True))
+    assert not await (site.search.remove_everywhere(b"") if is_swept else step("take", 30))
+    await site.search.settle()
+    assert await site.redis.lrange(keys.OVERDUE, 0, -1) == [message]
+    await site.redis.delete(OWED_PREFIX + "7 a")
+    await site.search.settle()
+    assert (await step("take", 30), site.journal.counts) == (message, {})
+
+
+async def test_the_search_runs_while_a_stop_waits_for_workers(tmp_path, monkeypatch):
+    journal = Journal()
+    monkeypatch.setattr(site_store, "let_workers_finish", lambda _: until(lambda: journal.counts.get("overdue")))
+    config = GatewayConfig(redis="embedded", data=tmp_path)
+    async with site_store.open_store(config, asyncio.Event(), None, journal=journal) as store:
+        store.searching[0].cancel()
+        await store.queues.call("LPUSH", LIST, entry("a", 5))
+        await store.queues.call("EXPIRE", LIST, 600)
 
 
 async def arrive(site, uid, life_s=9000, command="work", tags="a,need-worker"):

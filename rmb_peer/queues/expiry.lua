@@ -1,0 +1,26 @@
+-- When a request expires. This is the start of `worker.lua` and of `overdue_search.lua`.
+local OVERDUE, OWED = "rmb:overdue", "rmb:durable:owed:" -- `keys.py`, `durable/keys.py`
+local HEAD = '^{"ver":1,"ref":("[^"]*"),"src":("[^"]*"),"cmd":("[^"]*"),"exp":(%d+),"dat":"()'
+
+-- Reads an entry without parsing its payload. Raises an error unless it is a gateway's request.
+local function read(entry, from)
+  local uid, source, command, life, at = entry:match(HEAD, from)
+  local one = { uid = cjson.decode(uid), source = cjson.decode(source), command = cjson.decode(command) }
+  at = entry:find(',"tag":', at, true) -- a JSON string cannot contain this
+  one.tags = tostring(cjson.decode(entry:sub(at + 7, entry:find(',"ret":', at, true) - 1)))
+  local sent, rest = entry:match('^,"now":(%d+),"sealed":%l+()', (entry:find(',"now":', at, true)))
+  local is_one_way = entry:find('^,"one_way"', entry:match('^,"src_name":"[^"]*"()', rest) or rest)
+  one.list, one.name = "msgbus." .. one.command, one.source .. " " .. one.uid
+  one.is_durable = redis.call("EXISTS", OWED .. one.name) == 1
+  one.began = tonumber(entry:match('^,"received":(%d+)', rest) or sent)
+  -- Nobody would report the removal of a one-way message that is owed no report, such as a retried dead letter.
+  one.ends = is_one_way and not one.is_durable and math.huge or one.began + life
+  return one
+end
+
+-- Version 0.1.0 kept requests until a service read them, in lists without an expiry.
+local function is_earlier(request)
+  local until_ms = tonumber(redis.call("HGET", "rmb:earlier", "until_ms") or 0)
+  return (request.began + 1) * 1000 <= until_ms and redis.call("TTL", request.list) < 0
+end
+
