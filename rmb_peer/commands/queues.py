@@ -4,7 +4,7 @@ import argparse
 from typing import TYPE_CHECKING
 
 from rmb_peer.commands.shared.amounts import bytes_text
-from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, make_parser, print_table
+from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain, make_parser, print_table
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
 from rmb_peer.runtime.quantities import read_integer
@@ -30,7 +30,7 @@ twin, size_bytes and reason.
 
 exit codes:
   0  success
-  1  a queue holds more than --limit
+  1  a queue holds more than --limit, or no worker holds the request of --requeue
   2  wrong usage
   {EXIT_NO_STORE}  Redis cannot be used
 """
@@ -42,6 +42,9 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--limit", metavar="N", type=flag_type(read_integer), help="exit with 1 if a queue has more than N entries"
     )
+    parser.add_argument(
+        "--requeue", metavar="ID", help="retry a request that `status` reports as stranded; a running one runs twice"
+    )
     add_store_flags(parser)
     return parser
 
@@ -49,7 +52,37 @@ def build_parser() -> argparse.ArgumentParser:
 def main(argv: list[str]) -> int:
     """Run `rmb-peer queues` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
+    if arguments.requeue is not None:
+        import asyncio
+
+        return with_store(PROG, arguments.redis, lambda _: asyncio.run(_requeue(arguments)))
     return with_store(PROG, arguments.redis, lambda store: _queues(store, arguments))
+
+
+async def _requeue(arguments: argparse.Namespace) -> int:
+    import asyncio
+
+    from rmb_peer.queues.lease_events import LeaseEvent
+    from rmb_peer.queues.lease_upkeep import GatewayJanitor
+    from rmb_peer.queues.stranded import StrandedRequests
+    from rmb_peer.store.connection import ANSWER_S_MAX
+    from rmb_peer.store.library import open_redis
+
+    def show(done: LeaseEvent) -> None:
+        if arguments.json:
+            print_json({"command": done.command, "result": done.step.value, "detail": done.detail})
+        else:
+            print(printable(f"{done.command}: {done.step.value} ({done.detail})"))
+
+    try:
+        async with asyncio.timeout(ANSWER_S_MAX), open_redis(arguments.redis) as redis:
+            if await GatewayJanitor(redis, StrandedRequests(), tell=show).requeue(arguments.requeue):
+                return EXIT_OK
+    except TimeoutError:
+        complain(PROG, "Redis does not respond: check `rmb-peer status` before you try again")
+        return EXIT_NO_STORE
+    complain(PROG, "no worker holds a request with this id: see `rmb-peer status`")
+    return EXIT_FAILED
 
 
 def _queues(store: "StoreReader", arguments: argparse.Namespace) -> int:

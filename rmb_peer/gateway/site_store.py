@@ -97,7 +97,7 @@ class SiteStore:
             call=queues.call,
             app_problems=self.app_problems,
         )
-        collector.doubtful_leases = lambda: [lease.list_name for lease in self.stranded.doubtful]
+        collector.doubtful_leases = lambda: {lease.list_name: held for lease, held in self.stranded.doubtful.items()}
         return collector
 
     async def older_gateway(self) -> AnotherGateway | None:

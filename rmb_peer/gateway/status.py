@@ -125,7 +125,7 @@ class StatusCollector:
         group_problems: returns a text and advice for each doubtful group in the settings.
         access: returns who may call what; see `LiveRules.exposure`.
         relays_problem: returns why the site cannot follow the relays of its network, if so.
-        doubtful_leases: returns the lease lists whose request may be stranded.
+        doubtful_leases: returns the lease lists whose request may be stranded, with its id.
         pins_problem: says that the pinned keys have started again at a new address.
         state: "starting", "running", "stopping" or "stopped".
     """
@@ -169,7 +169,7 @@ class StatusCollector:
         self.group_problems: Callable[[], list[tuple[str, str]]] = list
         self.access: Callable[[], dict[str, Any] | None] = lambda: None
         self.relays_problem: Callable[[], str | None] = lambda: None
-        self.doubtful_leases: Callable[[], list[str]] = list
+        self.doubtful_leases: Callable[[], dict[str, str]] = dict
         self.pins_problem: str | None = None
         self.state = "starting"
         self._queues = queues

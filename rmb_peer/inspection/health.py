@@ -74,9 +74,9 @@ def gateway_problems(live: Mapping[str, Any], store_problem: str | None) -> Iter
         yield Problem("gateway clock", f"Wrong clock: {problem}", "set the clock", True)
     if problem := live.get("exclusion"):
         yield Problem("membership", f"This site is shut out: {problem}", "ask the registry's operator", True)
-    for name in live.get("doubtful_leases") or ():
-        text = f"A request in {name} may be stranded: a newer one finished first, or it is over 10 minutes old"
-        advice = "if its worker is idle, stop that until its heartbeat expires; otherwise see docs/guides/leases.md"
+    for name, held in (live.get("doubtful_leases") or {}).items():
+        text = f"A request in {name} may be stranded"
+        advice = f"if no worker is running it, run `rmb-peer queues --requeue {held}` once; see docs/guides/leases.md"
         yield Problem("leases", text, advice)
     if problem := live.get("pins_problem"):
         advice = "compare the sites' fingerprints, then run `rmb-peer twin accept --all` and restart the gateway"

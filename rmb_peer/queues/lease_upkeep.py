@@ -4,7 +4,7 @@ import asyncio
 import logging
 import re
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -13,9 +13,10 @@ from redis.exceptions import ResponseError
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.janitor import PERIOD_S, RECONNECT_S, Janitor, announced_leases, extend_heartbeats
+from rmb_peer.queues.lease_events import LeaseEvent, report
 from rmb_peer.queues.leases import LeaseList
 from rmb_peer.queues.scripts import script_source
-from rmb_peer.queues.stranded import StrandedRequests
+from rmb_peer.queues.stranded import StrandedRequests, held_id
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.full import call_despite_full
 from rmb_peer.store.library import AWAY
@@ -85,8 +86,15 @@ async def _digests(redis: Redis, leases: Sequence[LeaseList]) -> dict[LeaseList,
 class GatewayJanitor(Janitor):
     """The janitor of a gateway, which also recovers the requests that live workers have stranded."""
 
-    def __init__(self, redis: Redis, stranded: StrandedRequests, *, period_s: float = PERIOD_S) -> None:
-        super().__init__(redis, period_s=period_s)
+    def __init__(
+        self,
+        redis: Redis,
+        stranded: StrandedRequests,
+        *,
+        tell: Callable[[LeaseEvent], None] = report,
+        period_s: float = PERIOD_S,
+    ) -> None:
+        super().__init__(redis, tell=tell, period_s=period_s)
         self._extensions = 0
         self._stranded = stranded
         self._may_list_clients = True
@@ -113,11 +121,22 @@ class GatewayJanitor(Janitor):
         lists, count = await _digests(self._redis, judged), 0
         clients = await self._clients()
         for lease in self._stranded.look({one: lists.get(one) for one in leases}, clients, time.monotonic()):
-            now_s = int((await self._redis.time())[0])
-            item = await self._inspect(lease, now_s, is_stranded=True)
-            if item and (await _digests(self._redis, [lease]))[lease][:1] == lists[lease][:1]:
-                count += await self._end_lease(item, now_s)
+            count += await self._retry(lease, lists[lease][0])
         return count
+
+    async def requeue(self, wanted: str) -> bool:
+        """Retry the request with this `held_id`. Return whether it was the oldest in a live worker's lease list."""
+        for lease, digests in (await _digests(self._redis, await announced_leases(self._redis))).items():
+            if digests and held_id(digests[0]) == wanted:
+                return await self._retry(lease, digests[0])
+        return False
+
+    async def _retry(self, lease: LeaseList, digest: bytes) -> bool:
+        now_s = int((await self._redis.time())[0])
+        item = await self._inspect(lease, now_s, is_stranded=True)
+        if item is None or (await _digests(self._redis, [lease]))[lease][:1] != [digest]:
+            return False
+        return await self._end_lease(item, now_s)
 
     async def _clients(self) -> list[dict[str, str]]:
         database = str(self._redis.connection_pool.connection_kwargs.get("db", 0))
