@@ -122,6 +122,8 @@ class Deferrals:
             if (load := loads.of(exchange, target, parts, now_s)) is None:
                 continue
             is_admitted = load.admit((id(self), destination), size_bytes, exchange.presence.others + 1, now_s)
+            if parts > 1 and exchange.federation is not None and load.is_stalled(now_s):
+                exchange.federation.note_stalled(destination.twin)
             if load not in loads.measuring and (load.is_notable or not is_admitted):
                 loads.measuring.add(load)
                 self._spawn(loads.measure(exchange, target, load))

@@ -22,8 +22,7 @@ class QueueLoad:
     Attributes:
         used_s: when an envelope was last offered, in monotonic seconds.
         in_flight: the number of admitted envelopes without an outcome.
-        parts: above 1, this is one receiver's share of an outbox: so many times smaller. Its senders wait even without
-            progress, because nothing else would stop them from filling the outbox.
+        parts: above 1, this is one receiver's share of an outbox: so many times smaller.
     """
 
     def __init__(self, count_max: int, bytes_max: int, parts: int = 1) -> None:
@@ -52,6 +51,10 @@ class QueueLoad:
         """The number and bytes of the envelopes stored since the last measurement."""
         return self._added - self.in_flight, self._added_bytes - self._in_flight_bytes
 
+    def is_stalled(self, now_s: float) -> bool:
+        """Return whether senders have waited for `STALLED_S` without progress."""
+        return now_s >= self._stalled_at_s
+
     def admit(self, flow: Hashable, size_bytes: int, processes: int, now_s: float) -> bool:
         """Count an envelope and return true, or return false if it must wait.
 
@@ -63,7 +66,7 @@ class QueueLoad:
         fits = self.parts > 1 or used_bytes + size_bytes <= self._bytes_max
         if (fits and used < BURST_FRACTION) or not self._has_reader:
             self._stalled_at_s = math.inf
-        elif self.parts > 1 or (now_s < self._stalled_at_s and size_bytes <= self._bytes_max):
+        elif not self.is_stalled(now_s) and size_bytes <= self._bytes_max * self.parts:
             self._stalled_at_s = min(self._stalled_at_s, now_s + STALLED_S)
             if int(now_s) != self._light_second:
                 self._light, self._light_second = set(), int(now_s)

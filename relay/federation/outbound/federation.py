@@ -17,6 +17,7 @@ from relay.federation.settings import FederationSettings
 from relay.routing_rules import RETRY_STORE_MS, Refusal
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.twin import Twin
+from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.tasks import TaskSet, end_tasks
 
 if TYPE_CHECKING:
@@ -34,6 +35,9 @@ relays with queued envelopes.
 
 COUNTED_FRACTION = 1 / 64
 """The backlog, as a part of one outbox, from which entries are counted per twin. Ordinary traffic stays below it."""
+
+STALLED_MAX, STALLED_FOR_S = 1024, 1.0
+"""How many twins `note_stalled` remembers, and for how long."""
 
 RETRY_FULL_MS = 5000
 """Retry delay reported for a full outbox. A working relay accepts thousands of envelopes in this time."""
@@ -98,6 +102,7 @@ class Federation:
         self.moved_mail = moved_mail
         self._behind: dict[int, list[_Behind]] = {}
         self._behind_bytes = 0
+        self._stalled_s: Lru[int, float] = Lru(STALLED_MAX)
         self._tasks: TaskSet[asyncio.Task[None]] = TaskSet()
         self._domains = domains
         self._wake = wake
@@ -162,12 +167,18 @@ class Federation:
         """
         await end_tasks(list(self._tasks))
 
+    def note_stalled(self, twin_id: int) -> None:
+        """Apply the senders' quotas to the next envelopes for a twin that takes nothing, as if its relay failed."""
+        self._stalled_s.put(twin_id, self._now_s())
+
     def _put_now(
         self, twin: Twin, data: bytes, expires_at_s: int, *, absent_here: bool = False
     ) -> "asyncio.Future[int]":
         try:
             name = self._candidates.choose(twin, self._now_s())
             takes = self.relays.takes(name) or self.relays.is_busy(name)
+            if (stalled_s := self._stalled_s.get(twin.id)) and abs(self._now_s() - stalled_s) < STALLED_FOR_S:
+                takes = False
             payers = "" if takes and not self._is_crowded() else self._payers(data)
             if self._border is not None:
                 payers = self._border.payer(data) or payers  # a guest's envelope, on its way to an own relay

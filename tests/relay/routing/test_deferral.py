@@ -205,3 +205,25 @@ def test_a_light_sender_passes_a_burst_and_progress_extends_the_wait() -> None:
     assert load.admit("a", 1, 1, 1 + STALLED_S)
     load.measured(94, 94, True, (0, 0))
     assert not load.admit("a", 1, 1, 2 + STALLED_S)
+
+
+@pytest.mark.slow
+async def test_an_offline_receiver_at_a_working_relay_gives_errors_to_its_senders_only(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(queue_load, "STALLED_S", 0.5)
+    monkeypatch.setattr("relay.federation.outbound.known_relays.BUSY_FAILURES_MAX", 10**6)  # as with steady traffic
+    monkeypatch.setitem(LIMITS, "count", (LIMITS["count"][0], 1))
+    async with nodes(tmp_path, 2, entries_max=200) as [a, b]:
+        await b.stop()
+        await b.start(retention=SMALL)
+        for twin, home in ((1, a), (OFFICE, b), (OTHER, b)):
+            a.directory.add(twin, relays=(home.name,))
+        async with link_client(b, OTHER) as other, shop(a.app.url, 1) as one:
+            assert one.send(OTHER, 1) == await other.receive_uids(1)
+            await until(lambda: a.waiting_is(b.name, 0))
+            one.send(OFFICE, 300)
+            errors = await one.errors()
+            assert errors
+            assert all("too much of yours waits" in error for error in errors)
+            assert one.send(OTHER, 20) == await other.receive_uids(20)
