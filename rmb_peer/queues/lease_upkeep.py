@@ -74,13 +74,17 @@ async def let_workers_finish(redis: Redis) -> None:
 
 
 async def _held(redis: Redis, leases: Sequence[LeaseList]) -> set[tuple[LeaseList, bytes]]:
-    return {(lease, digest) for lease, digests in (await _digests(redis, leases)).items() for digest in digests}
+    lists = await _digests(redis, leases, by_attempt=False)
+    return {(lease, digest) for lease, digests in lists.items() for digest in digests}
 
 
-async def _digests(redis: Redis, leases: Sequence[LeaseList]) -> dict[LeaseList, list[bytes]]:
+async def _digests(
+    redis: Redis, leases: Sequence[LeaseList], *, by_attempt: bool = True
+) -> dict[LeaseList, list[bytes]]:
     """Return digests of the entries of each list, the oldest first; none if its worker is silent."""
     names = [name for lease in leases for name in (lease.list_name, keys.ALIVE_PREFIX + lease.worker)]
-    return dict(zip(leases, await redis.register_script(_HELD)(keys=names) if names else [], strict=True))
+    prefix = [keys.TRIES_PREFIX] if by_attempt else []
+    return dict(zip(leases, await redis.register_script(_HELD)(names, prefix) if names else [], strict=True))
 
 
 class GatewayJanitor(Janitor):

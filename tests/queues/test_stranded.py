@@ -107,6 +107,8 @@ async def test_a_wait_that_may_be_a_second_workers_is_reported_within_a_minute(s
     for wanted, code in (("other", 1), (held, 0)):
         assert await asyncio.to_thread(queues.main, ["--redis", site.url, "--requeue", wanted]) == code
     assert await asyncio.wait_for(site.waits[0], PATIENCE_S) == request
+    assert await asyncio.to_thread(queues.main, ["--redis", site.url, "--requeue", held]) == 1
+    assert (await site.sweeps(1), site.stranded.doubtful) == (0, {})
     assert (await site.sweeps(30), site.stranded.doubtful) == (0, {})  # now it is a long job
 
 
