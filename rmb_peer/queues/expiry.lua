@@ -18,6 +18,12 @@ local function read(entry, from)
   return one
 end
 
+-- Applications can write OVERDUE. A value of another type holds no request, and must not stop the workers.
+local function set_aside(entry)
+  if type(redis.pcall("LLEN", OVERDUE)) ~= "number" then redis.call("DEL", OVERDUE) end
+  return redis.call("LPUSH", OVERDUE, entry)
+end
+
 -- Version 0.1.0 kept requests until a service read them, in lists without an expiry.
 local function is_earlier(request)
   local until_ms = tonumber(redis.call("HGET", "rmb:earlier", "until_ms") or 0)

@@ -10,7 +10,7 @@ local CANCELLED, TRIES, REPLIES = "rmb:cancelled", "rmb:tries:", "msgbus.system.
 local found, due = { -1 }, {}
 
 local function note_due(request)
-  if request.ends < (due[request.command] or math.huge) then
+  if request.ends < (due[request.command] or 2 ^ 53) then -- a far larger number is negative in a reply
     due[request.command] = request.ends
     found[#found + 1] = { "due", request.command, request.ends }
   end
@@ -36,7 +36,7 @@ local function selects(entry, from, place)
   local uid, source, command, waits = request.uid, request.source, request.command, place == request.list
   if request.ends <= now then
     if not waits or is_earlier(request) then return false end
-    if request.is_durable then return type(redis.pcall("LPUSH", OVERDUE, entry)) == "number" end
+    if request.is_durable then return set_aside(entry) end
     found[#found + 1] = { "overdue", command, source, uid, #entry }
     return true
   end

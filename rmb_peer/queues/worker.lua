@@ -75,7 +75,8 @@ for _ = 1, SKIPPED_MAX do
   if not entry then break end
   local is_known, is_expired = pcall(has_expired, entry)
   if not (is_known and is_expired) then return entry end
-  redis.call("LMOVE", lease, OVERDUE, "RIGHT", "LEFT") -- only the gateway deletes a request
+  set_aside(entry) -- only the gateway deletes a request
+  redis.call("RPOP", lease)
   bytes = bytes + #entry
   if bytes > SKIPPED_BYTES_MAX then break end
 end

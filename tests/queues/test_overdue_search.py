@@ -284,3 +284,21 @@ async def test_unread_responses_are_reported_and_deleted_only_on_request(site, a
         assert unread.status()["lists"] == lists
     assert (unread.status()["deleted"], await site.redis.llen("abandoned")) == ((2, 0) if age_s else (0, 2))
     assert await site.redis.exists("growing", "of-a-program", LIST) == 3
+
+
+@pytest.mark.parametrize("is_swept", [False, True])
+async def test_a_key_of_another_type_does_not_block_the_requests_behind_an_expired_one(site, step, is_swept):
+    await site.redis.set(keys.OVERDUE, "junk")
+    await site.redis.hset(OWED_PREFIX + "7 a", "request", "")
+    await site.redis.lpush(LIST, expired := entry("a", 5), fresh := entry("b", 900))
+    if is_swept:
+        await site.search.remove_everywhere(b"")
+    assert (await site.redis.rpop(LIST) if is_swept else await step("take", 30)) == fresh
+    assert await site.redis.lrange(keys.OVERDUE, 0, -1) == [expired]
+
+
+async def test_an_absurd_lifetime_does_not_make_every_sweep_search(site):
+    await site.redis.lpush(keys.OVERDUE, endless := entry("a", 2**64 - 1))
+    await site.search.settle()
+    await site.redis.lpush(LIST, unannounced := entry("b", 5))
+    assert await left_at(site, 1010) == [endless, unannounced]
