@@ -21,7 +21,6 @@ from rmb_peer.gateway.pending import PendingRequests
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND, CANCELLED, CANCELLED_TEXT, CancelRequest, read_outcome
 from rmb_peer.protocol.discovery import one_line
 from rmb_peer.protocol.errors import BadRequest, NoAnswer, UnknownBuiltin
-from rmb_peer.protocol.groups import MARK
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import (
@@ -186,10 +185,6 @@ class Cancellations:
                 self._journal.note("", "cancelled", ref=request.reference, outcome="removed")
             elif found := records.get(entry.reply_address):
                 results = [result for record in found for result in await self._cancel(record, entry.confirm)]
-                if any(one.written.startswith(MARK) and not one.member for one in found):
-                    # The records of a group's members may have replaced that of the group meanwhile.
-                    for record in (await self._find_pending([entry.reply_address])).get(entry.reply_address, ()):
-                        results += await self._cancel(record, entry.confirm)
                 results = results or [CancelResult(found[0].uid, None, "finished")]
             elif is_complete:
                 results = [CancelResult(None, None, "unknown")]

@@ -10,7 +10,7 @@ from rmb_peer.durable.local_programs import LocalPrograms
 from rmb_peer.durable.reports import Reply
 from rmb_peer.endpoint.large import in_pieces
 from rmb_peer.gateway.envelopes import LargeDat
-from rmb_peer.gateway.group_lanes import GroupLanes
+from rmb_peer.gateway.group_lane import GroupLane
 from rmb_peer.gateway.outbox_writer import OutboxWriter
 from rmb_peer.gateway.outgoing import note_taken
 from rmb_peer.protocol.errors import BadRequest, OtherError, RmbError
@@ -20,9 +20,6 @@ from rmb_peer.queues.messages import OutgoingRequest, OutgoingResponse
 from rmb_peer.registry.group_members import GroupMembers
 from rmb_peer.registry.live_groups import MustWait
 
-_LANE = "durable"
-"""All durable requests share a lane: a later one may be for a member of the group, and must not overtake."""
-
 
 class DurableItems:
     """Collects the durable items of one batch from the outbox, and hands them over."""
@@ -30,14 +27,14 @@ class DurableItems:
     def __init__(self, local: LocalPrograms, writer: OutboxWriter, journal: Journal) -> None:
         self._collected: list[tuple[TakenItem, str, OutgoingRequest | OutgoingResponse, LargeDat | None]] = []
         self._groups: GroupMembers | None = None
-        self._lanes: GroupLanes[Offer] | None = None
+        self._lane: GroupLane[Offer] | None = None
         self._local = local
         self._writer = writer
         self._journal = journal
 
     def use_groups(self, groups: GroupMembers, tasks: asyncio.TaskGroup) -> None:
         """Accept groups as destinations. `tasks` owns the task that waits for their members."""
-        self._groups, self._lanes = groups, GroupLanes(self._accept_held, tasks.create_task)
+        self._groups, self._lane = groups, GroupLane(self._accept_held, tasks.create_task)
 
     def add_request(self, taken: TakenItem, uid: str, request: OutgoingRequest, large: LargeDat | None) -> None:
         """Collect a durable request. `uid` is the one that an ordinary request would have."""
@@ -79,16 +76,17 @@ class DurableItems:
         return [reply.taken for reply in others]
 
     async def _accept_or_hold(self, offers: Sequence[Offer]) -> None:
+        """Hold all offers behind one that waits for its group, because a later one may be for a member."""
         ready = []
-        if self._lanes is None or not self._lanes.busy(_LANE):
+        if self._lane is None or not self._lane.busy():
             with suppress(MustWait):
                 for offer in offers:
                     ready.append(await self._with_members(offer, wait=False))  # noqa: PERF401 - kept on `MustWait`
         if ready:
             await self._accept(ready)
         for offer in offers[len(ready) :]:
-            assert self._lanes is not None
-            await self._lanes.put(_LANE, offer, len(offer.taken.raw) + len(offer.payload))
+            assert self._lane is not None
+            await self._lane.put(offer, len(offer.taken.raw) + len(offer.payload))
 
     async def _accept_held(self, offers: Sequence[Offer]) -> None:
         await self._accept([await self._with_members(offer, wait=True) for offer in offers])

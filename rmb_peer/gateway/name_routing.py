@@ -5,18 +5,13 @@ has the destination `UNRESOLVED`. Requests are thus recorded in outbox order, wh
 
 So does each member of a group, and each twin id of the short form, because a relay's error has only the uid. The
 records of one request are written in one step before anything is sent: after a restart, they are the group's members.
-While those are being looked up, one `UNRESOLVED` record stands for the whole group.
 """
 
 import asyncio
-import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
-from itertools import compress
 
-from rmb_peer.gateway.deadlines import GRACE_S
-from rmb_peer.gateway.group_lanes import GroupLanes
 from rmb_peer.gateway.outbox_writer import OutboxEntryTracker, OutboxWriter
 from rmb_peer.gateway.outgoing import Outgoing, note_taken
 from rmb_peer.gateway.pending import PendingRequests
@@ -27,16 +22,13 @@ from rmb_peer.queues.base import UNRESOLVED, LocalQueues, PendingRequest
 from rmb_peer.queues.destinations import BESIDE_NAMES
 from rmb_peer.queues.journal import Journal
 from rmb_peer.registry.group_members import MEMBERS_MAX, GroupMembers
-from rmb_peer.registry.live_groups import LiveGroups, MustWait
+from rmb_peer.registry.live_groups import LiveGroups
 from rmb_peer.registry.name_queue import NameQueue
 from rmb_peer.registry.site_names import SiteNames
 
 
 class NameRouting:
     """Splits requests by site name, and holds each part until its name is resolved."""
-
-    submit: Callable[[Sequence[Outgoing]], Awaitable[None]]
-    """Sends the recorded parts of a request that has waited for a group's members. The owner sets it."""
 
     def __init__(
         self,
@@ -56,7 +48,6 @@ class NameRouting:
         """
         self._unresolved = NameQueue(names, self._resolved, tasks.create_task)
         self._groups = groups or GroupMembers(Groups, LiveGroups(), names)
-        self._lanes = GroupLanes(self._send_to_members, tasks.create_task)
         self._queues = queues
         self._pending = pending
         self._writer = writer
@@ -71,20 +62,12 @@ class NameRouting:
     async def expand(self, plans: Sequence[Outgoing]) -> list[Outgoing]:
         """Like `split`, but also make a part for each member of a group, and each twin id of the short form."""
         parts: list[Outgoing] = []
-        held: set[str] = set()
         for plan in plans:
             request = plan.request
             if request is None or (not request.names and len(request.destinations) == 1):
                 parts.append(plan)
             elif (group := request.group) is not None:
-                members = []
-                if plan.taken.remembered:
-                    members = await self._recorded_members(plan)
-                elif group not in held and not self._lanes.busy(group):
-                    members = await self._members(plan, group, wait=False)
-                if not members:
-                    held.add(group)
-                parts += members or [replace(self._part(plan, 0, group), lacks_members=True)]
+                parts += await (self._recorded_members if plan.taken.remembered else self._members)(plan, group)
                 await asyncio.sleep(0)
             elif request.wants_json and len(request.destinations) > 1 and not await self._has_one_record(plan):
                 parts += (self._part(plan, index, site) for index, site in enumerate(request.sites))
@@ -112,11 +95,6 @@ class NameRouting:
             self._unresolved.put(plan.name, (plan, tracker))
         else:
             self._release(plan, tracker, plan.problem)
-
-    async def hold_for_members(self, plan: Outgoing) -> None:
-        """Hold a request until its group's members are known. Its record must be in Redis already."""
-        assert plan.name is not None
-        await self._lanes.put(plan.name, replace(plan, lacks_members=False), len(plan.taken.raw))
 
     async def restore_twins(self, outgoing: Sequence[Outgoing]) -> None:
         """Give recovered requests to site names the destinations that were recorded before the restart."""
@@ -154,33 +132,14 @@ class NameRouting:
         (record,) = await self._queues.recall([plan.uid]) if plan.taken.remembered else (None,)
         return isinstance(record, PendingRequest) and len(record.destinations) > 1
 
-    async def _send_to_members(self, plans: Sequence[Outgoing]) -> None:
-        """Replace each group's record by those of its members, and send to them, unless the request has ended."""
-        for plan in plans:
-            assert plan.name is not None
-            assert plan.waiting is not None
-            parts = await self._members(plan, plan.name, wait=True)
-            if time.time() >= plan.waiting.deadline_s - GRACE_S:
-                parts = []  # its deadline reports it
-            records = [part.waiting for part in parts if part.waiting is not None]
-            await self._queues.remember(records, replace=True)
-            still_open = await self._queues.still_open(records)
-            self._pending.keep(list(compress(records, still_open)))
-            if any(still_open):
-                await self.submit(list(compress(parts, still_open)))
-            else:
-                self._writer.acknowledge((plan.taken.entry,))
-
-    async def _members(self, plan: Outgoing, group: str, *, wait: bool) -> list[Outgoing]:
+    async def _members(self, plan: Outgoing, group: str) -> list[Outgoing]:
         try:
-            members = await self._groups.of(group, wait=wait)
-        except MustWait:
-            return []
+            members = await self._groups.of(group)
         except RmbError as error:
             return [replace(self._part(plan, 0, group), problem=error)]
         return [self._part(plan, index, site, members[site], len(members)) for index, site in enumerate(members)]
 
-    async def _recorded_members(self, plan: Outgoing) -> list[Outgoing]:
+    async def _recorded_members(self, plan: Outgoing, group: str) -> list[Outgoing]:
         """Return the parts that still have a record. Any of those says how many there were."""
         parts, at, count = [], 0, MEMBERS_MAX
         while at < count:
@@ -190,7 +149,8 @@ class NameRouting:
                     count = one.expected
                     if one.member:
                         parts.append(self._part(plan, index, one.destinations[0] or one.member, one.member, count))
-        return parts
+        problem = OtherError(f"not sent: no members of {group} were found")
+        return parts or [replace(self._part(plan, 0, group), problem=problem)]
 
     async def _resolved(self, held: list[tuple[Outgoing, OutboxEntryTracker]], twin: int | RmbError) -> None:
         """Release the parts that waited for a name.

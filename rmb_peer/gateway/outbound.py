@@ -134,8 +134,6 @@ class Outbound:
             if names is None or tasks is None
             else NameRouting(names, tasks, queues, remembered, writer, uid_key, journal, self._resolved, groups)
         )
-        if self._names is not None:
-            self._names.submit = self._submit
         self.streams = streams
         self.durable = durable
         self.on_response: Callable[[OutgoingResponse], None] = lambda _: None
@@ -197,11 +195,6 @@ class Outbound:
         names = self._names
         shared = {} if names is None else names.shared_trackers(outgoing)
         for plan in outgoing:
-            if plan.lacks_members and names is not None:
-                if store_task is not None:
-                    await store_task
-                await names.hold_for_members(plan)
-                continue
             held = None if plan.waiting is None or plan.taken.remembered else hold
             tracker = shared.get(plan.taken.entry) or OutboxEntryTracker(
                 plan.taken.entry, len(plan.indices), self._writer

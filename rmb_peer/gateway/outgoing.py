@@ -43,8 +43,6 @@ class Outgoing:
     """Whether the request was split, so that others share its `envelope` and its outbox entry."""
     problem: RmbError | None = None
     """For a request to a group, why that has no members to send it to."""
-    lacks_members: bool = False
-    """Whether this stands for a whole group whose members have yet to be looked up."""
 
     @property
     def uid(self) -> str:

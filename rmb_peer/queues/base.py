@@ -236,11 +236,10 @@ class LocalQueues(Protocol):
         """Store dead letters. Their limits are enforced later, by `dead_letters.py`."""
         ...
 
-    async def remember(self, waiting: Sequence[PendingRequest], *, replace: bool = False) -> None:
+    async def remember(self, waiting: Sequence[PendingRequest]) -> None:
         """Atomically store the records and deadlines of requests that now wait for responses.
 
-        `waiting` must be in the order of the requests' outbox entries. With `replace`, they are the parts of one
-        recorded request, whose uid the first has. Nothing is stored if that has ended.
+        `waiting` must be in the order of the requests' outbox entries.
         """
         ...
 

@@ -164,7 +164,7 @@ class RedisQueues(LocalQueues):
     async def bury(self, letters: Sequence[DeadLetter]) -> None:
         await self.conclude((), letters, ())
 
-    async def remember(self, waiting: Sequence[PendingRequest], *, replace: bool = False) -> None:
+    async def remember(self, waiting: Sequence[PendingRequest]) -> None:
         arguments: list[bytes | str | int] = []
         twins = 0
         for number, request in enumerate(waiting, 1):
@@ -177,7 +177,7 @@ class RedisQueues(LocalQueues):
             twins += len(request.destinations)
             # The parts of one outbox entry stay in one call, because the entry is then marked as recorded.
             if number == len(waiting) or (twins >= REMEMBER_TWINS_MAX and not _same_entry(request, waiting[number])):
-                await self._retrying.run(self._remember, ("replace" if replace else request.entry, *arguments))
+                await self._retrying.run(self._remember, (request.entry, *arguments))
                 arguments, twins = [], 0
 
     async def readdress(self, waiting: Sequence[PendingRequest]) -> None:

@@ -2,12 +2,7 @@
 -- KEYS: deadlines, last entry recorded
 -- ARGV: prefixes of backlog and open keys, last entry, then for each request:
 --   uid, record, deadline, number of twins (0 for a single destination), then for each: twin, how often `dst` lists it
--- With "replace" as the last entry, the stored one stays, and nothing is written if the first request has ended.
 local records, deadlines, i = { KEYS[2], ARGV[3] }, {}, 4
-if ARGV[3] == "replace" then
-  if not redis.call("ZSCORE", KEYS[1], ARGV[4]) then return end
-  records = {}
-end
 while i <= #ARGV do
   local uid, twins = ARGV[i], tonumber(ARGV[i + 3])
   records[#records + 1], records[#records + 2] = ARGV[1] .. uid, ARGV[i + 1]

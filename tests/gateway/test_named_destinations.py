@@ -226,31 +226,11 @@ async def test_errors_have_no_dst_for_the_long_form_with_twin_ids() -> None:
                 assert (await ghent.popped("my-ret")).get("dst") == label, (fault, form)
 
 
-@pytest.mark.parametrize("restarts", [False, True])
-async def test_a_slow_group_delays_no_other_request(store_of_worker, redis, monkeypatch, restarts) -> None:
-    monkeypatch.setattr("rmb_peer.registry.group_members.NAMES_S_MAX", None)
-    identity = new_identity()
-    async with sites() as (registry, url, ghent, lisbon):
-        registry.open.clear()
-        to_group = [request_json("@shops", tag=tag, ref=tag) for tag in ("1", "cancelled", "2")]
-        await redis.lpush(keys.LOCAL_REQUESTS, *to_group, request_json(ghent.twin.id, tag="other"))
-        for run in range(1 + restarts):
-            queues = RedisQueues(open_redis(store_of_worker), random_bytes=os.urandom)
-            office = running_node(registry, [url], identity=identity, queues=queues, groups=["shops=lisbon,ghent"])
-            async with office, asyncio.timeout(PATIENCE_S):
-                if run == 0:
-                    assert (await ghent.popped("msgbus.test.echo"))["tag"] == "other"
-                    pending, mark = await queues.due_after(0, 10), await redis.get(keys.REMEMBERED)
-                    await queues.forget([one.uid for one in pending if one.waiting.reference == "cancelled"])
-                if run == restarts:
-                    registry.open.set()
-                    for shop, name in ((lisbon, "lisbon"), (ghent, "ghent")):
-                        requests = [await shop.popped("msgbus.test.echo") for _ in range(2)]
-                        assert [one["tag"] for one in requests] == ["1", "2"]
-                        shop.respond(requests[0])
-                        entry = json.loads((await redis.brpop("my-ret"))[1])
-                        assert (entry["member"], entry["expected"], entry["err"]) == (name, 2, None)
-                    while await redis.xlen(keys.OUTBOX):
-                        await asyncio.sleep(0.005)
-                    assert await redis.get(keys.REMEMBERED) == mark
-            await queues.close()
+async def test_a_request_to_a_member_does_not_overtake_the_first_to_its_group() -> None:
+    async with (
+        sites() as (registry, url, ghent, _),
+        running_node(registry, [url], groups=["shops=lisbon,ghent"]) as office,
+    ):
+        for tag, site in zip("1234", ("@shops", ghent.twin.id) * 2, strict=True):
+            office.request(site, tag=tag)
+        assert [(await ghent.popped("msgbus.test.echo"))["tag"] for _ in range(4)] == list("1234")

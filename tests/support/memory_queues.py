@@ -81,9 +81,7 @@ class MemoryQueues(LocalQueues):
     async def bury(self, letters: Sequence[DeadLetter]) -> None:
         self.dead.extend(letters)
 
-    async def remember(self, waiting: Sequence[PendingRequest], *, replace: bool = False) -> None:
-        if replace and waiting and waiting[0].uid not in self._open:
-            return
+    async def remember(self, waiting: Sequence[PendingRequest]) -> None:
         for request in waiting:
             self._waiting[request.uid] = (request, float("inf"))
             self._open[request.uid] = Counter(request.destinations)

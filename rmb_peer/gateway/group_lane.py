@@ -12,36 +12,34 @@ BATCH_COUNT = 256
 Item = TypeVar("Item")
 
 
-class GroupLanes(Generic[Item]):
-    """FIFO lanes, each with a task that passes its items to `handle` in batches."""
+class GroupLane(Generic[Item]):
+    """A FIFO lane, with a task that passes its items to `handle` in batches."""
 
     def __init__(
         self, handle: Callable[[list[Item]], Awaitable[None]], spawn: Callable[[Coroutine[None, None, None]], object]
     ) -> None:
         self._handle, self._spawn = handle, spawn
-        self._lanes: dict[str, list[tuple[Item, int]]] = {}
+        self._items: list[tuple[Item, int]] = []
         self._bytes = 0
         self._progress = asyncio.Event()
 
-    def busy(self, name: str) -> bool:
-        """Return whether a lane has unfinished items, so that later ones must queue behind them."""
-        return name in self._lanes
+    def busy(self) -> bool:
+        """Return whether the lane has unfinished items, so that later ones must queue behind them."""
+        return bool(self._items)
 
-    async def put(self, name: str, item: Item, size_bytes: int) -> None:
-        """Append an item to a lane. Wait only while the lanes are full."""
+    async def put(self, item: Item, size_bytes: int) -> None:
+        """Append an item. Wait only while the lane is full."""
         while self._bytes >= BYTES_MAX:
             self._progress.clear()
             await self._progress.wait()
-        if name not in self._lanes:
-            self._lanes[name] = []
-            self._spawn(self._run(name))
-        self._lanes[name].append((item, size_bytes + ITEM_BYTES))
+        if not self._items:
+            self._spawn(self._run())
+        self._items.append((item, size_bytes + ITEM_BYTES))
         self._bytes += size_bytes + ITEM_BYTES
 
-    async def _run(self, name: str) -> None:
-        while batch := self._lanes[name][:BATCH_COUNT]:
+    async def _run(self) -> None:
+        while batch := self._items[:BATCH_COUNT]:
             await self._handle([item for item, _ in batch])
-            del self._lanes[name][: len(batch)]
+            del self._items[: len(batch)]
             self._bytes -= sum(size_bytes for _, size_bytes in batch)
             self._progress.set()
-        del self._lanes[name]
