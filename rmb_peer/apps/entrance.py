@@ -45,6 +45,7 @@ class Entrance:
         self.problems: dict[str, str] = {}
         self._data, self._url = data, url_in(data)
         self._logins: list[Login] = []
+        self._stored: dict[bytes, bytes] = {}
         self._servers: dict[tuple[str, int | None], asyncio.Server] = {}
         self._sessions: dict[Session, asyncio.Task[None]] = {}
         self._strangers: dict[Session, None] = {}
@@ -65,17 +66,24 @@ class Entrance:
             await self._apply([])
             await end_tasks(list(self._sessions.values()))
 
+    async def keep_logins(self) -> None:
+        """Write the logins back if Redis was flushed since the last check. Call it before Redis stops."""
+        if self._logins:
+            with suppress(TimeoutError, *AWAY):
+                async with asyncio.timeout(LAST_REPLIES_S_MAX), open_redis(self._url) as redis:
+                    await _read_or_restore(redis, self._stored)
+
     async def _follow(self) -> None:
         while True:
             redis: Any = open_redis(self._url)
             with suppress(*AWAY):  # other tasks report that
                 async with redis, redis.pubsub() as changes:
                     await changes.subscribe(CHANGED)  # its confirmation is the first message
-                    stored: dict[bytes, bytes] = {}  # a login may have been removed while there was no subscription
+                    self._stored = {}  # a login may have been removed while there was no subscription
                     while True:
                         message = await changes.get_message(timeout=RETRY_S if self._logins else None)
-                        stored = await _read_or_restore(redis, stored)
-                        await self._apply(read_logins(stored))
+                        self._stored = await _read_or_restore(redis, self._stored)
+                        await self._apply(read_logins(self._stored))
                         if message and message["type"] == "message":
                             await redis.publish(APPLIED.encode() + message["data"], orjson.dumps(self.problems))
             await asyncio.sleep(RECONNECT_S)

@@ -226,6 +226,8 @@ async def open_store(
                         await asyncio.wait_for(journal.flush(queues), _FLUSH_S_MAX)
         finally:
             await end_tasks(searching)
+            if entrance is not None:
+                await entrance.keep_logins()
             await instance.release()
             await queues.close()
 

@@ -80,6 +80,8 @@ async def test_logins_outlive_the_gateway_and_a_taken_port_is_reported(gateway, 
         return b"Applications cannot connect" in (await run_here(main, "status", "--redis", url_in(tmp_path))).out
 
     urls = [await add(tmp_path, "shop")]
+    async with Redis.from_url(url_in(tmp_path)) as admin:
+        await admin.flushall()  # the stop comes before the next regular check
     assert await gateway.stop() == 0
     urls.append(await add(tmp_path, "till"))
     with socket.create_server(("127.0.0.1", urlsplit(urls[0]).port)):
