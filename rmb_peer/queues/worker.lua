@@ -34,6 +34,16 @@ local function has_expired(entry)
   return request.list == queue and request.ends <= time[1] + time[2] / 1e6 + ahead and not is_earlier(request)
 end
 
+-- Only this script knows whose response lacks `ref` or `dst`. It searches the text: parsing a large one blocks Redis.
+local function fail_if_unaddressed(request, response)
+  local uid, twin, session = request:match('^{"ver":1,"ref":"([%w-]+)","src":"(%d+)([^"]*)",')
+  local function has(text) return response:find(text, 1, true) end
+  if not uid or (has(uid) and has(twin)) or has("\0") then return end -- UTF-16 has zero bytes
+  local text = "the service's response must have the request's `ref` in `ref`, and its `src` in `dst`"
+  local address = '"ref":"' .. uid .. '","dst":"' .. twin .. session .. '"'
+  redis.call("LPUSH", REPLIES, "{" .. address .. ',"err":{"code":500,"message":"' .. text .. '"}}')
+end
+
 if step == "finish" and #ARGV == 3 then
   redis.call("LLEN", REPLIES) -- a key of a wrong type fails here, before anything is removed
   local request, tries = ARGV[2], "rmb:tries:" .. redis.sha1hex(ARGV[2])
@@ -47,6 +57,7 @@ if step == "finish" and #ARGV == 3 then
     return 0
   end
   redis.call("LPUSH", REPLIES, ARGV[3])
+  fail_if_unaddressed(request, ARGV[3])
   redis.call("DEL", tries)
   return 1
 end
@@ -65,6 +76,7 @@ if is_full then -- after a write that it allows, a full Redis runs the rest (`st
 end
 redis.call("SADD", LEASES, lease)
 redis.call("SADD", "rmb:commands", command)
+redis.pcall("HSETNX", "rmb:retries", command, 3) -- the default; it marks a command with leases (`offered_commands.py`)
 if step == "renew" then return 1 end
 
 -- A repeated wait has moved several requests. All but the oldest go back, in order.

@@ -6,9 +6,12 @@ import pytest
 from redis.exceptions import ResponseError
 
 from rmb_peer.apps.rights import acl_rules
+from rmb_peer.gateway.offered_commands import read_offered
 from rmb_peer.queues import keys
 from rmb_peer.queues.janitor import Janitor
+from rmb_peer.queues.lease_settings import RETRIES_DEFAULT
 from rmb_peer.queues.lease_upkeep import publish_script
+from rmb_peer.queues.messages import parse_response
 from tests.support.requests import entry
 from tests.support.services import valkey
 
@@ -102,3 +105,26 @@ async def test_mistakes_are_explained_and_lose_nothing(redis):
     assert await step(redis, "w", "take", 600) == request
     with pytest.raises(ResponseError, match="exactly as take returned"):
         await step(redis, "w", "finish", request + b" ", "done")
+
+
+async def test_a_command_whose_workers_have_gone_is_known_to_have_none(redis):
+    await step(redis, "w", "take", 600)
+    await redis.delete(keys.ALIVE_PREFIX + "w", keys.LEASES)
+    assert [one.workers for one in (await read_offered(redis.execute_command)).commands] == [0]
+    assert int(await redis.hget(keys.RETRIES, "x")) == RETRIES_DEFAULT
+
+
+async def test_a_response_without_an_address_becomes_an_error_for_the_caller(redis):
+    async def finish(response, ref="u-1"):
+        await redis.lpush("msgbus.x", request := entry(ref=ref).replace(b" ", b""))  # as compact as a gateway's
+        await step(redis, "w", "take", 600)
+        assert [await step(redis, "w", "finish", request, response) for _ in range(2)] == [1, 0]
+        first, *added = await redis.rpop(keys.LOCAL_REPLIES, 9)
+        assert first == response
+        return [(one.uid, str(one.destination), one.error[0]) for one in map(parse_response, added)]
+
+    for response in (b"", b'"HI"', b'{"dst":"7:web"}', b'{"ref":"u-1"}', b'{"ref":"u-1","dst":"ghent"}'):
+        assert await finish(response) == [("u-1", "7:web", 500)]
+    for encoding in ("utf-8", "utf-16"):
+        assert await finish('{"ref":"u-1","dst":"7:web"}'.encode(encoding)) == []
+    assert await finish(rb'{"ref":"u\/1","dst":"7:web"}', "u/1") == []
