@@ -94,6 +94,7 @@ class _ServiceList:
         bytes_of_twin: their charged bytes.
         popped, since_s: how many entries services have popped since that time, while the list had a backlog.
         popped_at_s: when a pop was last noticed.
+        quiet_per_s, quiet_until_s: the service's rate while deliveries paused, and until when it counts.
     """
 
     until_s: float = 0.0
@@ -104,6 +105,8 @@ class _ServiceList:
     popped: float = 0.0
     since_s: float = 0.0
     popped_at_s: float = 0.0
+    quiet_per_s: float = 0.0
+    quiet_until_s: float = 0.0
 
     def note_pops(self, count: int, now_s: float) -> None:
         """Update the service's rate."""
@@ -167,7 +170,24 @@ class SenderQuotas:
         found = self._lists.get(name)
         if found is None or now_s - found.popped_at_s >= STOPPED_S:
             return False
-        return len(found.entries) < seconds * found.popped / max(now_s - found.since_s, RATE_S_MIN)
+        per_s = found.popped / max(now_s - found.since_s, RATE_S_MIN)
+        return len(found.entries) < seconds * max(per_s, found.quiet_per_s if now_s < found.quiet_until_s else 0)
+
+    def has_popped(self, name: str, now_s: float) -> bool:
+        """Return whether a service has lately taken anything from the list `name`."""
+        return name in self._lists and now_s - self._lists[name].popped_at_s < RATE_S_MAX
+
+    def overflows(self, name: str, now_s: float) -> bool:
+        """Return whether the list `name` has more entries than it may have at its service's rate."""
+        is_long = name in self._lists and len(self._lists[name].entries) > LIST_ENTRIES_MAX
+        return is_long and not self.drains_within(name, 2 * BURST_S, now_s)
+
+    def measured_quietly(self, name: str, length: int, per_s: float, now_s: float, until_s: float) -> None:
+        """Like `measured`, after a pause in deliveries. Until `until_s`, the service's rate is at least `per_s`."""
+        self._now_s = now_s
+        self.measured(name, length)
+        if (found := self._lists.get(name)) is not None:
+            found.quiet_per_s, found.quiet_until_s = per_s, until_s
 
     def is_long(self, name: str, twin: int) -> bool:
         """Return whether the entries of `twin` in the list `name` use a notable part of its memory quota."""

@@ -16,7 +16,7 @@ from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, DeliveryResult
 from rmb_peer.queues.plain_json import size_without_large_json
-from rmb_peer.queues.quotas import BURST_S, SenderQuotas, WaitingLimits
+from rmb_peer.queues.quotas import BURST_S, RATE_S_MIN, SenderQuotas, WaitingLimits
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.store.address import Command
@@ -60,6 +60,9 @@ LARGE_JSON_FRACTION = 0.2
 The copy is not charged on arrival, but after a restart it counts against the total.
 """
 
+PAUSE_EVERY_S, PAUSE_STEPS_MAX = 15.0, 5
+"""Limits on the pauses in which a service's rate is measured, each step of which delays all deliveries."""
+
 SCAN_COUNT = 1000
 
 _ROUNDING_S = 1e-6
@@ -85,7 +88,7 @@ class ServiceLists:
         self._quotas = SenderQuotas(limits)
         self.share: ShareOf = share_of
         self.on_pushed: Callable[[Delivery], None] = lambda _: None
-        self._measured_s = -math.inf
+        self._measured_s = self._next_pause_s = -math.inf
         self._follows_redis = limits.follows_redis
         self._bytes_max = limits.bytes_max or math.inf
         self._charged: Lru[tuple[str, int], int] = Lru(keys.LIST_ENTRIES_MAX)
@@ -125,6 +128,12 @@ class ServiceLists:
             for number, answer in enumerate(admitted)
             if isinstance(answer, DeliveryResult) and answer is not DeliveryResult.TOO_LARGE
         ]
+        if (now_s := time.monotonic()) >= self._next_pause_s:
+            requests = {one.list_name for one in deliveries if one.sender and not one.stays}
+            over = {deliveries[number].list_name for number in refused}
+            full = (name for name in requests if name in over or self._quotas.overflows(name, now_s))
+            if working := [name for name in full if self._quotas.has_popped(name, now_s)]:
+                await store.until_done(partial(self._measure_rates, working))
         if refused:
             marks = {
                 mark for one, life in zip(deliveries, admitted, strict=True) if type(life) is int for mark in one.marks
@@ -135,6 +144,24 @@ class ServiceLists:
                 repeated = is_duplicate or not marks.isdisjoint(one.marks)
                 admitted[number] = DeliveryResult.REPEATED if repeated else self._admit(one)
         return admitted
+
+    async def _measure_rates(self, names: Sequence[str]) -> None:
+        """Pause until the gateway is mostly idle, and see how fast the services of these lists are then.
+
+        A burst slows its own service: they share processors, and this event loop forwards the applications' logins.
+        """
+        lengths, was_idle = await self.lengths(names), False
+        for _ in range(PAUSE_STEPS_MAX):
+            start_s, busy_s = time.monotonic(), time.thread_time()
+            await asyncio.sleep(RATE_S_MIN)
+            earlier, lengths, now_s = lengths, await self.lengths(names), time.monotonic()
+            self._next_pause_s = now_s + PAUSE_EVERY_S
+            for name, before, length in zip(names, earlier, lengths, strict=True):
+                per_s = (before - length) / max(now_s - start_s, RATE_S_MIN)
+                self._quotas.measured_quietly(name, length, per_s, now_s, self._next_pause_s)
+            if was_idle:
+                break
+            was_idle = time.thread_time() - busy_s < RATE_S_MIN / 2
 
     async def admit_in_order(self, deliveries: Sequence[Delivery], store: RetryingStore) -> list[int]:
         """Like `admit`, for durable messages, but stop at the first that exceeds `DURABLE_FRACTION` of a quota.

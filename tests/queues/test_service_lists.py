@@ -212,7 +212,7 @@ async def test_a_full_redis_keeps_dead_letters_of_other_sites_only_within_the_re
 async def test_the_list_of_a_working_service_takes_a_burst(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Beyond both limits on entries, but only for what the service will reach in time, and until it stops."""
     now_s = 100.0
-    monkeypatch.setattr(service_lists, "time", SimpleNamespace(monotonic=lambda: now_s))
+    monkeypatch.setattr(service_lists, "time", SimpleNamespace(monotonic=lambda: now_s, thread_time=lambda: 0))
     async with setup(tmp_path) as (queues, redis, _):
         await queues.deliver([request("a", 7, b"x") for _ in range(2500)])
         await redis.rpop("msgbus.a", 350)
@@ -226,3 +226,30 @@ async def test_the_list_of_a_working_service_takes_a_burst(tmp_path: Path, monke
         assert await queues.deliver([request("a", 7, ttl_s=5), request("a", 7)]) == [SHARE_USED, DELIVERED]
         now_s += 2
         assert await queues.deliver([request("a", 7), request("a", 8)]) == [SHARE_USED, DeliveryResult.FULL]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("senders", [[7], [1, 2, 3, 4, 5]])
+async def test_a_service_that_the_burst_itself_slows_down_takes_it(tmp_path, monkeypatch, senders) -> None:
+    """This service gets processor time only while deliveries pause. A flood causes no further pause."""
+    now_s, pauses = 100.0, []
+
+    async def pause(seconds):
+        nonlocal now_s
+        now_s += seconds
+        pauses.append(await redis.rpop("msgbus.a", int(400 * seconds)))
+
+    def burst(count):
+        return queues.deliver([request("a", senders[number % len(senders)], b"x") for number in range(count)])
+
+    monkeypatch.setattr(service_lists, "time", SimpleNamespace(monotonic=lambda: now_s, thread_time=lambda: 0))
+    monkeypatch.setattr(service_lists, "asyncio", SimpleNamespace(sleep=pause))
+    async with setup(tmp_path) as (queues, redis, _):
+        await burst(2000)
+        await redis.rpop("msgbus.a", 2)
+        now_s += 1
+        await burst(1)
+        assert set(await burst(9000)) == {DELIVERED}
+        pauses.clear()
+        assert SHARE_USED in await burst(2000)
+        assert not pauses
