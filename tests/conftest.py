@@ -13,7 +13,7 @@ from hypothesis import HealthCheck, settings
 
 from rmb_peer.runtime.server import collect_seldom
 from tests.support.lean_processes import keep_bytecode, trust_nobody
-from tests.support.run_order import TESTS, is_left_out, rank, read_a_share
+from tests.support.run_order import ORDINARY, TESTS, is_left_out, rank, read_a_share
 from tests.support.services import valkey
 
 keep_bytecode()
@@ -34,8 +34,8 @@ settings.load_profile("rmb")
 
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """`-n auto`: two workers more than cores, because many tests wait for processes of their own."""
-    return (os.cpu_count() or 1) + 2
+    """`-n auto`: more workers than cores, because many tests wait for processes of their own, the slow ones most."""
+    return (os.cpu_count() or 1) + (2 if config.option.markexpr == ORDINARY else 4)
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -20,9 +20,9 @@ ORDINARY = "smoke or not (slow or long_simulation)"
 _WHOLLY_SLOW = re.compile(r"^pytestmark = [^#\n]*pytest\.mark\.(slow|long_simulation)\b", re.MULTILINE)
 
 SLOW_FIRST = (
+    "direct/test_on_loopback.py",
     "manual",
     "workers",
-    "direct/test_on_loopback.py",
     "integration/test_tutorial.py",
     "integration/combinations",
     "integration/test_end_to_end.py",
@@ -39,6 +39,8 @@ SLOW_FIRST = (
     "registry/tfchain",
     "relay/test_process.py",
     "monitoring/status_page/test_in_browser.py",
+    "http",
+    "test_parsing_memory.py",
     "bridges",
     "px",
     "order",
@@ -47,7 +49,6 @@ SLOW_FIRST = (
     "simulation",
     "relay",
     "sdk",
-    "http",
     "contracts",
     "gateway",
 )
