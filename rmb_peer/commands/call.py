@@ -59,6 +59,7 @@ Several, or a group such as @shops: one line per response, `SOURCE<tab>PAYLOAD`,
 --json: one object per line: src, shm, dat (base64), payload (the JSON value or text, null for other bytes), err, ms;
 also src_name if the responding site has a name. A timeout is a line with err.code 408, and with twin, name, uid,
 last_seen, last_seen_s and explanation, each null if unknown. An error has its destination in dst.
+For a group, each line has dst, member and expected (the number of lines). An error for the whole group has no member.
 
 --stream: the parts of one destination's response are written as they arrive: unchanged to a pipe or file, as safe text
 to a terminal, or one line each with --json. --timeout applies to each part. Only exit code 0 means that the output is
@@ -207,7 +208,7 @@ async def _print_stream(stream: "Stream", arguments: argparse.Namespace, report:
     def render(part: "Answer") -> bytes:
         report.parts += 1
         if arguments.json:
-            return _json_line(part, None)
+            return _json_line(part, None, arguments)
         return part.payload if terminal is None else terminal(part)
 
     try:
@@ -238,12 +239,12 @@ class _Report:
             return
         if isinstance(outcome, Answer):
             if self._arguments.json:
-                _print_json(outcome, None)
+                _print_json(outcome, None, self._arguments)
             else:
                 _print_payload(outcome, self._arguments)
             return
         if self._arguments.json:
-            _print_json(None, outcome)
+            _print_json(None, outcome, self._arguments)
         self._complain(outcome)
         if isinstance(outcome, MessageExpired) and outcome.source == "":  # the gateway noticed before we did
             self._timed_out = True
@@ -260,7 +261,7 @@ class _Report:
             complain(PROG, f"{which} within {self._arguments.timeout:g} s{taken if self._not_taken else ''}")
         for error in self.missing:
             if self._arguments.json:
-                _print_json(None, error)
+                _print_json(None, error, self._arguments)
             if error.uid is not None:
                 site = f"{error.name or f'twin {error.twin}'}: " if _are_several(self._arguments) else ""
                 complain(PROG, printable(f"{site}{error.explanation}; see `rmb-peer where {error.uid}`"))
@@ -281,12 +282,12 @@ class _Report:
                 complain(PROG, error.advice)
 
 
-def _print_json(answer: "Answer | None", error: "CallError | None") -> None:
-    sys.stdout.buffer.write(_json_line(answer, error))
+def _print_json(answer: "Answer | None", error: "CallError | None", arguments: argparse.Namespace) -> None:
+    sys.stdout.buffer.write(_json_line(answer, error, arguments))
     sys.stdout.flush()
 
 
-def _json_line(answer: "Answer | None", error: "CallError | None") -> bytes:
+def _json_line(answer: "Answer | None", error: "CallError | None", arguments: argparse.Namespace) -> bytes:
     import base64
     import json
 
@@ -307,6 +308,10 @@ def _json_line(answer: "Answer | None", error: "CallError | None") -> bytes:
         fields["src_name"] = json.dumps(name)
     if error and (site := error.name or error.twin):
         fields["dst"] = json.dumps(site)
+    if arguments.group:
+        fields |= {"dst": json.dumps(arguments.group), "expected": str(len(arguments.twin))}
+        if member := name or (answer.twin if answer else error and error.twin):
+            fields["member"] = json.dumps(str(member))
     if isinstance(error, NoAnswer):
         known = ("twin", "name", "uid", "last_seen", "last_seen_s", "explanation")
         fields |= {key: json.dumps(getattr(error, key)) for key in known}

@@ -140,6 +140,11 @@ class Groups:
             return (found,)
         if is_group_word(word):
             known = ", ".join(sorted(self._members)) or "none"
+            if name != word and self._live is not None:
+                valid = name.lower().replace("_", "-")
+                known = f"{known} and " if self._members else ""
+                known += "the network's groups, which are in lower case (see `rmb-peer peers`)"
+                known += f": did you mean {MARK}{valid}?" if is_site_name(valid) else ""
             hint = "" if word.startswith(MARK) else "; site names are in lower case"
             if name != word and is_site_name(name) and not self._members:
                 hint = "; for a network's groups, first join with the output of `rmb-relay invite --address`"

@@ -86,9 +86,9 @@ async def test_a_durable_message_waits_for_its_senders_group(net, payload):
 
 
 async def test_a_group_is_a_destination(net):
-    async def command(*words):
+    async def command(*words, code=0):
         result = await run_peer(*words, "--json", "--redis", net.hub.store.url)
-        assert result.code == 0, result
+        assert result.code == code, result
         return list(map(json.loads, result.out.splitlines())) if words[0] == "call" else json.loads(result.out)
 
     async def has_members():
@@ -106,7 +106,10 @@ async def test_a_group_is_a_destination(net):
         entries = await net.hub.pop_all(2, "names")
         outcomes = {(one["dst"], one["expected"], one["member"], one["json"]) for one in entries}
         assert outcomes == {("@shops", 2, name, name) for name in shops}
-    assert sorted(line["payload"] for line in await command("call", "@shops", "shop.name")) == list(shops)
+    lines = await command("call", "@shops", "shop.name")
+    assert sorted((one["member"], one["payload"], one["expected"]) for one in lines) == [(x, x, 2) for x in shops]
+    lines = await command("call", "@shops", "shop.absent", "--timeout", "1", code=3)
+    assert sorted((one["dst"], one["member"], one["expected"]) for one in lines) == [("@shops", x, 2) for x in shops]
     assert {peer["name"] for peer in (await command("peers"))["peers"] if "shops" in peer["groups"]} == set(shops)
     assert not await net.hub.redis.exists("names")
     await net.group("remove", "shops", *shops)

@@ -4,6 +4,7 @@ import pytest
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.groups import Groups
+from rmb_peer.protocol.live_sets import LiveSet
 
 
 def test_groups_nest_in_any_order_and_to_any_depth():
@@ -26,6 +27,13 @@ def test_groups_nest_in_any_order_and_to_any_depth():
 def test_invalid_groups_are_rejected(definitions, words):
     with pytest.raises(BadRequest, match=words):
         Groups(definitions)
+
+
+@pytest.mark.parametrize(("word", "hint"), [("@Shops", "did you mean @shops"), ("@_", "rmb-peer peers")])
+def test_an_error_does_not_deny_the_groups_of_a_network(word, hint):
+    with pytest.raises(BadRequest, match=hint) as caught:
+        Groups(live=LiveSet).members([word], "dst")
+    assert "none" not in str(caught.value)
 
 
 def test_a_site_name_may_resemble_a_group():
