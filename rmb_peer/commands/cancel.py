@@ -50,7 +50,7 @@ good. The responses become dead letters, and their callers get a timeout.
 replicas confirm or, except in a dry run, none matches; {EXIT_TIMEOUT} if no gateway has reported the errors yet.
 
 exit codes (the highest, if there are several destinations):
-  {EXIT_OK}  removed: no service got it; or stopped: its handler is cancelled
+  {EXIT_OK}  removed: no service will get it; or stopped: its handler is cancelled
   {EXIT_FAILED}  finished: it had its response; or not-found: the site has nothing to remove or stop
   {EXIT_USAGE}  wrong usage
   {EXIT_TIMEOUT}  unconfirmed: the site is offline or does not support cancellation, or no gateway is running

@@ -94,7 +94,8 @@ OWED_PREFIX = PREFIX + "owed:"
 
 `request` is a `Message` without payload. `untaken` is set if the request expired in its service's list. `key` is the
 hash of its idempotency key, which `queues/cancel_search.lua` frees when it removes the waiting request. `stays` is
-set if its list was given no expiry. `account` is that of its sender.
+set if its list was given no expiry. `account` is that of its sender. `unfinished` replaces `untaken` if a worker had
+the request before.
 """
 
 OWED_DEADLINES = PREFIX + "owed-deadlines"

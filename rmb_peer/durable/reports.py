@@ -30,7 +30,7 @@ from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.queues.base import DeadLetter, TakenItem
 from rmb_peer.queues.durable_fields import KEEP_S_MAX
 from rmb_peer.queues.keys import LOCAL_REPLIES, OVERDUE, command_list
-from rmb_peer.queues.leases import ONE_WAY_SPARE_S
+from rmb_peer.queues.leases import ONE_WAY_SPARE_S, TRIES_SPARE_S
 from rmb_peer.queues.messages import OutgoingResponse, incoming_request
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.tasks import is_set_within
@@ -65,6 +65,7 @@ class _Owed(NamedTuple):
     twin: int
     request: Message
     untaken: bool
+    unfinished: bool
     stays: bool
     account: bytes
 
@@ -199,7 +200,7 @@ class Reports:
                 damaged.append(_settled(name))  # the sender's own timeout reports it
             else:
                 pushed_s = due.get(name, now_s) - GRACE_S - owed.request.expiration_s
-                may_be_evicted = self.evictions.may_have_hit(pushed_s, has_expiry=not owed.stays)
+                may_be_evicted = self.evictions.may_have_hit(pushed_s, has_expiry=owed.untaken or not owed.stays)
                 reports.append((owed, _timeout(owed, now_s - due[name] if name in due else None, may_be_evicted), None))
         await self._writer.apply(damaged)
         await self._send(reports)
@@ -240,9 +241,10 @@ class Reports:
         return untaken
 
     async def _owed(self, names: Sequence[str]) -> list[_Owed | None]:
-        commands = [("HMGET", keys.OWED_PREFIX + name, "request", "untaken", "stays", "account") for name in names]
+        fields = ("request", "untaken", "unfinished", "stays", "account")
+        commands = [("HMGET", keys.OWED_PREFIX + name, *fields) for name in names]
         rows = await self._store.call_many(commands) if names else ()
-        return [_parsed(name, *row) for name, row in zip(names, rows, strict=True)]
+        return [_parsed(name, row) for name, row in zip(names, rows, strict=True)]
 
     async def _send(self, reports: Sequence[tuple[_Owed, Message, TakenItem | None]]) -> None:
         """Queue reports, each with the outbox entry that it replaces. A response that does not fit becomes an error."""
@@ -304,7 +306,8 @@ def _free_key(change: Change, owed: _Owed) -> None:
 def _timeout(owed: _Owed, overdue_s: float | None, may_be_evicted: bool) -> Message:
     """Return the report on a request without a response. `overdue_s` is `None` if it has not expired yet."""
     request = owed.request
-    if may_be_evicted and not owed.untaken:
+    code = RequestExpired.code if request.one_way else NoAnswer.code
+    if may_be_evicted:  # the request, or its count of failed attempts
         text = (
             "no service has responded, and the receiver's Redis has evicted keys, so the message may be lost or "
             "processed: set `maxmemory-policy noeviction` there"
@@ -312,9 +315,12 @@ def _timeout(owed: _Owed, overdue_s: float | None, may_be_evicted: bool) -> Mess
         return failure_report(request, NoAnswer.code, text)
     if overdue_s is None:
         text = f"no response before {ONE_WAY_OWED_MAX} later messages had arrived: it may still be processed"
+    elif owed.unfinished or (owed.untaken and overdue_s >= TRIES_SPARE_S - GRACE_S):
+        text = f"no worker finished the request within {request.expiration_s} s, but one may have processed it"
+        return failure_report(request, code, text)
     elif owed.untaken:
-        text = f"no service took the request within {request.expiration_s} s: start one for {request.command!r}"
-        report = failure_report(request, RequestExpired.code if request.one_way else NoAnswer.code, text)
+        cause = f"the workers for {request.command!r} are busy or not running"
+        report = failure_report(request, code, f"no service took the request within {request.expiration_s} s: {cause}")
         report.untaken = True
         return report
     elif request.one_way and overdue_s >= LIST_SPARE_S - GRACE_S:
@@ -325,15 +331,15 @@ def _timeout(owed: _Owed, overdue_s: float | None, may_be_evicted: bool) -> Mess
     return failure_report(request, NoAnswer.code, text, no_response=True)
 
 
-def _parsed(
-    name: str, request: bytes | None, untaken: bytes | None, stays: bytes | None, account: bytes | None
-) -> _Owed | None:
+def _parsed(name: str, row: Sequence[bytes | None]) -> _Owed | None:
+    request, untaken, unfinished, stays, account = row
     with suppress(DecodeError):
         if request:
             return _Owed(
                 int(name.partition(" ")[0]),
                 Message.FromString(request),
                 untaken is not None,
+                unfinished is not None,
                 bool(stays),
                 account or b"",
             )

@@ -1,4 +1,4 @@
--- Finds requests in a part of a service's list. With "remove", it removes them and marks them as never taken.
+-- Finds requests in a part of a service's list. With "remove", it removes them and marks them as untaken or unfinished.
 -- ARGV: prefix of the records, the list, index of the first entry, number of entries, "remove" or "", then the requests' names
 -- Returns: the index of the next entry plus 1, or 0 at the end of the list; then the names found
 local list, first, count, due = ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4]), {}
@@ -12,7 +12,8 @@ for _, entry in ipairs(entries) do
     found[#found + 1] = name
     if ARGV[5] == "remove" then
       following = following - redis.call("LREM", list, -1, entry)
-      redis.call("HSET", ARGV[1] .. name, "untaken", 1)
+      local was_taken = redis.call("EXISTS", "rmb:tries:" .. redis.sha1hex(entry)) == 1 -- `queues/keys.py`
+      redis.call("HSET", ARGV[1] .. name, was_taken and "unfinished" or "untaken", 1)
     end
   end
 end

@@ -395,7 +395,7 @@ TRIES_PREFIX = "rmb:tries:"
 """Prefix of the strings that count the failed attempts to process a request.
 
 There is one per request that a worker left unfinished. Its key ends in the SHA-1 of the request's JSON, and it expires
-with the request.
+two days after the request.
 """
 
 LATER = "rmb:later"

@@ -18,10 +18,10 @@ die for reasons unrelated to the message, such as a deployment.
 """
 
 TRIES_S_MIN, TRIES_S_MAX = 60, 24 * 3600
-"""Minimum and maximum seconds for which Redis keeps the count of a request's failed processing attempts.
+"""The least lifetime assumed for a retried request, and the longest of an ordinary one (`endpoint/checks.py`)."""
 
-The maximum is the longest message lifetime (`endpoint/checks.py`).
-"""
+TRIES_SPARE_S = 2 * 24 * 3600
+"""Seconds for which the count of failed attempts outlives its request. Only it shows that a worker had the request."""
 
 ONE_WAY_SPARE_S = 24 * 3600
 """Seconds for which a service's list outlives a one-way message, so that the gateway finds one that no service took."""
@@ -125,7 +125,7 @@ def fate(entry: bytes, tries: int, retries_max: int, now_s: int) -> TryAgain | G
         text = f"given up: {which} ended without finishing the request"
         return _give_up(return_to, sent_at_s, now_s, GIVEN_UP, text)
     left_s = request.timestamp_s + request.expiration_s - now_s if request else TRIES_S_MAX
-    remember_s = max(TRIES_S_MIN, min(left_s, TRIES_S_MAX))
+    remember_s = max(TRIES_S_MIN, min(left_s, KEEP_S_MAX)) + TRIES_SPARE_S
     return TryAgain(uid, sent_at_s, tries, pause_s(tries), remember_s)
 
 

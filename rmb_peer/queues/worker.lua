@@ -6,6 +6,7 @@
 local LEASES, LATER, REPLIES = "rmb:leases", "rmb:later", "msgbus.system.reply"
 local NAME, RESPONSES_MAX = "^rmb:lease:([%w_.-]+):([%w_.-]+):(.+)$", 16
 local CLOCK, SKIPPED_MAX, SKIPPED_BYTES_MAX = "rmb:expiry-clock", 250, 1048576
+local TRIES_SPARE_S = 172800 -- `leases.py`
 local lease, step = KEYS[1] or "", ARGV[1]
 local worker, slot, command = lease:match(NAME)
 if not worker or #worker > 64 or #slot > 16 then
@@ -83,10 +84,14 @@ if step == "renew" then return 1 end
 for _ = 2, redis.call("LLEN", lease) do redis.call("LMOVE", lease, queue, "LEFT", "RIGHT") end
 local may_take, bytes = not is_full or redis.call("LLEN", REPLIES) < RESPONSES_MAX, 0
 for _ = 1, SKIPPED_MAX do
-  local entry = redis.call("LINDEX", lease, -1) or may_take and redis.call("LMOVE", queue, lease, "RIGHT", "LEFT")
+  local held = redis.call("LINDEX", lease, -1)
+  local entry = held or may_take and redis.call("LMOVE", queue, lease, "RIGHT", "LEFT")
   if not entry then break end
   local is_known, is_expired = pcall(has_expired, entry)
   if not (is_known and is_expired) then return entry end
+  if held and read(entry, 1).is_durable then -- this worker may have run it before a crash
+    redis.call("SET", "rmb:tries:" .. redis.sha1hex(entry), 1, "NX", "EX", TRIES_SPARE_S)
+  end
   set_aside(entry) -- only the gateway deletes a request
   redis.call("RPOP", lease)
   bytes = bytes + #entry

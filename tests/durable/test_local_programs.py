@@ -29,11 +29,13 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues import leases
 from rmb_peer.queues.base import TakenItem
 from rmb_peer.queues.cancel_search import CancelSearch, mark_of
+from rmb_peer.queues.janitor import Janitor
 from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.keys import CALLER_GONE, DEAD, LEASES, OUTBOX, lease_list
+from rmb_peer.queues.keys import CALLER_GONE, DEAD, EXPIRY_CLOCK, LEASES, OUTBOX, TRIES_PREFIX, lease_list
 from rmb_peer.queues.messages import OutgoingResponse, parse_request
 from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.queues.scripts import script_source
 from rmb_peer.queues.service_lists import ServiceLists
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.live_groups import MustWait
@@ -372,8 +374,34 @@ async def test_a_late_sweep_still_finds_a_request_that_no_service_took(site: Sit
     passed_s = DAY_S // 2
     await site.redis.expire("msgbus.x", await site.redis.ttl("msgbus.x") - passed_s)  # below 0, this deletes the list
     await site.local.reports.sweep(time.time() + passed_s)
-    assert [message.untaken for message in await site.queued("7/reports")] == [True]
+    (report,) = await site.queued("7/reports")
+    assert report.untaken
+    assert "busy or not running" in report.error_text
     assert await site.receive_with_key(2) == wire.STORED
+
+
+@pytest.mark.parametrize("one_way", [False, True])
+@pytest.mark.parametrize(("restarts", "days"), [(False, 1.5), (True, 1.5), (False, 4)])
+async def test_a_crashed_worker_may_have_run_its_request(
+    site: Site, one_way: bool, restarts: bool, days: float
+) -> None:
+    await site.receive("u", one_way=one_way)
+    lease, passed_s = lease_list("w", "1", "x"), int(days * DAY_S)
+    take = (script_source("expiry.lua") + script_source("worker.lua"), 1, lease, "take", 60)
+    assert await site.redis.eval(*take)
+    if restarts:
+        await site.redis.set(EXPIRY_CLOCK, passed_s)
+        assert not await site.redis.eval(*take)
+    else:
+        await site.redis.delete("rmb:alive:w")
+        assert await Janitor(site.redis).sweep() == 1
+    for key in await site.redis.keys(TRIES_PREFIX + "*"):
+        await site.redis.expire(key, await site.redis.ttl(key) - passed_s)
+    await site.local.reports.sweep(time.time() + passed_s)
+    (report,) = await site.queued("7/reports")
+    assert (report.untaken, report.no_response) == (False, False)  # the latter is no failure for a one-way message
+    assert "may have processed" in report.error_text
+    assert not await site.redis.exists("msgbus.x", "rmb:overdue", lease)
 
 
 async def test_one_way_messages_without_responses_are_limited(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,12 +7,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rmb_peer.queues import keys
+from rmb_peer.queues.durable_fields import KEEP_S_MAX
 from rmb_peer.queues.lease_settings import RETRIES_MAX, check_settings
 from rmb_peer.queues.leases import (
     EXPIRED,
     GIVEN_UP,
     PAUSE_S_MAX,
-    TRIES_S_MAX,
+    TRIES_SPARE_S,
     GiveUp,
     LeaseList,
     TryAgain,
@@ -51,7 +52,7 @@ def test_the_first_repetition_comes_at_once_and_later_ones_wait() -> None:
 def test_unfinished_work_is_tried_again_until_the_limit() -> None:
     """`retries_max` repetitions, and then the asker reads why there is no answer."""
     again = fate(entry(now=1000, exp=300), 3, 3, 1010)
-    assert again == TryAgain("u-1", 1000, 3, 2.0, 290)
+    assert again == TryAgain("u-1", 1000, 3, 2.0, 290 + TRIES_SPARE_S)
     end = fate(entry(now=1000, exp=300), 4, 3, 1010)
     assert isinstance(end, GiveUp)
     assert end.reply_list == "msgbus.system.reply"
@@ -79,10 +80,10 @@ def test_a_request_whose_life_is_over_is_not_tried_again() -> None:
     assert overdue(entry(now=1000, exp=300), 1300) == end
 
 
-def test_tries_are_remembered_as_long_as_the_message_lives() -> None:
+def test_tries_are_remembered_longer_than_the_message_lives() -> None:
     """Within bounds."""
-    assert fate(entry(now=0, exp=2**60), 1, 3, 10) == TryAgain("u-1", 0, 1, 0.0, TRIES_S_MAX)
-    assert fate(entry(now=0, exp=11), 1, 3, 10) == TryAgain("u-1", 0, 1, 0.0, 60)
+    assert fate(entry(now=0, exp=2**60), 1, 3, 10) == TryAgain("u-1", 0, 1, 0.0, KEEP_S_MAX + TRIES_SPARE_S)
+    assert fate(entry(now=0, exp=11), 1, 3, 10) == TryAgain("u-1", 0, 1, 0.0, 60 + TRIES_SPARE_S)
 
 
 @given(st.binary() | st.builds(lambda ref: entry(ref=ref), st.none() | st.text() | st.integers()), st.integers(1, 200))
