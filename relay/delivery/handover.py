@@ -140,6 +140,8 @@ class Handover:
         feed: reads the client's mailbox.
         blocks: the senders that the client has blocked; `None` until it blocks one.
         entries_gone: an event that is set once all mailbox entries given to `add` have been passed to the connection.
+        leftovers: the number and bytes of the envelopes that the client acknowledged while they were being stored.
+            Their senders are done with them, but they take space in the mailbox until they are deleted.
     """
 
     def __init__(
@@ -191,6 +193,7 @@ class Handover:
         self._nothing_storing = SingleWaiterEvent()
         self._closed = False
         self.entries_gone = SingleWaiterEvent(rung=True)
+        self.leftovers = (0, 0)
 
     @property
     def waiting(self) -> int:
@@ -301,7 +304,10 @@ class Handover:
             if isinstance(entry, DirectEnvelope):
                 entry.ended = True
                 add(int((now_s - entry.came_s) * 1000))
-                held.pop(entry, None)
+                if entry in held:
+                    del held[entry]
+                elif not entry.told:
+                    self._count_leftover(entry, 1)
                 if entry.entry is not None:
                     ids.append(entry.entry)
                 if not entry.told:
@@ -365,7 +371,7 @@ class Handover:
         self._finish_store()
         envelope.entry = entry_id
         if envelope.ended:
-            self._delete([entry_id])
+            self._delete([entry_id]).add_done_callback(lambda _: self._count_leftover(envelope, -1))
         elif not envelope.told:
             envelope.told = True
             envelope.sender.settle(envelope.number, IS_SAFE)
@@ -377,7 +383,9 @@ class Handover:
         to the client already, the rejection says so.
         """
         self._finish_store()
-        if not envelope.told:
+        if envelope.ended:
+            self._count_leftover(envelope, -1)
+        elif not envelope.told:
             envelope.told = True
             reason = str(error or MailboxFailed("cancelled"))
             if envelope in self._waiting:
@@ -393,9 +401,14 @@ class Handover:
         self._metrics.message_tx += 1
         self._metrics.message_tx_bytes += len(data)
 
-    def _delete(self, ids: list[EntryId]) -> None:
+    def _delete(self, ids: list[EntryId]) -> "asyncio.Future[None]":
         deleted = self._delivery.delete(self._owner, ids)
         deleted.add_done_callback(lambda _: self.feed.forget(ids))
+        return deleted
+
+    def _count_leftover(self, envelope: DirectEnvelope, change: int) -> None:
+        count, size_bytes = self.leftovers
+        self.leftovers = count + change, size_bytes + change * len(envelope.data)
 
     def _back_up(self, envelope: DirectEnvelope) -> None:
         self._storing += 1

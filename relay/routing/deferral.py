@@ -28,7 +28,7 @@ MEASURE_EVERY_S = 0.05
 """Minimum seconds between two measurements of one queue."""
 
 MEASURE_S_MAX = 2.0
-"""Timeout of a measurement. Nothing waits for a queue that cannot be measured."""
+"""Timeout of a measurement. The estimate then stays as it is, so senders wait for `STALLED_S` at most."""
 
 FORGET_S = 60.0
 """Seconds after which the estimate of an unused queue is dropped."""
@@ -83,7 +83,9 @@ class QueueLoads:
                 else:
                     is_connected = await exchange.delivery.connected_anywhere(target)
                     load.measured(*await self._mailbox_size(target), is_connected, stored)
-        except (RmbError, TimeoutError):  # the envelopes go on, and their senders learn of the fault
+        except TimeoutError:
+            pass  # a slow Redis says nothing about the queue; the next envelope starts a new measurement
+        except RmbError:  # the envelopes go on, and their senders learn of the fault
             load.measured(0, 0, False, stored)
         finally:
             asyncio.get_running_loop().call_later(MEASURE_EVERY_S, self.measuring.discard, load)
@@ -112,7 +114,9 @@ class Deferrals:
             return True
         exchange, loads, now_s = self._exchange, self._loads, time.monotonic()
         target: Address | Twin = destination
-        if exchange.federation is not None and exchange.delivery.session(destination) is None:
+        session = exchange.delivery.session(destination)
+        leftovers = (0, 0) if session is None or session.handover is None else session.handover.leftovers
+        if exchange.federation is not None and session is None:
             twin = exchange.lookup.peek(destination.twin)
             if isinstance(twin, Twin) and twin.relays and is_foreign(twin, exchange.domains):
                 target, size_bytes = twin, size_bytes + ENTRY_BYTES
@@ -121,7 +125,9 @@ class Deferrals:
         for parts in (OUTBOX_PARTS, 1) if isinstance(target, Twin) else (1,):
             if (load := loads.of(exchange, target, parts, now_s)) is None:
                 continue
-            is_admitted = load.admit((id(self), destination), size_bytes, exchange.presence.others + 1, now_s)
+            is_admitted = load.admit(
+                (id(self), destination), size_bytes, exchange.presence.others + 1, now_s, leftovers
+            )
             if parts > 1 and exchange.federation is not None and load.is_stalled(now_s):
                 exchange.federation.note_stalled(destination.twin)
             if load not in loads.measuring and (load.is_notable or not is_admitted):

@@ -55,14 +55,18 @@ class QueueLoad:
         """Return whether senders have waited for `STALLED_S` without progress."""
         return now_s >= self._stalled_at_s
 
-    def admit(self, flow: Hashable, size_bytes: int, processes: int, now_s: float) -> bool:
+    def admit(
+        self, flow: Hashable, size_bytes: int, processes: int, now_s: float, leftovers: tuple[int, int] = (0, 0)
+    ) -> bool:
         """Count an envelope and return true, or return false if it must wait.
 
         `flow` identifies its sender and destination. Each of the relay's `processes` gets a part of the free space.
+        `leftovers` are the number and bytes of delivered envelopes that take space, which a measurement can miss.
         """
         self.used_s = now_s
-        used_bytes = self._bytes + self._added_bytes * processes
-        used = max((self._count + self._added * processes) / self._count_max, used_bytes / self._bytes_max)
+        used_bytes = self._bytes + self._added_bytes * processes + leftovers[1]
+        used_count = self._count + self._added * processes + leftovers[0]
+        used = max(used_count / self._count_max, used_bytes / self._bytes_max)
         fits = self.parts > 1 or used_bytes + size_bytes <= self._bytes_max
         if (fits and used < BURST_FRACTION) or not self._has_reader:
             self._stalled_at_s = math.inf

@@ -5,6 +5,8 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any
 
+import pytest
+
 from relay.delivery.delivery import PACED_DEPTH, Delivery
 from relay.delivery.feed import Feed
 from relay.delivery.handover import WAITING_BYTES_MAX, WAITING_MAX, DirectEnvelope, Handover, OnLink
@@ -237,7 +239,8 @@ async def test_whatever_is_stored_comes_after_what_is_in_memory() -> None:
         assert bench.offer(client, b"direct")
 
 
-async def test_settled_while_it_is_being_stored() -> None:
+@pytest.mark.parametrize("error", [None, MailboxFailed("down")])
+async def test_settled_while_it_is_being_stored(error: Exception | None) -> None:
     """AT_PEER at once; the entry is removed when it is there."""
     async with Bench() as bench:
         client = await bench.connect()
@@ -246,8 +249,10 @@ async def test_settled_while_it_is_being_stored() -> None:
         client.handover.back_up_all()
         client.settle(1)
         assert bench.ear.heard == {1: IS_AT_PEER}
-        bench.mailboxes.release()
+        assert client.handover.leftovers == (1, 1)
+        bench.mailboxes.release(error)
         await turns()
+        assert client.handover.leftovers == (0, 0)
         assert await bench.mailboxes.stored() == []
 
 

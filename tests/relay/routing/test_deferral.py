@@ -11,9 +11,11 @@ from typing import Any
 import pytest
 
 from relay.federation.settings import FederationSettings
+from relay.mailboxes.appender import Appender
 from relay.mailboxes.base import LIMITS
+from relay.mailboxes.redis_mailboxes import RedisMailboxes
 from relay.mailboxes.retention import Retention
-from relay.routing import queue_load
+from relay.routing import deferral, queue_load
 from relay.routing.queue_load import STALLED_S, QueueLoad
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.link.outcomes import LinkOutcome, Window
@@ -96,6 +98,73 @@ async def test_bursts_arrive_in_order_and_delay_nobody_else(tmp_path: Path, proc
             assert await one.errors() == []
             assert [uid for uid in office.got if uid in uids] == uids
             assert one.pool.deferred.counts() == {}
+
+
+class Gate:
+    """Holds the calls of a method while `open` is clear, as a slow Redis does, and counts them in `held`."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, owner: type, name: str) -> None:
+        self.open, self.held = asyncio.Event(), 0
+        self.open.set()
+        method = getattr(owner, name)
+
+        async def call(*arguments: Any) -> Any:
+            self.held += not self.open.is_set()
+            await self.open.wait()
+            return await method(*arguments)
+
+        monkeypatch.setattr(owner, name, call)
+
+
+@pytest.mark.slow
+async def test_a_burst_waits_for_the_copies_of_delivered_envelopes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    appends, deletes = Gate(monkeypatch, Appender, "append"), Gate(monkeypatch, RedisMailboxes, "_delete_batch")
+    async with (
+        relay(tmp_path, Directory(1, 2, OFFICE), retention=SMALL, direct_s_max=0.01) as bed,
+        link_client(bed, OFFICE, auto=False) as office,
+        shop(bed.app.url, 1) as first,
+        shop(bed.app.url, 2) as second,
+    ):
+        await office.warm()
+        metrics, before = bed.app.metrics, bed.app.metrics.backed_up
+        appends.open.clear()
+        deletes.open.clear()
+        uids = first.send(OFFICE, 25)
+        await until(lambda: metrics.backed_up == before + 25)
+        await work_off(office, 25)
+        assert await first.errors() == []
+        uids += second.send(OFFICE, 25)
+        await until(lambda: metrics.backed_up == before + 50 or second.pool.deferred.counts())
+        appends.open.set()
+        await until(lambda: second.endings.all)
+        deletes.open.set()
+        await work_off(office, 25)
+        assert await second.errors() == []
+        assert office.got == uids
+
+
+@pytest.mark.slow
+async def test_a_burst_keeps_waiting_when_a_measurement_times_out(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(deferral, "MEASURE_S_MAX", 0.01)
+    sizes = Gate(monkeypatch, RedisMailboxes, "size")
+    async with (
+        relay(tmp_path, Directory(1, OFFICE), retention=SMALL, direct_s_max=0.01) as bed,
+        link_client(bed, OFFICE, window=NARROW, auto=False) as office,
+        shop(bed.app.url, 1) as one,
+    ):
+        sizes.open.clear()
+        uids = one.send(OFFICE, 60)
+        await until(lambda: sizes.held > 2 or one.pool.idle)
+        assert not bed.app.metrics.append_failures
+        monkeypatch.undo()
+        sizes.open.set()
+        await work_off(office, 60)
+        assert await one.errors() == []
+        assert office.got == uids
 
 
 @pytest.mark.slow
