@@ -55,6 +55,9 @@ BURST_S = 30.0
 It bounds how long a burst delays other callers. Those are admitted up to twice this backlog.
 """
 
+MODERATE_SHARES = 3
+"""The length of a list, in senders' shares of at most a quarter, below which `BURST_S` does not apply."""
+
 STOPPED_S = 2.0
 """Seconds without a pop after which the limits on a list's entries apply again."""
 
@@ -126,6 +129,7 @@ class SenderQuotas:
         self._bytes_max = limits.bytes_max
         self._twin_bytes_max = limits.bytes_max * limits.share_percent // 100
         self._twin_entries_max = max(1, LIST_ENTRIES_MAX * limits.share_percent // 100)
+        self._moderate_entries = MODERATE_SHARES * min(self._twin_entries_max, LIST_ENTRIES_MAX // 4)
         self._lists: OrderedDict[str, _ServiceList] = OrderedDict()
         self._of_twin: dict[int, int] = {}
         self._added = 0
@@ -172,6 +176,11 @@ class SenderQuotas:
             return False
         per_s = found.popped / max(now_s - found.since_s, RATE_S_MIN)
         return len(found.entries) < seconds * max(per_s, found.quiet_per_s if now_s < found.quiet_until_s else 0)
+
+    def takes_burst(self, name: str, ttl_s: float, now_s: float) -> bool:
+        """Return whether the list `name` takes a request with this lifetime beyond its sender's share of entries."""
+        is_moderate = name in self._lists and len(self._lists[name].entries) < self._moderate_entries
+        return self.drains_within(name, ttl_s if is_moderate else min(ttl_s, BURST_S), now_s)
 
     def has_popped(self, name: str, now_s: float) -> bool:
         """Return whether a service has lately taken anything from the list `name`."""

@@ -190,7 +190,7 @@ class ServiceLists:
             refusal = self._quotas.bytes_refusal(share, size_bytes, LONG_LIST_FRACTION)
         now_s = time.monotonic()
         may_burst = refusal is not None and not durable and not request.stays
-        if may_burst and self._quotas.drains_within(name, min(request.ttl_s, BURST_S), now_s):
+        if may_burst and self._quotas.takes_burst(name, request.ttl_s, now_s):
             refusal = self._quotas.bytes_refusal(share, size_bytes, 1.0)
         if refusal is not None:
             return refusal

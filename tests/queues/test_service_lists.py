@@ -253,3 +253,17 @@ async def test_a_service_that_the_burst_itself_slows_down_takes_it(tmp_path, mon
         pauses.clear()
         assert SHARE_USED in await burst(2000)
         assert not pauses
+
+
+@pytest.mark.slow
+async def test_a_moderate_burst_may_wait_for_its_whole_lifetime(tmp_path, monkeypatch) -> None:
+    """A quarter of the list stays free for other senders."""
+    now_s = 100.0
+    monkeypatch.setattr(service_lists, "time", SimpleNamespace(monotonic=lambda: now_s, thread_time=lambda: 0))
+    async with setup(tmp_path) as (queues, redis, _):
+        await queues.deliver([request("a", 7, b"x", ttl_s=300) for _ in range(2500)])
+        await redis.rpop("msgbus.a", 30)
+        now_s += 1
+        results = await queues.deliver([request("a", 7, b"x", ttl_s=300) for _ in range(5031)])
+        assert results == [DELIVERED] * 5030 + [SHARE_USED]
+        assert await queues.deliver([request("a", 8)]) == [DELIVERED]
