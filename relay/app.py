@@ -71,8 +71,8 @@ from relay.monitoring.readiness import Readiness
 from relay.network_start import settled
 from relay.redis_setup import STORE_TIMEOUT_S, RedisSetup, read_earlier_ms, store_relay_details
 from relay.registry.opening import hosts_registry
-from relay.routing.deferral import QueueLoads
 from relay.routing.exchange import Exchange
+from relay.routing.queue_loads import QueueLoads
 from relay.settings.about import about_relay
 from relay.settings.config import RelayConfig, default_domains
 from relay.settings.location import write_location

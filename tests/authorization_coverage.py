@@ -28,8 +28,8 @@ MODULES = {
     "relay/registry/access.py": "",
     "relay/federation/address_policy.py": "",
     "relay/federation/inbound/admission.py": "",
-    "relay/partners/border.py": "",
-    "relay/partners/imports.py": "",
+    "relay/directory/border.py": "",
+    "relay/network/partners/imports.py": "",
 }
 """Each module, with the files that test it besides the one that has its name."""
 

@@ -9,9 +9,10 @@ of this file tries every rule on invented offenders, so that none of them can fa
 import ast
 import re
 import sys
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from functools import cache
+from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
 import pytest
@@ -63,39 +64,24 @@ LAYERS = {
         processes
         app
         limit_reload redis_setup delivery_setup http_setup federation_setup signin_setup network_start
-        registry.opening
-        registry.api
-        registry.network_writes
-        network.setup
-        network.members network.founding network.announcer network.monitor
-        partners.changes
-        network.changes network.status
-        partners
-        network.listing
+        network
         registry
         settings
         http
-        federation.inbound
         entrance
         connections
         routing
+        federation.inbound
         federation.outbound
         delivery federation
         monitoring limits
-        mailboxes signin partners.border
-        partners.addresses
-        network
+        mailboxes signin
+        directory
         store
         routing_rules log_lines start_failed
     """,
 }
 """The rooms of each program, the highest first. A room imports only lower ones, and no neighbour."""
-
-UPWARD_IMPORTS = {
-    "relay.partners.addresses": "relay.federation.address_policy",
-    "relay.registry.directory_routes": "relay.partners.guest_routes",
-}
-"""The imports that close a cycle between packages, so that no order of layers allows them. Add none."""
 
 # The name of a module (`redis_queues`) or class (`MemoryMailboxes`) says that it is one way to keep queues, mailboxes.
 CONCRETE = re.compile(
@@ -234,8 +220,6 @@ def _wrong(module: str, target: str) -> Iterator[str]:
 
 
 def _wrong_layer(module: str, target: str) -> Iterator[str]:
-    if module in UPWARD_IMPORTS and below(target, UPWARD_IMPORTS[module]):
-        return
     here, there = layer_of(module), layer_of(target)
     if here and there and here[0] != there[0] and here[1] >= there[1]:
         yield f"imports {target}: {here[0]} imports only rooms below it, and {there[0]} is none (LAYERS)"
@@ -252,6 +236,23 @@ def _wrong_in_core(target: str) -> Iterator[str]:
         yield f"imports {target}: the core imports nothing else of ours"
     elif target.split(".")[0] not in sys.stdlib_module_names and not below(target, *CORE_MAY_USE):
         yield f"imports {target}: besides the standard library the core uses only {', '.join(CORE_MAY_USE)}"
+
+
+def circle(sources: dict[str, str]) -> list[str]:
+    """Files or packages that import each other in a circle, given the source by path. A package counts as a whole."""
+    files = {module_name(ROOT / path): path.removesuffix(".py").split("/") for path in sources}
+    graph = defaultdict(set)
+    for (module, here), source in zip(files.items(), sources.values(), strict=True):
+        for _, target in imports(module, imports_and_calls(ast.parse(source)), here[-1] == "__init__"):
+            there = files.get(target) or files.get(target.rpartition(".")[0])
+            if there and there != here:
+                depth = next(n for n in range(1, len(here) + 1) if here[:n] != there[:n])
+                graph["/".join(there[:depth])].add("/".join(here[:depth]))
+    try:
+        TopologicalSorter(graph).prepare()
+    except CycleError as error:
+        return error.args[1]
+    return []
 
 
 # --- the real source --------------------------------------------------------------------------------------------------
@@ -281,6 +282,12 @@ def test_imports_point_the_right_way(faults: dict[str, list[str]]) -> None:
     assert not faults["imports"], "\n" + "\n".join(faults["imports"])
 
 
+def test_the_relay_has_no_circle_of_imports() -> None:
+    paths = [path for path in FILES if path.is_relative_to(ROOT / "relay")]
+    found = circle({path.relative_to(ROOT).as_posix(): path.read_text(encoding="utf-8") for path in paths})
+    assert not found, " imports ".join(found)
+
+
 def test_every_module_says_what_it_is_for(faults: dict[str, list[str]]) -> None:
     """A module begins with a docstring; generated ones are excused."""
     assert not faults["docstrings"], "\n" + "\n".join(faults["docstrings"])
@@ -300,7 +307,7 @@ def test_the_rules_are_about_rooms_that_exist() -> None:
     planned = {"rmb_peer.px"}
     named = {f"{package}.{room}" for package, text in LAYERS.items() for room in text.split()}
     assert named - planned <= present
-    assert {PROTOCOL, *SHARED, *APPS, *COMPUTED_IMPORTS, *UPWARD_IMPORTS} <= present
+    assert {PROTOCOL, *SHARED, *APPS, *COMPUTED_IMPORTS} <= present
 
 
 def test_every_module_has_a_layer() -> None:
@@ -412,7 +419,7 @@ OFFENDERS = {
         "take it as an argument",
     ),
     "layer-up": ("relay.mailboxes.x", "import relay.delivery.feed", "relay.delivery is none"),
-    "layer-partners": ("relay.partners.x", "import relay.app", "relay.app is none"),
+    "layer-partners": ("relay.network.partners.x", "import relay.app", "relay.app is none"),
     "layer-neighbour": ("rmb_peer.gateway.x", "from rmb_peer.remaphore import links", "rmb_peer.remaphore is none"),
     "layer-inner": ("relay.federation.outbound.x", "from relay.federation.inbound import gate", "inbound is none"),
     "concrete-relay": ("relay.http.x", "def f():\n    from relay.mailboxes.redis_mailboxes import M", "as an argument"),
@@ -435,6 +442,20 @@ def test_turned_arrows_are_noticed(offender: tuple[str, str, str] | tuple[str, s
     assert len(sentences) == 1, sentences
     assert words in sentences[0]
     assert sentences[0].startswith(f"{module}, line ")
+
+
+@pytest.mark.parametrize(
+    ("sources", "expected"),
+    [
+        ({"p/a.py": "import p.b", "p/b.py": "if TYPE_CHECKING:\n    from p.a import A"}, "p/a p/b"),
+        ({"a.py": "import b", "b.py": "import c", "c.py": "def f():\n    import a"}, "a b c"),
+        ({"p/a.py": "", "p/sub/b.py": "from q import c", "q/c.py": "import p.a"}, "p q"),
+        ({"p/__init__.py": "from . import a", "p/a.py": "from p import NAME"}, "p/__init__ p/a"),
+        ({"p/a.py": "", "p/sub/b.py": "import p.a", "p/c.py": "import p.sub.b, os"}, ""),
+    ],
+)
+def test_circles_are_noticed(sources: dict[str, str], expected: str) -> None:
+    assert set(circle(sources)) == set(expected.split())
 
 
 ALLOWED = {

@@ -30,10 +30,10 @@ from relay.commands.network import network_in, writable_directory
 from relay.commands.reach import what_else
 from relay.commands.relay_locator import LOCATOR_HELP, find_relay
 from relay.commands.store import add_store_flags, no_store, opened_store
+from relay.directory.identity import read_network
+from relay.directory.store import DirectoryStore
+from relay.directory.writer import DirectoryWriter
 from relay.network.changes import check_group_is_no_site, check_name_is_no_group
-from relay.network.identity import read_network
-from relay.network.store import DirectoryStore
-from relay.network.writer import DirectoryWriter
 from relay.signin.invitations import UNNAMED, InvitationRecord, Invitations, RelayDescription, TooMany, site_name_for
 from relay.store import keys
 from relay.store.client import STORE_ERRORS, Store

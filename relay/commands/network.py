@@ -11,10 +11,10 @@ import orjson
 from relay.commands.common import EXIT_FAILED, complain
 from relay.commands.relay_locator import find_relay
 from relay.commands.store import add_store_flags, no_store, opened_store
+from relay.directory.identity import read_network
+from relay.directory.store import DirectoryStore
+from relay.directory.writer import DirectoryWriter
 from relay.network.changes import Outcome, SiteChanges
-from relay.network.identity import read_network
-from relay.network.store import DirectoryStore
-from relay.network.writer import DirectoryWriter
 from relay.registry.store import RegistryStore
 from relay.signin.admission import parse_twin
 from relay.signin.invitations import Invitations
@@ -50,7 +50,7 @@ async def writable_directory(store: Store) -> DirectoryStore:
     """Return the directory in a relay's Redis. That of a px member is changed through its log."""
     if not await answer_of(store.exists(keys.AGREED_POSITION)):
         return DirectoryStore(store)
-    from relay.registry.replicated.network_registry import directory_for_commands
+    from relay.network.replicated.registry import directory_for_commands
 
     return await directory_for_commands(store)
 

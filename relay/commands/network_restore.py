@@ -14,8 +14,8 @@ import orjson
 from redis.exceptions import ResponseError
 
 from relay.commands.store import opened_store
-from relay.network.identity import NetworkIdentity, parse_network
-from relay.network.store import PAGE, DirectoryStore
+from relay.directory.identity import NetworkIdentity, parse_network
+from relay.directory.store import PAGE, DirectoryStore
 from relay.store import keys
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature

@@ -20,7 +20,7 @@ from relay.commands.network import (
     run_in_network,
 )
 from relay.commands.relay_locator import LOCATOR_HELP
-from relay.partners.changes import PartnerChanges
+from relay.network.partners.changes import PartnerChanges
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.invitation import CHARS_MAX, PREFIX, read_invitation
 from rmb_peer.registry.errors import RegistryRefused

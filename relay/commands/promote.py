@@ -10,10 +10,7 @@ from relay.commands.common import EXIT_OK, complain, make_parser, printable
 from relay.commands.network import EXIT_CODES, OpenNetwork, add_network_flags, run_in_network
 from relay.commands.relay_locator import LOCATOR_HELP
 from relay.network.peer_state import PeerState, PeerStates
-from relay.registry.peers.client import responds
-from rmb_peer.protocol.directory.facts import COMMON
-from rmb_peer.protocol.directory.state import Directory
-from rmb_peer.registry.errors import RegistryRefused
+from relay.network.relay_changes import promote_relay
 
 _EXAMPLES = f"""\
 examples:
@@ -40,21 +37,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
     writer = network.writer
-    await writer.store.catch_up(directory := Directory(), COMMON)
-    if directory.is_shared:
-        raise RegistryRefused("this network has no primary: each relay changes it through the px cluster")
-    if (own := directory.relays.get(writer.relay_key)) is None:
-        raise RegistryRefused("this relay was removed from the network: promote another one")
-    if writer.network.seed is None:
-        others = ", ".join(sorted(relay.name for relay in directory.relays.values() if relay.has_key))
-        raise RegistryRefused(f"this relay was invited without the network's key; these relays hold it: {others}")
-    old = directory.relays.get(directory.primary.relay) if directory.primary else None
-    if old is not None and not flags.force:
-        if old == own:
-            raise RegistryRefused("this relay is the primary already")
-        if await responds(old):
-            raise RegistryRefused(f"the primary, {old.name}, responds: to take over from it, add --force")
-    await writer.promote()
+    own, old = await promote_relay(writer, force=flags.force)
     advice = ["open invitations of the old primary do not work here: create them again with `rmb-relay invite`"]
     if old is not None and old != own:
         state = (await PeerStates(network.store).read()).peers.get(old.key, PeerState())

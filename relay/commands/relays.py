@@ -4,21 +4,20 @@ import argparse
 import json
 import re
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from relay.commands.common import EXIT_OK, complain, make_parser, print_table, printable
 from relay.commands.network import EXIT_CODES, OpenNetwork, add_network_flags, run_in_network
 from relay.commands.relay_locator import LOCATOR_HELP
 from relay.network.peer_state import PeerState, PeerStates
-from rmb_peer.protocol.directory.facts import COMMON, Fact, Relay, Retirement
+from relay.network.relay_changes import relay_id, retire_relay
+from rmb_peer.protocol.directory.facts import COMMON
 from rmb_peer.protocol.directory.state import Directory
-from rmb_peer.registry.errors import RegistryRefused
 from rmb_peer.runtime.durations import span_text
 from rmb_peer.runtime.relay_values import relay_name
 from rmb_peer.runtime.settings import flag_type
 
-_ID_BYTES = 8
 _ID_OR_KEY = re.compile(r"[0-9a-f]{16}|[0-9a-f]{64}")
 
 _EXAMPLES = f"""\
@@ -57,10 +56,6 @@ def _read_relay(text: str) -> str:
     return text if _ID_OR_KEY.fullmatch(text) else relay_name(text)
 
 
-def _id_of(relay: Relay) -> str:
-    return relay.key[:_ID_BYTES].hex()
-
-
 async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
     await (_remove if flags.action else _list)(flags, network)
     return EXIT_OK
@@ -75,7 +70,7 @@ async def _list(flags: argparse.Namespace, network: OpenNetwork) -> None:
         is_primary = directory.is_primary(relay.key)
         row = {"name": relay.name, "url": relay.url, "aliases": relay.aliases, "has_key": relay.has_key}
         row |= {"role": "primary" if is_primary else "relay", "this": is_own, "contact_s": state.contact_s or None}
-        row |= {"id": _id_of(relay), "key": relay.key.hex()}
+        row |= {"id": relay_id(relay), "key": relay.key.hex()}
         copy = "see `rmb-peer px status`" if directory.is_shared else state.text(now_s)
         rows.append(row | {"copy": None if is_own else copy, "rejected": state.rejected})
     if flags.json:
@@ -98,32 +93,8 @@ def _cells(row: dict[str, Any], now_s: float, is_shared: bool) -> tuple[str, ...
     return row["name"], row["role"], has_key, row["id"], "this relay" if row["this"] else contact, copy
 
 
-def _meant(relays: Collection[Relay], word: str) -> list[Relay]:
-    """Return the relays with this key, id, name or alias, or raise `RegistryRefused`. A relay chooses its names."""
-    if by_key := [one for one in relays if one.key.hex() == word]:
-        return by_key
-    by_id = [one for one in relays if _id_of(one) == word]
-    named = [one for one in relays if one.name == word] or [one for one in relays if word in one.aliases]
-    if by_id and len(both := {*by_id, *named}) > 1:
-        listed = ", ".join(sorted(f"{one.key.hex()} ({one.name})" for one in both))
-        raise RegistryRefused(f"{word} matches several relays; give one of these keys: {listed}")
-    if not (by_id or named):
-        raise RegistryRefused(f"no relay of this network is named {word}: give its id from `rmb-relay relays`")
-    return by_id or named
-
-
 async def _remove(flags: argparse.Namespace, network: OpenNetwork) -> None:
-    writer = network.writer
-    found: list[Relay] = []
-
-    async def plan() -> Sequence[Fact]:
-        await writer.store.catch_up(directory := Directory(), COMMON)
-        found[:] = (relay for relay in _meant(directory.relays.values(), flags.name) if relay.key != writer.relay_key)
-        if not found:
-            raise RegistryRefused("this is the primary: first run `rmb-relay promote --force` at another relay")
-        return [Retirement(relay.key) for relay in found]
-
-    await writer.change(plan)
+    found = await retire_relay(network.writer, flags.name)
     had_key = any(relay.has_key for relay in found)
     name = found[0].name
     print(json.dumps({"removed": name, "had_key": had_key}) if flags.json else f"{name} is removed")

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from relay.commands.common import EXIT_OK, complain, make_parser
 from relay.commands.network import EXIT_CODES, OpenNetwork, add_network_flags, read_site, report, run_in_network
 from relay.commands.relay_locator import LOCATOR_HELP
-from relay.network.contacts import earlier_gateways
+from relay.directory.contacts import earlier_gateways
 from relay.signin.invitations import Invitations
 from rmb_peer.runtime.settings import flag_type
 

@@ -3,7 +3,7 @@
 | Part | Implementations |
 |---|---|
 | `LinkProtocol` | `rmb1.Rmb1`, `rmb2.Rmb2` |
-| `Peer` | `session.ClientSession`; `relay.federation.inbound.link.RelayLink` |
+| `Peer` | `session.ClientSession`; `relay.connections.relays.link.RelayLink` |
 """
 
 import asyncio

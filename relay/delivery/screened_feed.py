@@ -5,8 +5,8 @@ from contextlib import suppress
 
 from relay.delivery.feed import Feed
 from relay.delivery.sender_epochs import SenderEpochs
+from relay.directory.border import Border
 from relay.mailboxes.base import EntryId, MailboxFailed, Page, StoredEnvelope
-from relay.partners.border import Border
 from relay.routing_rules import Refusal
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import InvalidPayloadData

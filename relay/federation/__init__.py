@@ -47,7 +47,7 @@ Inbound path (`inbound/`)
    (`allowlist.py`). Then it applies that relay's rate limit.
 2. Duplicate posts are not stored again (`dedup.py`).
 3. The envelope must be for a twin that uses this relay, and signed by its source; only errors may be unsigned
-   (`post.py`; for links `link.py` and `link_policy.py`).
+   (in `relay/connections/relays/`: `post.py`; for links `link.py` and `link_policy.py`).
 4. It is delivered to the connected client, or to the mailbox, like any other envelope.
 
 `DESIGN.md` has the guarantees and race conditions in detail.

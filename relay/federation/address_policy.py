@@ -11,13 +11,13 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from relay.network.addresses import AddressForbidden as AddressForbidden
-from relay.network.addresses import effective_address as effective_address
-from relay.network.addresses import host_of as host_of
+from relay.directory.addresses import AddressForbidden as AddressForbidden
+from relay.directory.addresses import effective_address as effective_address
+from relay.directory.addresses import host_of as host_of
 
 if TYPE_CHECKING:
-    from relay.network.relays import NetworkRelays
-    from relay.partners.border import Border
+    from relay.directory.border import Border
+    from relay.directory.relays import NetworkRelays
 
 LOOPBACK_NAMES = ("localhost", "localhost.localdomain")
 

@@ -8,11 +8,12 @@ import asyncio
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from ipaddress import ip_address
+from ipaddress import IPv4Address, IPv6Address, ip_address
+from typing import Protocol
 
 from aiohttp.abc import AbstractResolver, ResolveResult
 
-from relay.federation.address_policy import AddressForbidden, AddressPolicy
+from relay.federation.address_policy import AddressForbidden
 
 THREADS = 32
 """Maximum number of concurrent DNS lookups of other relays' names.
@@ -21,10 +22,17 @@ At most one lookup runs per remote relay, and a failed lookup is retried only af
 """
 
 
+class AddressCheck(Protocol):
+    """The part of an address policy that a resolver asks."""
+
+    def check_address(self, name: str, address: IPv4Address | IPv6Address) -> None:
+        """Raise `AddressForbidden` unless `name` may be reached at `address`."""
+
+
 class CheckedResolver(AbstractResolver):
     """A DNS resolver for aiohttp that omits IP addresses that this relay must not connect to, such as internal ones."""
 
-    def __init__(self, places: AddressPolicy) -> None:
+    def __init__(self, places: AddressCheck) -> None:
         self._places = places
         self._threads = ThreadPoolExecutor(THREADS, "relay-names")
 

@@ -15,6 +15,8 @@ from aiohttp import hdrs, web
 from relay.connections.connection import Connection
 from relay.connections.ends import KEY_ENDED, NO_PARTNER, NOT_ADMITTED
 from relay.connections.frames import frame_bytes_max
+from relay.connections.relays.link import LINKS_PER_RELAY_MAX, claims_relay, relay_connection
+from relay.connections.relays.post import accept_post
 from relay.connections.rmb1 import Rmb1
 from relay.connections.rmb2 import Rmb2
 from relay.connections.session import ClientSession, ConnectionContext
@@ -26,8 +28,6 @@ from relay.entrance.http_refusal import OWN_HEADERS, PUBLIC_VERSION, refusal_hea
 from relay.entrance.request_middleware import accepted_connection
 from relay.federation.inbound.admission import Caller, PostAnswer, bad_request
 from relay.federation.inbound.gate import PostGate
-from relay.federation.inbound.link import LINKS_PER_RELAY_MAX, claims_relay, relay_connection
-from relay.federation.inbound.post import accept_post
 from relay.federation.link_signature import NONCE_HEADER
 from relay.http.cross_origin import WELL_KNOWN_PATH, allow_pages, answer_preflight
 from relay.http.draining import WIND_UP_S_MAX, stop_one_by_one
@@ -54,7 +54,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 if TYPE_CHECKING:
-    from relay.network.contacts import ContactBook
+    from relay.directory.contacts import ContactBook
     from rmb_peer.protocol.directory.partner_facts import PartnerRelay
 
 BODIES_BYTES_MAX = 128 * 1024 * 1024
@@ -387,7 +387,7 @@ class Server:
             via = Via(entrant.caller.name, block_of(entrant.address), entrant.caller.is_own)
             handle = partial(accept_post, exchange=self._exchange, via=via)
             if entrant.caller.partner is not None:
-                from relay.federation.inbound.partner import accept_partner_post
+                from relay.connections.relays.partner import accept_partner_post
 
                 handle = partial(accept_partner_post, exchange=self._exchange, relay=entrant.caller.partner)
             return _post_response(await self._gate.accept(entrant, bytes(body), handle))

@@ -22,7 +22,7 @@ from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.runtime.lru import Lru
 
 if TYPE_CHECKING:
-    from relay.partners.border import Border
+    from relay.directory.border import Border
 
 TWINS_MAX = 100_000
 """Maximum number of twins whose address block is remembered.

@@ -1,1 +1,1 @@
-"""A named network at a relay: its directory in Redis, the changes to it, and its exchange with the other relays."""
+"""A named network at a relay: who is a member, the changes to it, and the dealings with other relays and partners."""

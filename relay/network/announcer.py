@@ -5,8 +5,8 @@ from collections.abc import Coroutine
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from relay.network.live import LOOK_S
-from relay.network.store import DirectoryStore
+from relay.directory.live import LOOK_S
+from relay.directory.store import DirectoryStore
 from rmb_peer.protocol.directory.announcements import encode_digest, read_follow
 from rmb_peer.protocol.directory.facts import COMMON
 from rmb_peer.protocol.groups import LIVE_SETS_MAX

@@ -7,9 +7,9 @@ import secrets
 from collections.abc import Awaitable, Callable, Container, Sequence
 from typing import NamedTuple
 
+from relay.directory.store import DirectoryStore
+from relay.directory.writer import DirectoryWriter
 from relay.network.listing import has_members
-from relay.network.store import DirectoryStore
-from relay.network.writer import DirectoryWriter
 from relay.registry.store import RegistryStore
 from rmb_peer.protocol.directory.facts import (
     NEW_ID_MAX,

@@ -3,8 +3,8 @@
 import logging
 from collections.abc import Sequence
 
+from relay.directory.store import DirectoryStore, Merged
 from relay.network.peer_state import PeerStates
-from relay.network.store import DirectoryStore, Merged
 from rmb_peer.protocol.directory.entry import BEFORE_ALL, Entry
 from rmb_peer.protocol.directory.facts import PRIMARY_PLACE, Membership, Relay, Site, Suspension, fact_of
 from rmb_peer.protocol.directory.state import Directory

@@ -3,8 +3,8 @@
 import logging
 from collections.abc import Callable, Sequence
 
-from relay.network.live import LiveDirectory
-from relay.network.store import Merged
+from relay.directory.live import LiveDirectory
+from relay.directory.store import Merged
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.runtime.logs import event, get_logger

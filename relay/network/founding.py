@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any
 
 import orjson
 
-from relay.network.identity import NetworkIdentity, keep_network, read_network
-from relay.network.store import PAGE, DirectoryStore
-from relay.network.writer import DirectoryWriter
+from relay.directory.identity import NetworkIdentity, keep_network, read_network
+from relay.directory.store import PAGE, DirectoryStore
+from relay.directory.writer import DirectoryWriter
 from relay.signin.admission import Admission, Admitted
 from relay.signin.invitations import Invitations
 from relay.start_failed import StartFailed
@@ -38,7 +38,7 @@ from rmb_peer.runtime.service_manager import extend_start
 from rmb_peer.runtime.tasks import end_tasks
 
 if TYPE_CHECKING:
-    from relay.registry.replicated.network_registry import NetworkRegistry
+    from relay.network.replicated.registry import NetworkRegistry
 
 WAIT_S = 0.2
 """Seconds between two checks of whether another process has finished."""

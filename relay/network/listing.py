@@ -4,8 +4,8 @@ import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, NamedTuple
 
-from relay.network.contacts import Contact, read_contacts
-from relay.network.store import PAGE, DirectoryStore
+from relay.directory.contacts import Contact, read_contacts
+from relay.directory.store import PAGE, DirectoryStore
 from relay.registry.store import RegistryStore
 from relay.store.client import Store
 from rmb_peer.protocol.directory.facts import (

@@ -6,9 +6,9 @@ from collections.abc import Container, Sequence
 from contextlib import suppress
 from typing import Any
 
+from relay.directory.live import LiveDirectory
 from relay.network.changes import new_id
 from relay.network.listing import has_members
-from relay.network.live import LiveDirectory
 from relay.registry.access import NotAMember, raise_if_refused
 from relay.registry.errors import IdNotYours, NameConflict
 from relay.registry.store import Claimed, RegistryStore

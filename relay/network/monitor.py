@@ -5,13 +5,13 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
+from relay.directory.contacts import ContactBook
+from relay.directory.live import LiveDirectory
+from relay.directory.store import PAGE
 from relay.http.status_view import ROWS_MAX
-from relay.network.contacts import ContactBook
 from relay.network.listing import HEADS, ListedSite
-from relay.network.live import LiveDirectory
+from relay.network.partners import status as partners
 from relay.network.status import RELAY_HEADS, ListedRelay, NetworkStatus, read_status
-from relay.network.store import PAGE
-from relay.partners import status as partners
 from relay.signin.invitations import InvitationUsage
 from relay.store.client import Store
 from rmb_peer.monitoring.prometheus import Family

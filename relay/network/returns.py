@@ -5,9 +5,9 @@ import logging
 from collections.abc import Sequence
 from functools import partial
 
-from relay.network.live import LOOK_S, LiveDirectory
-from relay.network.store import PAGE
-from relay.network.writer import NotPrimary
+from relay.directory.live import LOOK_S, LiveDirectory
+from relay.directory.store import PAGE
+from relay.directory.writer import NotPrimary
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import Fact, Primary, Removal, Site, fact_of
 from rmb_peer.registry.errors import RegistryUnavailable

@@ -1,33 +1,36 @@
 """Wires a named network into a relay process. Only a relay that is in a network imports this module."""
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import TYPE_CHECKING
 
 from aiohttp import web
 
+from relay.directory.application import ALIASES_MAX, names_of
+from relay.directory.border import Border, BorderLookup
+from relay.directory.identity import read_network
+from relay.directory.live import LiveDirectory
 from relay.federation.identity import RelayIdentity
 from relay.mailboxes.expiry import Expiry
 from relay.monitoring.metrics import Metrics
 from relay.network.announcer import Announcer
-from relay.network.application import ALIASES_MAX, names_of
+from relay.network.directory_routes import ServedNetwork
 from relay.network.foreign_entries import report_foreign
 from relay.network.founding import found_network
-from relay.network.identity import read_network
-from relay.network.live import LiveDirectory
 from relay.network.members import Members
 from relay.network.monitor import NetworkMonitor
+from relay.network.partners.guest_routes import Guests
+from relay.network.partners.service import PartnerLinks
+from relay.network.peers.client import RelaySigner
+from relay.network.peers.joining import join_network
+from relay.network.peers.own_entry import without_domain
+from relay.network.peers.service import Peers
 from relay.network.returns import Returns
-from relay.partners.border import Border, BorderLookup
-from relay.partners.guest_routes import Guests
-from relay.partners.service import PartnerLinks
-from relay.registry.directory_routes import ServedNetwork
-from relay.registry.peers.client import RelaySigner
-from relay.registry.peers.joining import join_network
-from relay.registry.peers.own_entry import without_domain
-from relay.registry.peers.service import Peers
+from relay.network.writes import NetworkWrites
+from relay.registry.interfaces import Routes
+from relay.registry.rates import RegistryRates
 from relay.registry.store import RegistryStore
 from relay.settings.config import REGISTRY_PX, RelayConfig
 from relay.signin.admission import AdmissionRule
@@ -43,7 +46,7 @@ from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.lookup import RefreshingLookup
 
 if TYPE_CHECKING:
-    from relay.registry.replicated.network_registry import NetworkRegistry
+    from relay.network.replicated.registry import NetworkRegistry
 
 
 class NetworkRelay:
@@ -90,6 +93,19 @@ class NetworkRelay:
         self.served = ServedNetwork(self.live.store, self.live.network.key, metrics, guests)
         registry.exclusions.network = self.live.network.name
         self.live.on_stored.append(registry.stir)
+
+    def is_relay(self, key: bytes) -> bool:
+        """Return whether a relay of the network has this key."""
+        return key in self.live.directory.relays
+
+    def write_routes(self, store: RegistryStore, names: Collection[str], limits: RegistryRates) -> Routes:
+        """Return the handlers that replace the registry's own for claims, records and names."""
+        writes = NetworkWrites(self, store, names, limits)
+        return {
+            "/twins": {"POST": writes.claim},
+            "/twins/{id}": {"PUT": writes.store},
+            "/twins/{id}/name": {"PUT": writes.store_name},
+        }
 
     def add_routes(self, app: web.Application) -> None:
         """Serve the routes for the other relays and for partners."""
@@ -180,7 +196,7 @@ async def open_network(
 
     try:
         if config.registry.startswith(REGISTRY_PX):
-            from relay.registry.replicated.network_start import open_shared
+            from relay.network.replicated.start import open_shared
 
             shared = await open_shared(stack, tasks, config, redis, metrics, found)
         else:

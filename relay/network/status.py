@@ -4,10 +4,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+from relay.directory.store import DirectoryStore
 from relay.network.listing import ListedSite, SiteListing
+from relay.network.partners.status import PartnerStatus, read_partners
 from relay.network.peer_state import CONTACT_S_MAX, PeerReport, PeerState, PeerStates
-from relay.network.store import DirectoryStore
-from relay.partners.status import PartnerStatus, read_partners
 from relay.store.client import Store
 from rmb_peer.protocol.directory.state import Directory
 

@@ -26,13 +26,14 @@ by their signatures. A closed relay responds to non-members with 401; see `acces
 import time
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from aiohttp import web
 
 from relay.limits.address_rates import AddressRates
 from relay.limits.client_address import Network
 from relay.registry.access import NotAMember, RegistryAccess, raise_if_refused
+from relay.registry.interfaces import RegistryNetwork, Routes, ServedDirectory
 from relay.registry.parsing import parse_twin_id, read_claim, read_json, read_name, read_record
 from relay.registry.provisional import ProvisionalIds
 from relay.registry.rates import RegistryRates
@@ -62,10 +63,6 @@ from rmb_peer.protocol.twin_record import SignedTwin, prekey_of_json
 from rmb_peer.registry.base import RegistryRefused
 from rmb_peer.registry.urls import REGISTRY_PATH
 from rmb_peer.runtime.former_names import keep_former_names
-
-if TYPE_CHECKING:
-    from relay.network.setup import NetworkRelay
-    from relay.registry.directory_routes import ServedNetwork
 
 keep_former_names(__name__)
 
@@ -110,8 +107,8 @@ def add_registry_routes(
     provisional: ProvisionalIds | None = None,
     waiting_max: int | None = None,
     pass_on: PassOn | None = None,
-    network: "ServedNetwork | None" = None,
-    decides: "NetworkRelay | None" = None,
+    network: ServedDirectory | None = None,
+    decides: RegistryNetwork | None = None,
 ) -> None:
     """Serve `store` under `/registry/v1`.
 
@@ -130,22 +127,20 @@ def add_registry_routes(
         provisional: the pool for claims without a ticket; `None` rejects such claims.
         waiting_max: the maximum number of concurrent long polls; `None` for `WAITING_MAX`.
         pass_on: receives all writes, if `store` is a copy.
-        network: the named network whose directory to serve too; see `directory_routes`.
-        decides: the network whose directory decides on claims, records and names; see `network_writes`.
+        network: the named network whose directory to serve too.
+        decides: the network whose directory decides on claims, records and names.
     """
     claims = claim_limit or AddressRates(CLAIMS_PER_MINUTE)
     reserved, writes, reads = map(AddressRates, (PROVISIONAL_PER_MINUTE, WRITES_PER_MINUTE, READS_PER_MINUTE))
     limits = RegistryRates(claims, reserved, writes, reads, client_address or _remote, clock, uncounted)
+    directory_routes: Routes = {}
     if network is None:
-        reader, directory_routes = RegistryReads(store, limits, access, waiting_max), {}
+        reader = RegistryReads(store, limits, access, waiting_max)
     else:
-        from relay.registry.directory_routes import DirectoryRoutes
-
-        directory = DirectoryRoutes(network, store, limits, access, waiting_max)
-        reader, directory_routes = directory.reads, directory.routes()
+        reader, directory_routes = network.handlers(store, limits, access, waiting_max)
     api = _RegistryApi(store, audience_names, limits, admission or AdmissionRule(), access, provisional, reader)
     app.on_shutdown.append(reader.stop_waiting)
-    routes: dict[str, dict[str, Handler]] = {
+    routes: Routes = {
         "/twins": {"GET": reader.list_twins, "POST": api.claim},
         "/twins/{id}": {"GET": reader.twin, "PUT": api.store},
         "/twins/{id}/prekey": {"PUT": api.store_prekey},
@@ -156,12 +151,8 @@ def add_registry_routes(
         "/excluded": {"GET": reader.excluded},
     }
     if decides is not None:
-        from relay.registry.network_writes import NetworkWrites
-
-        decided = NetworkWrites(decides, store, audience_names, limits)
-        routes["/twins"]["POST"] = decided.claim
-        routes["/twins/{id}"]["PUT"] = decided.store
-        routes["/twins/{id}/name"]["PUT"] = decided.store_name
+        for path, handlers in decides.write_routes(store, audience_names, limits).items():
+            routes[path] |= handlers
     for path, handlers in (routes | directory_routes).items():
         if pass_on is not None and path in routes:
             handlers |= dict.fromkeys(handlers.keys() - {"GET"}, partial(api.pass_on, pass_on, path))

@@ -14,7 +14,7 @@ from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.base import RegistryUnavailable
 
 if TYPE_CHECKING:
-    from relay.network.store import StoredPage
+    from relay.directory.store import StoredPage
 
 ENTRIES_MAX = 1000
 """Maximum number of directory entries on a page. They do not count against the page's limit of twins."""

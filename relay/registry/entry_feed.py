@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 from itertools import takewhile
 
-from relay.network.store import EVERY_CHANNEL, SITE_CHANNEL, DirectoryStore, Stored, StoredPage, first_page
+from relay.directory.store import EVERY_CHANNEL, SITE_CHANNEL, DirectoryStore, Stored, StoredPage, first_page
 from relay.registry.changes import ENTRIES_MAX
 
 

@@ -7,7 +7,6 @@ import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
-from typing import TYPE_CHECKING
 
 from aiohttp import web
 
@@ -15,6 +14,7 @@ from relay.limits.client_address import Network
 from relay.monitoring.metrics import Metrics
 from relay.registry.access import RegistryAccess
 from relay.registry.api import add_registry_routes
+from relay.registry.interfaces import RegistryNetwork
 from relay.registry.mirror.copy import RegistryCopy
 from relay.registry.mirror.follower import Follower
 from relay.registry.mirror.serving import CopyAccess, MirroredRegistry, count_rejected, pass_on, show_state
@@ -38,9 +38,6 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.open_files import OPEN_FILES
 from rmb_peer.runtime.relay_trust import RelayTrust
 from rmb_peer.runtime.tasks import end_tasks
-
-if TYPE_CHECKING:
-    from relay.network.setup import NetworkRelay
 
 _LOG = get_logger("relay")
 
@@ -69,7 +66,7 @@ async def open_lookup(
     connect: Callable[[], Store],
     membership: AdmissionControl,
     on_hosted: Callable[[ProvisionalSignIn], None] = lambda sign_in: None,
-    network: "NetworkRelay | None" = None,
+    network: RegistryNetwork | None = None,
 ) -> RefreshingLookup:
     """Open the configured registry and return a twin lookup for it.
 
@@ -199,11 +196,11 @@ def _serve(
     domains: Collection[str],
     membership: AdmissionControl,
     pool: ProvisionalIds | None,
-    network: "NetworkRelay | None",
+    network: RegistryNetwork | None,
 ) -> None:
     limits, rule = config.limits, membership.rule
-    relays = {} if network is None else network.live.directory.relays
-    access = RegistryAccess(membership, store, domains, _readers(config), time.time, is_relay=relays.__contains__)
+    is_relay = network.is_relay if network else lambda key: False
+    access = RegistryAccess(membership, store, domains, _readers(config), time.time, is_relay=is_relay)
     add_registry_routes(
         app,
         store,

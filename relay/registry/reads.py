@@ -1,11 +1,12 @@
 """The handlers of the registry's REST API that only read: records, names, changes and exclusions; see `api`."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 import orjson
 from aiohttp import web
 
 from relay.registry.access import RegistryAccess
+from relay.registry.entry_feed import EntryFeed
 from relay.registry.errors import TwinDeleted
 from relay.registry.feed import ChangeFeed
 from relay.registry.parsing import parse_ids, parse_twin_id, query_number
@@ -24,9 +25,6 @@ from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.site_names import check_site_name
 from rmb_peer.protocol.twin_record import VERSION_MAX
 from rmb_peer.registry.errors import RegistryRefused
-
-if TYPE_CHECKING:
-    from relay.registry.directory_routes import DirectoryRoutes
 
 PAGE_MAX = 1000
 PAGE_DEFAULT = 100
@@ -50,6 +48,32 @@ Gateways send `background=1` with their long polls, and so cannot use this reser
 _EXCLUSIONS_PER_RECORD = 20  # an exclusion is small, and a client must get them all
 
 
+class KnownCallers(Protocol):
+    """The sites and relays of a named network, as signers of requests."""
+
+    async def identify(self, request: web.Request, *, is_paid: bool = False) -> Caller | None:
+        """Return the site or relay that has signed a request."""
+
+    async def check_still_in(self, caller: Caller) -> None:
+        """Reject a caller that has been excluded."""
+
+
+class DirectoryReads(Protocol):
+    """What the directory of a named network adds to the reads."""
+
+    entries: EntryFeed
+
+    @property
+    def callers(self) -> KnownCallers | None:
+        """`None` if requests are not authenticated."""
+
+    def channels(self, request: web.Request, name: str) -> frozenset[str]:
+        """Return the channels in a query parameter."""
+
+    def about_site(self, request: web.Request) -> str:
+        """Return the channel that the query parameter `site` selects."""
+
+
 class RegistryReads:
     """Responds to the GET requests for one registry."""
 
@@ -60,7 +84,7 @@ class RegistryReads:
         access: RegistryAccess | None,
         waiting_max: int | None,
         *,
-        directory: "DirectoryRoutes | None" = None,
+        directory: DirectoryReads | None = None,
     ) -> None:
         self._store = store
         self._limits = limits

@@ -4,34 +4,20 @@ The decision precedes routing, so it is made in the order of arrival. A rejectio
 envelopes are on their way by then, and could overtake.
 """
 
-import asyncio
 import time
-from collections.abc import Awaitable, Callable, Coroutine
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Coroutine
 
 from relay.delivery.handover import DirectSender
 from relay.federation.outbound.outbox import ENTRY_BYTES
-from relay.mailboxes.retention import Retention
+from relay.routing.exchange import Exchange
 from relay.routing.queue_load import QueueLoad
+from relay.routing.queue_loads import QUEUES_MAX, QueueLoads
 from relay.routing_rules import Refusal, is_foreign
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.errors import RmbError
 from rmb_peer.protocol.link.outcomes import IS_SAFE, LinkOutcome
 from rmb_peer.protocol.twin import Twin
 
-if TYPE_CHECKING:
-    from relay.routing.exchange import Exchange
-
 DEFERRED = Refusal("deferred", "the receiver is slower than its senders", retry_after_ms=200, deferred=True)
-
-MEASURE_EVERY_S = 0.05
-"""Minimum seconds between two measurements of one queue."""
-
-MEASURE_S_MAX = 2.0
-"""Timeout of a measurement. The estimate then stays as it is, so senders wait for `STALLED_S` at most."""
-
-FORGET_S = 60.0
-"""Seconds after which the estimate of an unused queue is dropped."""
 
 OUTBOX_PARTS = 4
 """A burst to one twin waits as if the outbox were this many times smaller, so that others at its relay find room.
@@ -39,64 +25,13 @@ OUTBOX_PARTS = 4
 What waits for other twins shrinks that share in proportion, so several slow receivers leave room too.
 """
 
-QUEUES_MAX = 16_384
-"""Maximum number of estimated queues, and of one sender's paused destinations. Further ones get no deferrals."""
-
-
-class QueueLoads:
-    """The estimates of the queues that this process's senders use.
-
-    Attributes:
-        measuring: the queues that are being measured, or just were.
-    """
-
-    def __init__(self, retention: Retention, mailbox_size: Callable[[Address], Awaitable[tuple[int, int]]]) -> None:
-        self.measuring: set[QueueLoad] = set()
-        self._retention = retention
-        self._mailbox_size = mailbox_size
-        self._loads: dict[int, QueueLoad] = {}  # by hash, because senders choose the length of a session id
-        self._forget_at_s = 0.0
-
-    def of(self, exchange: "Exchange", target: Address | Twin, parts: int, now_s: float) -> QueueLoad | None:
-        """Return the estimate for a mailbox, a remote twin's outbox, or its share of that; `None` if nothing waits."""
-        if now_s >= self._forget_at_s:
-            self._forget_at_s = now_s + FORGET_S
-            self._loads = {key: load for key, load in self._loads.items() if now_s - load.used_s < FORGET_S}
-        key = hash((target.relays, parts > 1 and target.id) if isinstance(target, Twin) else target)
-        load = self._loads.get(key)
-        if load is None and len(self._loads) < QUEUES_MAX:
-            if isinstance(target, Twin):
-                assert exchange.federation is not None
-                load = self._loads[key] = QueueLoad(*exchange.federation.outbox_limits, parts)
-            elif self._retention.when_full != "drop-oldest":
-                load = self._loads[key] = QueueLoad(self._retention.count, self._retention.bytes)
-        return load
-
-    async def measure(self, exchange: "Exchange", target: Address | Twin, load: QueueLoad) -> None:
-        """Correct an estimate from Redis."""
-        stored = load.stored
-        try:
-            async with asyncio.timeout(MEASURE_S_MAX):
-                if isinstance(target, Twin):
-                    assert exchange.federation is not None
-                    load.measured(*await exchange.federation.outbox_state(target, load.parts), stored)
-                else:
-                    is_connected = await exchange.delivery.connected_anywhere(target)
-                    load.measured(*await self._mailbox_size(target), is_connected, stored)
-        except TimeoutError:
-            pass  # a slow Redis says nothing about the queue; the next envelope starts a new measurement
-        except RmbError:  # the envelopes go on, and their senders learn of the fault
-            load.measured(0, 0, False, stored)
-        finally:
-            asyncio.get_running_loop().call_later(MEASURE_EVERY_S, self.measuring.discard, load)
-
 
 class Deferrals:
     """Admits or defers the envelopes of one client that can wait. As its `DirectSender`, it sees their outcomes."""
 
     def __init__(
         self,
-        exchange: "Exchange",
+        exchange: Exchange,
         loads: QueueLoads,
         sender: DirectSender,
         spawn: Callable[[Coroutine[None, None, None]], object],
@@ -123,7 +58,7 @@ class Deferrals:
         if len(self._paused) >= QUEUES_MAX:
             return False
         for parts in (OUTBOX_PARTS, 1) if isinstance(target, Twin) else (1,):
-            if (load := loads.of(exchange, target, parts, now_s)) is None:
+            if (load := loads.of(exchange.federation, target, parts, now_s)) is None:
                 continue
             is_admitted = load.admit(
                 (id(self), destination), size_bytes, exchange.presence.others + 1, now_s, leftovers
@@ -132,7 +67,7 @@ class Deferrals:
                 exchange.federation.note_stalled(destination.twin)
             if load not in loads.measuring and (load.is_notable or not is_admitted):
                 loads.measuring.add(load)
-                self._spawn(loads.measure(exchange, target, load))
+                self._spawn(loads.measure(exchange.federation, exchange.delivery, target, load))
             if not is_admitted:
                 self._end(number, is_stored=False)
                 self._paused.add(hash(str(destination)))

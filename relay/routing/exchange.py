@@ -17,14 +17,14 @@ from relay.limits.senders import Senders
 from relay.limits.twin_rates import TwinRates
 from relay.limits.windows import RateLimiter
 from relay.monitoring.metrics import Metrics
-from relay.routing.deferral import QueueLoads
 from relay.routing.fair_scheduler import FairScheduler
+from relay.routing.queue_loads import QueueLoads
 from relay.signin.admission import AdmissionRule
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.registry.lookup import TwinLookup
 
 if TYPE_CHECKING:
-    from relay.partners.border import Border
+    from relay.directory.border import Border
 
 
 @dataclass(frozen=True, slots=True)

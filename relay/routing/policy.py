@@ -1,7 +1,7 @@
 """Sender policies: which envelopes a sender may send, and where they go if the destination is not connected here.
 
 `Routing` consults a policy for these two decisions; everything else is the same for all senders. `ClientPolicy` is for
-authenticated clients; `relay.federation.inbound.link_policy` has the one for other relays. A policy performs no I/O.
+authenticated clients; `relay.connections.relays.link_policy` has the one for other relays. A policy performs no I/O.
 """
 
 from collections.abc import Awaitable, Callable

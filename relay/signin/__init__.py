@@ -15,7 +15,7 @@ Each access check of the relay is implemented in one place:
 | rate limits per twin | `limits/twin_rates.py`, `limits/windows.py` |
 | source address of a client's envelope | `routing/routing.py` |
 | authentication and rate limit of another relay | `federation/inbound/gate.py` |
-| acceptance of an envelope from another relay | `federation/inbound/post.py`, for posts and links |
+| acceptance of an envelope from another relay | `connections/relays/post.py`, for posts and links |
 
 `http/server.py` runs the checks in this order, and makes no decisions itself.
 """

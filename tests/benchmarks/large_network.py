@@ -21,9 +21,9 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from statistics import median
 
-from relay.network.identity import read_network
-from relay.network.store import PAGE, DirectoryStore
-from relay.network.writer import DirectoryWriter
+from relay.directory.identity import read_network
+from relay.directory.store import PAGE, DirectoryStore
+from relay.directory.writer import DirectoryWriter
 from rmb_peer.protocol.directory.facts import NEW_ID_MIN, PRIMARY_PLACE, Membership, Site, fact_of
 from tests.benchmarks.machine import cpu_s, resident_bytes
 from tests.benchmarks.network_setup import Node, Passed, join_gateway, reached, start_relay

@@ -23,11 +23,11 @@ from relay.entrance.certificates import Certificates, pin_of_file
 from relay.federation.identity import RelayIdentity
 from relay.federation.link_signature import NONCE_BYTES, sign_link
 from relay.federation.signature import as_partner
-from relay.partners.changes import PartnerChanges
-from relay.partners.client import PartnerClient
-from relay.partners.extract import PARTNERS_PATH, WAIT_S
-from relay.partners.handshake import propose
-from relay.partners.invitations import partnership_of
+from relay.network.partners.changes import PartnerChanges
+from relay.network.partners.client import PartnerClient
+from relay.network.partners.extract import PARTNERS_PATH, WAIT_S
+from relay.network.partners.handshake import propose
+from relay.network.partners.invitations import partnership_of
 from rmb_peer.protocol.directory.entry import Version
 from rmb_peer.protocol.directory.facts import NEW_ID_MIN, Membership, Relay, Site, sign_fact
 from rmb_peer.protocol.directory.partner_facts import Export, Partner

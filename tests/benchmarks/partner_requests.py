@@ -25,10 +25,10 @@ from typing import NamedTuple
 from redis.asyncio import Redis
 from websockets.asyncio.client import connect
 
+from relay.directory.identity import read_network
 from relay.federation.identity import identity_in_store
 from relay.federation.link_signature import NONCE_BYTES, sign_link
 from relay.federation.signature import as_partner
-from relay.network.identity import read_network
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.protocol.link.link import Link
 from rmb_peer.protocol.link.outcomes import IS_SAFE, SUBPROTOCOL, Window

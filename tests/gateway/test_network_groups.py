@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from relay.registry.directory_routes import CHANNELS_MAX
+from relay.network.directory_routes import CHANNELS_MAX
 from rmb_peer.bridges.admission import Admission
 from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.commands.bridge_file import BridgeFile

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
+from relay.directory.store import DirectoryStore
 from relay.network.announcer import Announcer
-from relay.network.store import DirectoryStore
 from rmb_peer.endpoint import directory_watch
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.network.feed import NetworkFeed

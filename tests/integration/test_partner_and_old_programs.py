@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 from relay.app import RelayApp
-from relay.partners.border import OLD_PROGRAM
+from relay.directory.border import OLD_PROGRAM
 from relay.settings.flags import parse_arguments
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.protocol.address import Address

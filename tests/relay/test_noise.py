@@ -8,10 +8,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from multidict import CIMultiDict, CIMultiDictProxy
 
+from relay.connections.relays.post import accept_post
 from relay.connections.websocket import BadHandshake, check_handshake, wants_websocket
 from relay.delivery.delivery import Delivery
 from relay.delivery.sessions import Sessions
-from relay.federation.inbound.post import accept_post
 from relay.limits.windows import RateLimit, RateLimiter
 from relay.monitoring.metrics import Metrics
 from relay.routing.exchange import Exchange

@@ -8,10 +8,10 @@ from jsonschema import Draft202012Validator
 from referencing import Registry
 from referencing.jsonschema import DRAFT202012
 
-from relay.partners import routes
-from relay.partners.client import PartnerClient
-from relay.partners.extract import CURSOR_CHARS_MAX, PARTNERS_PATH, WAIT_S
-from relay.partners.link_state import LISTED_MAX
+from relay.network.partners import routes
+from relay.network.partners.client import PartnerClient
+from relay.network.partners.extract import CURSOR_CHARS_MAX, PARTNERS_PATH, WAIT_S
+from relay.network.partners.link_state import LISTED_MAX
 from tests.support.partners import partner_networks, share
 
 FOLDER = Path(__file__).parents[2] / "schemas"

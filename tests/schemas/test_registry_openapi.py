@@ -17,11 +17,11 @@ from redis.asyncio import Redis
 from referencing import Registry, Resource
 from referencing.jsonschema import DRAFT202012
 
-from relay.network.store import DirectoryStore
+from relay.directory.store import DirectoryStore
+from relay.network.directory_routes import POSTED_BYTES_MAX, ServedNetwork
 from relay.registry import api as registry_api
 from relay.registry import parsing, rates
 from relay.registry.api import add_registry_routes
-from relay.registry.directory_routes import POSTED_BYTES_MAX, ServedNetwork
 from relay.registry.parsing import BODY_BYTES_MAX, IDS_MAX
 from relay.registry.reads import PAGE_DEFAULT, PAGE_MAX
 from relay.registry.store import RegistryStore

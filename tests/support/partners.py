@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from relay.partners.link_state import LinkState, LinkStates
+from relay.network.partners.link_state import LinkState, LinkStates
 from tests.support.named_network import Member, NamedRelay, named_relay
 from tests.support.waiting import PATIENCE_S, until
 

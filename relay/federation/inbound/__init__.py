@@ -1,4 +1,4 @@
-"""Inbound federation: envelopes received from other relays, by HTTP POST or over links."""
+"""Inbound federation: which posts and links of other relays are admitted."""
 
 from rmb_peer.runtime.former_names import keep_former_names
 

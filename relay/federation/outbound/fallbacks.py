@@ -21,7 +21,7 @@ from rmb_peer.registry.cached import NotCached
 from rmb_peer.registry.lookup import RefreshingLookup
 
 if TYPE_CHECKING:
-    from relay.partners.border import Border
+    from relay.directory.border import Border
 
 DeliverHere = Callable[[Address, bytes, int], Awaitable[object]]
 """A function that stores an envelope in a local mailbox, given its destination, bytes and remaining TTL in seconds."""

@@ -21,7 +21,7 @@ from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.tasks import TaskSet, end_tasks
 
 if TYPE_CHECKING:
-    from relay.partners.border import Border
+    from relay.directory.border import Border
 
 UNANSWERED_S_MAX = 15 * 60
 """Maximum time an envelope is queued for a relay that has never accepted one, since the name may be fake."""

@@ -8,7 +8,7 @@ from relay.federation.outbound.outbox import OutboxFull
 from relay.federation.settings import FederationSettings
 
 if TYPE_CHECKING:
-    from relay.partners.border import Border
+    from relay.directory.border import Border
 
 ALL_PERCENT = 40
 """The part of all outboxes that all partners together may fill. It is less than that of unproven relays."""

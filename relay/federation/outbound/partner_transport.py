@@ -1,21 +1,40 @@
 """The transport to a partner's relay: the usual link or posts, at the address and with the pin of the directory."""
 
 import asyncio
+import ssl
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from ipaddress import IPv4Address, IPv6Address
 
+from relay.directory.border import Border
+from relay.directory.partner_addresses import PartnerAddress
+from relay.directory.sent_requests import KEPT_MAX
 from relay.federation.address_policy import AddressForbidden, AddressPolicy
 from relay.federation.outbound.transport import PostResult, QueuedEnvelope, Rejected, RelayTransport, TryAgain
-from relay.network.sent_requests import KEPT_MAX
-from relay.partners.addresses import PartnerAddress
-from relay.partners.border import Border
 from rmb_peer.protocol.directory.partner_facts import PartnerRelay
 from rmb_peer.protocol.large_envelope import for_routing
 
 OpenTransport = Callable[[PartnerRelay, AddressPolicy], AbstractAsyncContextManager[RelayTransport]]
 
 _UNKNOWN_HERE = "answered 401"
+
+
+class _PartnerPolicy(AddressPolicy):
+    """The policy of the transport to one relay of a partner."""
+
+    def __init__(self, partner: PartnerAddress) -> None:
+        super().__init__(frozenset())
+        self._partner = partner
+
+    def url(self, name: str) -> str:
+        return self._partner.url(name)
+
+    def tls(self, name: str) -> ssl.SSLContext | bool:
+        return self._partner.tls(name)
+
+    def check_address(self, name: str, address: IPv4Address | IPv6Address) -> None:
+        self._partner.check_address(name, address)
 
 
 class PartnerTransport(RelayTransport):
@@ -82,7 +101,8 @@ class PartnerTransport(RelayTransport):
             or self._current[0].is_private != address.is_private
         ):
             await self.close()
-            self._current = address, await self._stack.enter_async_context(self._open_transport(relay, address))
+            opening = self._open_transport(relay, _PartnerPolicy(address))
+            self._current = address, await self._stack.enter_async_context(opening)
         return self._current
 
     async def close(self) -> None:

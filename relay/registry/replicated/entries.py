@@ -22,7 +22,7 @@ twin record, and which signatures are valid.
 """
 
 NETWORK_FORMAT = "registry/2"
-"""The version for a registry that belongs to a named network; see `network_replica`. A log in `FORMAT` is valid in it.
+"""The version for a registry of a named network; see `relay.network.replicated`. A log in `FORMAT` is valid in it.
 
 It must also change with the effect of a directory entry, such as one of a new type.
 """

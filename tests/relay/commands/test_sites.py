@@ -8,9 +8,9 @@ import pytest
 
 from relay.cli import main
 from relay.commands.network import network_in
-from relay.network import store as directory_store
-from relay.network.contacts import ContactBook
-from relay.network.identity import NetworkIdentity, keep_network
+from relay.directory import store as directory_store
+from relay.directory.contacts import ContactBook
+from relay.directory.identity import NetworkIdentity, keep_network
 from relay.registry.store import RegistryStore
 from relay.signin.invitations import InvitationRecord, Invitations, RelayDescription
 from rmb_peer.protocol.directory.facts import NEW_ID_MIN, Membership, Relay, Site

@@ -8,9 +8,9 @@ from functools import partial
 import pytest
 
 from relay.app import RelayApp
+from relay.directory.store import DirectoryStore
+from relay.directory.writer import DirectoryWriter
 from relay.network import founding
-from relay.network.store import DirectoryStore
-from relay.network.writer import DirectoryWriter
 from relay.registry.store import RegistryStore
 from relay.settings import flags
 from relay.start_failed import StartFailed
@@ -18,7 +18,7 @@ from relay.store import keys
 from rmb_peer.protocol.directory.facts import Suspension
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.registry.errors import RegistryUnavailable
-from tests.relay.network.test_projection import sign_name
+from tests.relay.directory.test_projection import sign_name
 from tests.support.cluster import cluster
 from tests.support.hosted_registry import signer
 from tests.support.named_network import Member, named_relay, relay_on

@@ -7,10 +7,10 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from relay.network.application import Application, NameTaken, listed_as
+from relay.directory.application import Application, NameTaken, listed_as
 from relay.network.peer_state import PeerStates
-from relay.registry.peers import follower
-from relay.registry.peers.client import PeerClient, RelaySigner
+from relay.network.peers import follower
+from relay.network.peers.client import PeerClient, RelaySigner
 from relay.store import keys
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.directory.facts import Membership, Relay, Removal, Suspension

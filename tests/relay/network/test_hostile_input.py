@@ -10,14 +10,14 @@ import pytest
 from websockets.uri import parse_uri
 from yarl import URL
 
+from relay.directory.application import Application, NameTaken, listed_as
+from relay.directory.partner_addresses import PartnerAddress, check_partner_relay, looks_private
 from relay.federation.address_policy import AddressForbidden
 from relay.federation.identity import RelayIdentity
-from relay.network.application import Application, NameTaken, listed_as
+from relay.network.partners.extract import read_extract
+from relay.network.partners.imports import import_page
 from relay.network.peer_state import PeerStates
-from relay.partners.addresses import PartnerAddress, check_partner_relay, looks_private
-from relay.partners.extract import read_extract
-from relay.partners.imports import import_page
-from relay.registry.peers.client import PeerClient
+from relay.network.peers.client import PeerClient
 from rmb_peer.protocol.directory.facts import Membership, Primary, Relay, Removal, Retirement, Site, Suspension
 from rmb_peer.protocol.directory.partner_facts import Export, Guest, Partner, PartnerRelay, Share
 from rmb_peer.protocol.directory.state import Directory

@@ -6,7 +6,7 @@ import time
 import aiohttp
 import pytest
 
-from relay.network.store import DirectoryStore
+from relay.directory.store import DirectoryStore
 from rmb_peer.protocol.directory.entry import EPOCH_MAX, SEQUENCE_MAX, Version
 from rmb_peer.protocol.directory.facts import Membership, Relay, sign_fact
 from tests.relay.network.test_relays import host  # noqa: F401

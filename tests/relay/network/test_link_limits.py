@@ -10,14 +10,14 @@ import aiohttp
 import pytest
 from aiohttp import web
 
+from relay.directory.application import Application
 from relay.federation.address_policy import AddressPolicy
 from relay.federation.resolver import CheckedResolver
 from relay.http_setup import start_runner
-from relay.network.application import Application
+from relay.network.partners.follower import PartnerFollower
+from relay.network.partners.link_state import LinkStates
 from relay.network.peer_state import PeerStates
-from relay.partners.follower import PartnerFollower
-from relay.partners.link_state import LinkStates
-from relay.registry.peers.follower import PeerFollower
+from relay.network.peers.follower import PeerFollower
 from rmb_peer.protocol.directory.facts import Relay, fact_of
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.registry.errors import RegistryUnavailable

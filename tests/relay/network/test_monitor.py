@@ -7,8 +7,9 @@ import aiohttp
 import pytest
 
 from relay.cli import main
-from relay.network import contacts, monitor
-from relay.network.contacts import RENEW_S, Contact, ContactBook, read_contacts, version_in
+from relay.directory import contacts
+from relay.directory.contacts import RENEW_S, Contact, ContactBook, read_contacts, version_in
+from relay.network import monitor
 from relay.network.peer_state import PeerReport, PeerState, PeerStates
 from relay.network.status import ListedRelay, NetworkStatus
 from relay.processes.metrics_sum import MetricsSum

@@ -12,15 +12,15 @@ from websockets.asyncio.client import connect
 from websockets.exceptions import InvalidStatus
 
 from relay.app import RelayApp
+from relay.directory.application import ALIASES_MAX, Application, NameTaken, listed_as
+from relay.directory.relays import NetworkRelays
 from relay.federation.address_policy import AddressForbidden, AddressPolicy
 from relay.federation.identity import RelayIdentity
 from relay.federation.outbound import transport_selection
-from relay.network.application import ALIASES_MAX, Application, NameTaken, listed_as
 from relay.network.peer_state import PeerStates
-from relay.network.relays import NetworkRelays
+from relay.network.peers import client
+from relay.network.peers.client import RelaySigner
 from relay.registry.mirror.pages import PAGE
-from relay.registry.peers import client
-from relay.registry.peers.client import RelaySigner
 from relay.settings.flags import parse_arguments
 from relay.start_failed import StartFailed
 from relay.store import keys

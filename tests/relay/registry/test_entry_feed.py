@@ -8,8 +8,8 @@ import orjson
 import pytest
 from redis.asyncio import Redis
 
-from relay.network import store as store_module
-from relay.network.store import DirectoryStore
+from relay.directory import store as store_module
+from relay.directory.store import DirectoryStore
 from relay.registry import entry_feed, feed
 from relay.registry.entry_feed import EntryFeed
 from relay.registry.feed import ChangeFeed

@@ -11,8 +11,8 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 
 from relay.app import RelayApp
 from relay.cli import main
-from relay.federation.inbound.link_policy import RelayPolicy
-from relay.federation.inbound.post import accept_post
+from relay.connections.relays.link_policy import RelayPolicy
+from relay.connections.relays.post import accept_post
 from relay.limits.settings import LimitSettings
 from relay.registry import changes, feed
 from relay.registry.store import RegistryStore

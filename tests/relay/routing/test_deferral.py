@@ -15,7 +15,7 @@ from relay.mailboxes.appender import Appender
 from relay.mailboxes.base import LIMITS
 from relay.mailboxes.redis_mailboxes import RedisMailboxes
 from relay.mailboxes.retention import Retention
-from relay.routing import deferral, queue_load
+from relay.routing import queue_load, queue_loads
 from relay.routing.queue_load import STALLED_S, QueueLoad
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.link.outcomes import LinkOutcome, Window
@@ -149,7 +149,7 @@ async def test_a_burst_waits_for_the_copies_of_delivered_envelopes(
 async def test_a_burst_keeps_waiting_when_a_measurement_times_out(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(deferral, "MEASURE_S_MAX", 0.01)
+    monkeypatch.setattr(queue_loads, "MEASURE_S_MAX", 0.01)
     sizes = Gate(monkeypatch, RedisMailboxes, "size")
     async with (
         relay(tmp_path, Directory(1, OFFICE), retention=SMALL, direct_s_max=0.01) as bed,

@@ -1,0 +1,127 @@
+"""When each site of a named network was last in contact with this relay, and which release it runs.
+
+Each process notes sign-ins in memory and writes them to Redis in batches. Messages cost nothing.
+"""
+
+import asyncio
+import re
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from relay.directory.store import PAGE
+from relay.store import keys
+from relay.store.answers import answer_of
+from relay.store.client import Store
+from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.runtime.durations import span_text
+
+WRITE_S = 1.0
+"""Seconds between two writes of the sign-ins and sign-outs."""
+
+RENEW_S = 60.0
+"""Seconds between two writes of all connected sites."""
+
+EARLIER = " (no directory)"
+"""Suffix of the version of a gateway that knows neither networks nor the exclusions of a registry."""
+
+_AGENT = re.compile(r"rmb-peer/([0-9][0-9A-Za-z.+-]{0,31})( \(directory(?:, partners)?\))?(?: |\Z)")
+
+
+class Contact(NamedTuple):
+    """A site's last contact with this relay.
+
+    Attributes:
+        at_s: its time, in Unix seconds.
+        version: the release that the site stated at its latest sign-in, if any. It is safe to print.
+        is_connected: whether the site has a session now.
+    """
+
+    at_s: int
+    version: str | None
+    is_connected: bool = False
+
+    def text(self, now_s: float) -> str:
+        """Return `connected`, or how long ago the contact was."""
+        return "connected" if self.is_connected else f"{span_text(max(1.0, now_s - self.at_s))} ago"
+
+
+def version_in(user_agent: str) -> str:
+    """Return the release of rmb-peer in an untrusted `User-Agent` header; empty if it names none."""
+    found = _AGENT.match(user_agent)
+    return "" if found is None else found[1] + ("" if found[2] else EARLIER)
+
+
+class ContactBook:
+    """Records the contacts of the sites that connect to this process."""
+
+    def __init__(self, store: Store, now_s: Callable[[], float]) -> None:
+        """Write to `store`, which the caller owns; `now_s` returns Unix seconds."""
+        self._redis: Any = store
+        self._now_s = now_s
+        self._connected: dict[int, str] = {}
+        self._unwritten: dict[int, str] = {}
+        self._renewed_s = now_s()
+
+    def signed_in(self, twin: int, user_agent: str) -> None:
+        """Note a new session of a site."""
+        self._connected[twin] = version = version_in(user_agent)
+        self._note(twin, version)
+
+    def signed_out(self, twin: int) -> None:
+        """Note that a site's last session with this process has ended."""
+        if (version := self._connected.pop(twin, None)) is not None:
+            self._note(twin, version)
+
+    def _note(self, twin: int, version: str) -> None:
+        self._unwritten[twin] = f"{int(self._now_s())} {version}"
+
+    async def run(self) -> None:
+        """Write periodically, until cancelled."""
+        while True:
+            await asyncio.sleep(WRITE_S)
+            await self.write()
+
+    async def write(self) -> None:
+        """Write what is new. While Redis is unavailable, keep it for the next call."""
+        if abs(self._now_s() - self._renewed_s) >= RENEW_S:
+            self._renewed_s = self._now_s()
+            for twin, version in self._connected.items():
+                self._note(twin, version)
+        twins = list(self._unwritten)
+        with suppress(RegistryUnavailable):  # the outage is logged elsewhere
+            for start in range(0, len(twins), PAGE):
+                batch = {twin: self._unwritten[twin] for twin in twins[start : start + PAGE]}
+                await answer_of(self._redis.hset(keys.CONTACTS, mapping=batch))
+                for twin, value in batch.items():
+                    if self._unwritten[twin] == value:
+                        del self._unwritten[twin]
+
+
+async def read_contacts(store: Store, twins: Sequence[int], now_s: float) -> dict[int, Contact]:
+    """Return the last contact of those of the sites that have had one."""
+    redis: Any = store
+    stored = await answer_of(redis.hmget(keys.CONTACTS, twins)) if twins else []
+    contacts = {twin: _parse(value) for twin, value in zip(twins, stored, strict=True) if value}
+    # A process that crashes leaves its sessions in Redis, so only a site with a recent contact can be connected.
+    if recent := [twin for twin, contact in contacts.items() if now_s - contact.at_s < 2 * RENEW_S]:
+        pipe = redis.pipeline(transaction=False)
+        for twin in recent:
+            pipe.exists(keys.presence_key(twin))
+        for twin, is_present in zip(recent, await answer_of(pipe.execute()), strict=True):
+            contacts[twin] = contacts[twin]._replace(is_connected=bool(is_present))
+    return contacts
+
+
+async def earlier_gateways(store: Store) -> AsyncIterator[list[int]]:
+    """Yield, in pages, the sites whose version has the suffix `EARLIER`."""
+    redis: Any = store
+    cursor = None
+    while cursor != 0:
+        cursor, page = await answer_of(redis.hscan(keys.CONTACTS, cursor or 0, count=PAGE))
+        yield [int(twin) for twin, value in page.items() if value.endswith(EARLIER.encode())]
+
+
+def _parse(value: bytes) -> Contact:
+    at_s, _, version = value.decode().partition(" ")
+    return Contact(int(at_s), version or None)

@@ -1,0 +1,126 @@
+"""The part of the directory that each relay process keeps in memory: the primary, the relays, and who is excluded."""
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+from relay.directory.identity import NetworkIdentity, keep_network, read_network
+from relay.directory.store import PAGE, DirectoryStore
+from relay.directory.writer import DirectoryWriter
+from relay.store.client import Store
+from rmb_peer.protocol.directory.entry import Entry
+from rmb_peer.protocol.directory.facts import COMMON
+from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import is_set_within
+
+LOOK_S = 0.5
+"""Seconds between two checks for entries that other processes have stored. Each costs one Redis command."""
+
+_LOG = get_logger("relay.network")
+
+
+class LiveDirectory:
+    """Follows the channel `all` in Redis. It never goes back: if Redis loses entries, they are stored again.
+
+    Attributes:
+        directory: the entries, changed in place.
+        listeners: called with the entries that were added to `directory`.
+        on_stored: called when this process has added entries of any channel to Redis.
+        store: the whole directory.
+        writer: changes the directory, if this relay is the primary.
+    """
+
+    def __init__(
+        self,
+        redis: Store,
+        network: NetworkIdentity,
+        relay_key: bytes,
+        *,
+        shared: Callable[[Callable[[], None]], DirectoryStore] | None = None,
+    ) -> None:
+        """Follow the directory in `redis` as the relay with the public key `relay_key`. Call `sync` first.
+
+        `shared` opens the directory of a px member, given the function to call after each of its changes.
+        """
+        self.network = network
+        self.relay_key = relay_key
+        self.directory = Directory()
+        self.listeners: list[Callable[[Sequence[Entry]], None]] = []
+        self.on_stored: list[Callable[[], None]] = []
+        self.store = DirectoryStore(redis, self._stored) if shared is None else shared(self._stored)
+        self.writer = DirectoryWriter(self.store, network, relay_key)
+        self._redis = redis
+        self._after = 0
+        self._is_foreign = False
+        self._changed = asyncio.Event()
+        self._syncing = asyncio.Lock()
+
+    @property
+    def is_primary(self) -> bool:
+        """Whether this relay writes the directory."""
+        return self.directory.is_primary(self.relay_key)
+
+    def is_retired(self) -> bool:
+        """Return whether this relay has been removed from the network."""
+        return self.relay_key in self.directory.retired
+
+    async def run(self) -> None:
+        """Stay up to date until cancelled. While Redis is unavailable, keep the known state."""
+        while True:
+            await is_set_within(self._changed, LOOK_S)
+            self._changed.clear()
+            with suppress(RegistryUnavailable):  # the registry logs the outage
+                await self.sync()
+
+    async def sync(self) -> None:
+        """Read the new entries.
+
+        Raises:
+            RegistryUnavailable: Redis is unavailable.
+        """
+        async with self._syncing:
+            while (digest := await self._digest()) != self.directory.digest(COMMON):
+                await self._check_network()
+                await self._read()
+                if self.directory.digest(COMMON) != digest == await self._digest():
+                    await self._repair()
+                    return
+
+    async def _check_network(self) -> None:
+        """Store the network again if Redis has lost it, and never mix its entries with those of another."""
+        stored = await read_network(self._redis) or await keep_network(self._redis, self.network)
+        was_foreign, self._is_foreign = self._is_foreign, stored.key != self.network.key
+        if self._is_foreign:
+            text = "Redis now holds another network than the one that this relay started with: restart the relay"
+            if not was_foreign:
+                event(_LOG, logging.ERROR, text, network=stored.name)
+            raise RegistryUnavailable(text)
+
+    async def _digest(self) -> int:
+        return (await self.store.digests([COMMON]))[COMMON]
+
+    async def _read(self) -> None:
+        more = True
+        while more:
+            numbered, self._after, more = await self.store.page(COMMON, self._after)
+            if added := [entry for _, entry in numbered if self.directory.merge(entry)]:
+                for listener in self.listeners:
+                    listener(added)
+
+    async def _repair(self) -> None:
+        """Exchange all entries with a Redis that went back, whose change numbers therefore repeat."""
+        self._after, lost = 0, 0
+        known = list(self.directory.entries(COMMON))
+        for start in range(0, len(known), PAGE):
+            lost += len(await self.store.merge(known[start : start + PAGE]) or ())
+        await self._read()
+        if lost:
+            event(_LOG, logging.WARNING, "Redis had lost entries of the directory: they are stored again", count=lost)
+
+    def _stored(self) -> None:
+        self._changed.set()
+        for listener in self.on_stored:
+            listener()

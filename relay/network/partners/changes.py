@@ -1,0 +1,207 @@
+"""The changes that an operator makes to partnerships, at the primary."""
+
+import secrets
+import time
+from collections.abc import Sequence
+from contextlib import aclosing
+from http import HTTPStatus
+from typing import NamedTuple
+
+from relay.directory.partner_addresses import check_partner_relay, looks_private
+from relay.directory.store import PAGE
+from relay.directory.writer import DirectoryWriter
+from relay.network.changes import SiteChanges, unchanged
+from relay.network.listing import has_members
+from relay.network.partners.client import PartnerClient
+from relay.network.partners.exports import Coverage, write_all
+from relay.network.partners.handshake import beginning, check_name, ending, has_begun, propose, read_acceptance
+from relay.network.partners.invitations import ASK_AGAIN, PartnerInvitations, Terms, partnership_of
+from relay.registry.store import RegistryStore
+from relay.store.client import Store
+from rmb_peer.protocol.directory.facts import COMMON, Fact
+from rmb_peer.protocol.directory.partner_facts import SHARED_MAX, Partner, PartnerRelay, Share
+from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.protocol.errors import BadRequest, InvalidSignature, LocalError
+from rmb_peer.protocol.invitation import Invitation
+from rmb_peer.protocol.site_names import is_site_name, twin_label
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
+from rmb_peer.runtime.error_text import without_wire_prefix
+
+_TICKET_BYTES = 16
+
+
+class Shared(NamedTuple):
+    """The result of `share` for a site (its id) or a group (its name).
+
+    Attributes:
+        is_exported: whether the partner gets this site now; false for a group.
+    """
+
+    what: int | str
+    label: str
+    is_changed: bool
+    is_exported: bool = False
+
+
+class PartnerChanges:
+    """Changes partnerships. Methods raise `RegistryRefused`, or `RegistryUnavailable` if Redis is unavailable."""
+
+    def __init__(self, redis: Store, writer: DirectoryWriter) -> None:
+        """Write with `writer`, whose directory is in `redis`."""
+        self._writer = writer
+        self._network = writer.network
+        self._sites = SiteChanges(writer, RegistryStore(redis))
+        self._invitations = PartnerInvitations(redis)
+        self._directory = Directory()
+        self._after = 0
+
+    async def _read(self) -> Directory:
+        await self._writer.check_primary()
+        _, self._after = await self._writer.store.catch_up(self._directory, COMMON, self._after)
+        return self._directory
+
+    async def invite(self, name: str, until_s: int | None, *, is_private: bool = False) -> Invitation:
+        """Return an invitation for the network that will be called `name` here."""
+        check_name(directory := await self._read(), self._network, name)
+        if (own := directory.relays.get(self._writer.relay_key)) is None:
+            raise RegistryRefused("the directory does not list this relay yet: see `rmb-relay relays`")
+        ticket, network = secrets.token_urlsafe(_TICKET_BYTES), self._network
+        terms = Terms(name, is_private or looks_private(own.name))
+        await self._invitations.add(ticket, terms, int(time.time()), until_s)
+        return Invitation(
+            own.url, own.key, name=network.name, tls_pin=own.tls_pin, network_key=network.key, partner_ticket=ticket
+        )
+
+    async def join(
+        self, invitation: Invitation, name: str | None = None, *, is_private: bool = False
+    ) -> tuple[Partner, bool]:
+        """Accept an invitation, and return the partner and whether it is new. A repetition is safe."""
+        directory, network = await self._read(), self._network
+        if (ticket := invitation.partner_ticket) is None or (key := invitation.network_key) is None:
+            kind = "site" if invitation.relay_ticket is None else "relay"
+            raise RegistryRefused(f"this invitation is for a {kind}, not for a partner: {ASK_AGAIN}")
+        if key == network.key:
+            raise RegistryRefused("this invitation is from this network: the other network's operator joins with it")
+        relay = PartnerRelay(key, invitation.relay_key, invitation.relay, invitation.tls_pin, (0, 0))
+        partner = Partner(key, "", partnership_of(ticket), is_private=is_private or looks_private(relay.name))
+        if has_begun(directory, partner):
+            return directory.partners.known[key], False
+        partner = partner._replace(name=self._name_for(key, name, invitation.name))
+        if (signer := network.signer()) is None:
+            raise RegistryRefused(f"this relay was invited without the key of {network.name}: use another relay")
+        try:
+            check_partner_relay(directory, partner, relay)
+            async with aclosing(PartnerClient()) as client:
+                body = propose(signer, directory, key, ticket)
+                reply, _ = await client.post(relay, "", body, is_private=partner.is_private)
+            if reply.status != HTTPStatus.OK:
+                raise BadRequest(f"{relay.name} answered {reply.status}: {reply.error or 'it accepts no partners'}")
+            extract = read_acceptance(reply.body, partner, network.key)
+        except RegistryUnavailable as error:
+            raise unchanged(error.detail, "It is safe to repeat this command") from None
+        except (BadRequest, InvalidSignature, LocalError) as error:
+            raise RegistryRefused(without_wire_prefix(str(error))) from None
+
+        async def plan() -> Sequence[Fact]:
+            return beginning(await self._read(), network, partner, extract)
+
+        await write_all(self._writer, plan)
+        return partner, True
+
+    def _name_for(self, key: bytes, chosen: str | None, suggested: str | None) -> str:
+        """Return a new partner's name. It cannot itself choose that of a former one, which rules may still allow."""
+        partners = self._directory.partners
+        name = chosen or (partners.known[key].name if key in partners.known else suggested)
+        if name is None or not is_site_name(name):
+            raise RegistryRefused("the invitation has no usable name for its network: give --name")
+        if chosen is None and (name == self._network.name or ((had := partners.named(name)) and had.key != key)):
+            raise RegistryRefused(f"the name {name} is or was in use here: give the partner another with --name")
+        check_name(self._directory, self._network, name, key)
+        return name
+
+    async def share(self, name: str, words: Sequence[int | str], *, is_shared: bool) -> tuple[list[Shared], int]:
+        """Share sites and groups with a partner, or stop that. Also return how many sites it gets now."""
+        results: dict[int | str, Shared] = {}
+        exported: set[int] = set()
+
+        async def plan() -> Sequence[Fact]:
+            partners = (await self._read()).partners
+            key = self._partner(name).key
+            shares, facts = dict(partners.shares.get(key, {})), list[Fact]()
+            for word in words:
+                what, label = await self._find(word, shares, is_shared)
+                if is_changed := (what in shares and shares[what].is_shared) != is_shared:
+                    shares[what] = Share(key, what, is_shared)
+                    facts.append(shares[what])
+                results.setdefault(what, Shared(what, label, is_changed))
+            exports = await Coverage(self._writer.store, partners).exports(key, shares.values())
+            if is_shared and facts and exports.over_limit:
+                reason = f"a partner can get {SHARED_MAX} sites, including those that were shared with it before"
+                raise unchanged(reason, f"Share {exports.over_limit} fewer")
+            exported.clear()
+            exported.update(exports.shared)
+            return [*facts, *exports.facts]
+
+        known = (await self._read()).partners
+        before = dict(known.exports.get(key := self._partner(name).key, {}))
+        await write_all(self._writer, plan)
+        named = await Coverage(self._writer.store, known).sites(results)
+        after = (await self._read()).partners.exports.get(key, {})
+        kept = [one for one in sorted(named & before.keys()) if after[one] == before[one]]
+        await self._restate(key, [one.what for one in results.values() if not one.is_changed], kept)
+        return [one._replace(is_exported=one.what in exported) for one in results.values()], len(exported)
+
+    async def _restate(self, key: bytes, named: Sequence[int | str], twin_ids: Sequence[int]) -> None:
+        """Sign shares and exports again. After a restore, the partner or a gateway may hold later versions of them."""
+        left = [*((True, one) for one in named), *((False, one) for one in twin_ids)]
+
+        async def plan() -> Sequence[Fact]:
+            partners = (await self._read()).partners
+            shares, exports = partners.shares.get(key, {}), partners.exports.get(key, {})
+            return [
+                shares.get(one, Share(key, one, is_shared=False)) if is_share else exports[int(one)]
+                for is_share, one in left[:PAGE]
+            ]
+
+        while left:
+            await self._writer.change(plan)
+            del left[:PAGE]
+
+    async def _find(self, word: int | str, shares: dict[int | str, Share], is_shared: bool) -> tuple[int | str, str]:
+        """Return the site or group that a word stands for, and its label."""
+        store = self._writer.store
+        if isinstance(word, str) and (word.startswith("@") or await store.holder(word) is None):
+            group = word.removeprefix("@")
+            if await has_members(store, group) or (group in shares and not is_shared):
+                return group, f"@{group}"
+            if word.startswith("@"):
+                raise unchanged(f"the network has no group {group}", "`rmb-relay group list` lists the groups")
+        twin, _ = await self._sites.find(word)
+        part = await store.about_site(twin)
+        if part.site(twin) is None and (is_shared or twin not in shares):
+            reason = f"twin {twin} was removed" if twin in part.removed else f"the network has no twin {twin}"
+            raise unchanged(reason, "`rmb-relay sites` lists the sites")
+        return twin, twin_label(twin, {twin: name} if (name := part.name_of(twin)) else {})
+
+    async def end(self, name: str) -> tuple[bool, int]:
+        """End a partnership and revoke invitations to it. Return whether it was active, and their number."""
+        partner = (await self._read()).partners.named(name)
+        revoked = await self._invitations.revoke(name)
+        if partner is None:
+            if not revoked:
+                self._partner(name)
+            return False, revoked
+
+        async def plan() -> Sequence[Fact]:
+            return ending(await self._read(), partner)
+
+        await write_all(self._writer, plan)
+        return partner.is_active, revoked
+
+    def _partner(self, name: str) -> Partner:
+        if (partner := self._directory.partners.named(name)) is None:
+            advice = "An invited network must run `rmb-relay partner join` first; see `rmb-relay partner list`"
+            raise unchanged(f"the network has no partner {name}", advice)
+        if not partner.is_active:
+            raise unchanged(f"the partnership with {name} has ended", "`rmb-relay partner invite` begins a new one")
+        return partner

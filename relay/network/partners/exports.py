@@ -1,0 +1,154 @@
+"""Keeps the `Export` facts equal to what the operator's shares cover."""
+
+import asyncio
+import logging
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from relay.directory.live import LOOK_S, LiveDirectory
+from relay.directory.store import PAGE, DirectoryStore
+from relay.directory.writer import DirectoryWriter, NotPrimary, Plan
+from relay.network.listing import members_of
+from relay.network.partners.link_state import LinkStates
+from rmb_peer.protocol.directory.entry import Entry
+from rmb_peer.protocol.directory.facts import SITES, Fact, fact_of, group_channel
+from rmb_peer.protocol.directory.partner_facts import SHARED_MAX, Export, Guest, PartnerRelay, Share
+from rmb_peer.protocol.directory.partners import Partners
+from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import is_set_within
+
+_LOG = get_logger("relay.partners")
+
+
+async def write_all(writer: DirectoryWriter, plan: Plan) -> None:
+    """Like `DirectoryWriter.change`, for any number of facts, in order. `plan` must omit those already written."""
+
+    async def first_page() -> Sequence[Fact]:
+        return (await plan())[:PAGE]
+
+    while len(await writer.change(first_page)) == PAGE:
+        pass
+
+
+def withdrawals(partners: Partners, key: bytes) -> list[Fact]:
+    """Return the facts that withdraw everything that is shared with and by a partner."""
+    guests = (guest for guest in partners.guests.values() if guest.partner == key)
+    facts: list[Share | Export | Guest] = [*partners.shares.get(key, {}).values()]
+    facts += [*partners.exports.get(key, {}).values(), *guests]
+    return [fact._replace(is_shared=False) for fact in facts if fact.is_shared]
+
+
+class Exports(NamedTuple):
+    """The facts that bring a partner's exports up to date, the ids that are then shared, and how many do not fit."""
+
+    facts: list[Export]
+    shared: set[int]
+    over_limit: int
+
+
+class Coverage:
+    """Finds the sites that shares cover. It reads each group and site once, so use it for one plan only."""
+
+    def __init__(self, store: DirectoryStore, partners: Partners) -> None:
+        self._store = store
+        self._partners = partners
+        self._suspended: set[int] = set()
+        self._groups: dict[str, set[int]] = {}
+        self._sites: dict[int, tuple[bytes, str | None] | None] = {}
+
+    async def exports(self, key: bytes, shares: Iterable[Share]) -> Exports:
+        """Return the exports for a partner, given all its shares."""
+        covered = await self.sites([share.what for share in shares if share.is_shared])
+        before = dict(self._partners.exports.get(key, {}))
+        wanted = await self._describe(key, sorted(covered & before.keys()))
+        new, room = sorted(covered - before.keys()), max(0, SHARED_MAX - len(before))
+        while new and room:
+            wanted |= (found := await self._describe(key, new[:room]))
+            new, room = new[room:], room - len(found)
+        waiting = covered & self._suspended
+        unwanted = (one for one in before.values() if one.twin_id not in wanted)
+        withdrawn = (one._replace(is_shared=False, is_suspended=one.twin_id in waiting) for one in unwanted)
+        ended = [one for one in withdrawn if one != before[one.twin_id]]
+        return Exports(ended + [one for one in wanted.values() if one != before.get(one.twin_id)], {*wanted}, len(new))
+
+    async def sites(self, named: Iterable[int | str]) -> set[int]:
+        """Return the ids that these ids and groups stand for."""
+        covered: set[int] = set()
+        for what in named:
+            covered |= {what} if isinstance(what, int) else await self._members(what)
+        return covered
+
+    async def _members(self, group: str) -> set[int]:
+        if group not in self._groups:
+            self._groups[group] = {one async for ids in members_of(self._store, group) for one in ids}
+        return self._groups[group]
+
+    async def _describe(self, key: bytes, twin_ids: list[int]) -> dict[int, Export]:
+        """Return an export for each of the sites that is a member."""
+        unread = [one for one in twin_ids if one not in self._sites]
+        for start in range(0, len(unread), PAGE):
+            part = await self._store.about_site(*(page := unread[start : start + PAGE]))
+            self._suspended |= part.suspended - part.removed.keys()
+            for one in page:
+                site = None if part.is_excluded(one) else part.site(one)
+                self._sites[one] = None if site is None else (site.account, part.name_of(one))
+        return {one: Export(key, one, *found) for one in twin_ids if (found := self._sites[one]) is not None}
+
+
+class ExportKeeper:
+    """At the primary, updates the exports when groups, names or members change."""
+
+    def __init__(self, live: LiveDirectory, states: LinkStates) -> None:
+        self._live = live
+        self._states = states
+        self._partners = live.directory.partners
+        self._due = asyncio.Event()
+        self._over_limit: dict[bytes, int] = {}
+        self._saved: dict[bytes, int] = {}
+        live.listeners.append(self._note)
+
+    def _note(self, entries: Sequence[Entry]) -> None:
+        if not all(isinstance(fact, Guest | PartnerRelay | Export) for fact in map(fact_of, entries)):
+            self._due.set()
+
+    async def run(self) -> None:
+        """Run until cancelled. The channels of sites and groups are not in memory, so their digests are compared."""
+        seen: dict[str, int] | None = None
+        while True:
+            if self._due.is_set():
+                seen = None
+            self._due.clear()
+            if is_needed := self._live.is_primary and bool(self._partners.shares):
+                with suppress(RegistryUnavailable, NotPrimary):  # both are reported elsewhere
+                    if (digests := await self._live.store.digests(self._channels())) != seen:
+                        await self._update()
+                        seen = digests
+            await is_set_within(self._due, LOOK_S / 2 if is_needed else None)
+
+    def _channels(self) -> list[str]:
+        shares = (share for of_one in self._partners.shares.values() for share in of_one.values() if share.is_shared)
+        return [SITES, *{group_channel(share.what) for share in shares if isinstance(share.what, str)}]
+
+    async def _update(self) -> None:
+        await write_all(self._live.writer, self._plan)
+        for key, count in self._over_limit.items():
+            if count != self._saved.get(key):
+                await self._states.set_not_exported(key, count)
+                self._saved[key] = count
+                if count:
+                    text = f"sites are not shared, because a partner can get only {SHARED_MAX}"
+                    event(_LOG, logging.WARNING, text, partner=self._partners.known[key].name, count=count)
+
+    async def _plan(self) -> Sequence[Fact]:
+        await self._live.sync()
+        partners, coverage = self._partners, Coverage(self._live.store, self._partners)
+        facts: list[Fact] = []
+        for key, partner in list(partners.known.items()):
+            if partner.is_active:
+                changed, _, self._over_limit[key] = await coverage.exports(key, partners.shares.get(key, {}).values())
+                facts += changed
+            else:
+                facts, self._over_limit[key] = facts + withdrawals(partners, key), 0
+        return facts

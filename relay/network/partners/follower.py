@@ -1,0 +1,184 @@
+"""Follows one partner's extract, at any of its relays."""
+
+import asyncio
+import logging
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import replace
+from http import HTTPStatus
+from typing import Any
+
+from relay.directory.writer import NotPrimary
+from relay.network.partners.client import PartnerClient
+from relay.network.partners.extract import CURSOR_CHARS_MAX, PAGE_BYTES_MAX, WAIT_S, read_extract
+from relay.network.partners.importer import Importer
+from relay.network.partners.imports import Import
+from relay.network.partners.link_state import LISTED_MAX, LinkState, LinkStates
+from relay.registry.store import RegistryStore
+from rmb_peer.protocol.directory.facts import Relay
+from rmb_peer.protocol.directory.partner_facts import Partner, PartnerRelay
+from rmb_peer.protocol.errors import BadRequest, InvalidSignature
+from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.registry.read_limits import PageBudget
+from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.failures import unexpected
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import Stopped, is_set_within, unless_stopped
+from rmb_peer.runtime.token_bucket import Rate
+
+READS = Rate(PAGE_BYTES_MAX / 4, 16 * PAGE_BYTES_MAX)
+"""The bytes per second that a relay reads from one partner."""
+
+RETRY_S_MIN, RETRY_S_MAX = 0.1, 3.0
+
+AGAIN_S = 10.0
+"""Seconds after which the whole extract is read again if the budget for writes has delayed a part of it."""
+
+DELAYED = "the partner changes its extract too often, so additions are delayed"
+
+_PROBLEMS_MAX = 10
+_WARN_AFTER_S = 5.0
+_LOG = get_logger("relay.partners")
+
+
+class PartnerFollower:
+    """The link with one partner, for one partnership."""
+
+    def __init__(
+        self,
+        partner: Partner,
+        importer: Importer,
+        client: PartnerClient,
+        registry: RegistryStore,
+        states: LinkStates,
+        state: LinkState,
+    ) -> None:
+        """Continue from the stored `state`."""
+        self._partner = partner
+        self._importer = importer
+        self._live = importer.live
+        self._client = client
+        self._registry = registry
+        self._states = states
+        self._state = replace(state, not_imported=[], over_limit=[])
+        self._reads = PageBudget(READS)
+        self._interrupted = asyncio.Event()
+        self._known = self._circumstances()
+        self._cursor = ""
+        self._basis: object = None
+        self._turn = 0
+        self._again_at_s: float | None = None
+        self._bad_records: dict[int, str] = {}
+        self._failing_since_s: float | None = None
+        self._has_warned = False
+
+    def _relays(self) -> list[PartnerRelay]:
+        return [
+            one
+            for one in self._live.directory.partners.relays.get(self._partner.key, {}).values()
+            if not one.is_retired
+        ]
+
+    def _circumstances(self) -> object:
+        return self._relays(), self._live.directory.primary, self._live.directory.relays.get(self._live.relay_key)
+
+    def look(self) -> None:
+        """End the waiting request if the partner's relays, this relay's address or the primary have changed."""
+        if (now := self._circumstances()) != self._known:
+            self._known = now
+            self._interrupted.set()
+
+    async def run(self) -> None:
+        """Follow until cancelled. After an error or no news, ask the next relay: this one may be cut off."""
+        pause_s = 0.0
+        while True:
+            self._interrupted.clear()
+            started_s = time.monotonic()
+            try:
+                has_news = await self._step()
+            except Stopped:
+                continue
+            except (RegistryUnavailable, NotPrimary, BadRequest, InvalidSignature) as error:
+                has_news = False
+                self._failed(without_wire_prefix(str(error)))
+            except Exception as error:  # noqa: BLE001  # the relay and its other links must go on
+                has_news = False
+                self._failed(unexpected(error))
+            with suppress(RegistryUnavailable):  # the registry logs the outage
+                await self._states.save(self._partner.key, self._state)
+            if has_news or time.monotonic() - started_s > RETRY_S_MAX:
+                pause_s = 0.0
+            if not has_news:
+                self._turn += 1
+                pause_s = min(max(RETRY_S_MIN, 2 * pause_s), RETRY_S_MAX / max(1, len(self._relays())))
+                await is_set_within(self._interrupted, pause_s)
+
+    async def _step(self) -> bool:
+        """Request and apply one page, and return whether it had news."""
+        if not (relays := self._relays()):
+            raise RegistryUnavailable("the partner has no relay left: end the partnership, and begin a new one")
+        relay = relays[self._turn % len(relays)]
+        self._state = replace(self._state, relay=relay.name)
+        await self._start_again_if_due()
+        body = await self._request(relay)
+        if not isinstance(cursor := body.get("cursor"), str) or len(cursor) > CURSOR_CHARS_MAX or not cursor.isascii():
+            raise BadRequest(f"{relay.name} sent no valid cursor")
+        extract = await self._importer.in_thread(lambda: read_extract(body, self._partner.key, self._live.network.key))
+        result, is_complete = await self._importer.take_page(self._partner, extract)
+        if not is_complete and self._again_at_s is None:
+            self._again_at_s = time.monotonic() + AGAIN_S
+        self._succeeded(extract.exports, result, has_more=body.get("more") is True)
+        has_news, self._cursor = cursor != self._cursor, cursor
+        return has_news
+
+    async def _start_again_if_due(self) -> None:
+        """Drop the cursor if this relay may lack something that it has read: after a delay, promotion or restore."""
+        basis = self._live.directory.primary, (await self._registry.changes(None, 1)).feed
+        if basis != self._basis or (self._again_at_s is not None and self._again_at_s <= time.monotonic()):
+            self._basis, self._cursor, self._again_at_s = basis, "", None
+
+    async def _request(self, relay: PartnerRelay) -> dict[str, Any]:
+        live, wait_s = self._live, WAIT_S if self._again_at_s is None else int(AGAIN_S)
+        if self._state.error:
+            wait_s = 0  # to show at once that the link works again
+        own = live.directory.get(Relay(live.relay_key, "").place)
+        body = {"cursor": self._cursor, "wait": wait_s, "not_imported": self._state.not_imported}
+        body["entries"] = [] if own is None else [own.to_json()]
+        path, is_private = f"/{live.network.key.hex()}/extract", self._partner.is_private
+        posting = self._client.post(relay, path, body, is_private=is_private, wait_s=wait_s, budget=self._reads)
+        reply, _ = await unless_stopped(posting, self._interrupted)
+        if reply.status != HTTPStatus.OK or not isinstance(reply.body, dict):
+            raise RegistryUnavailable(f"{relay.name} answered {reply.status}: {reply.error or 'that is no extract'}")
+        return reply.body
+
+    def _succeeded(self, ids: Iterable[int], result: Import, *, has_more: bool) -> None:
+        before, now_s, seen, name = self._state, time.time(), set(ids), self._partner.name
+        bad = {one: text for one, text in self._bad_records.items() if one not in seen} | result.bad_records
+        self._bad_records = dict(list(bad.items())[:_PROBLEMS_MAX])
+        is_delayed = self._again_at_s is not None
+        self._state = state = replace(
+            before,
+            contact_s=now_s,
+            current_s=before.current_s if has_more or is_delayed else now_s,
+            error="",
+            problems=[*([DELAYED] * is_delayed), *result.problems, *bad.values()][:_PROBLEMS_MAX],
+            not_imported=sorted({*before.not_imported} - seen | {*result.not_imported})[:LISTED_MAX],
+            over_limit=sorted({*before.over_limit} - seen | {*result.over_limit})[:LISTED_MAX],
+        )
+        if state.not_imported and not before.not_imported:
+            text = "a partner's sites have ids that are or were in use here: ask it to remove and invite them again"
+            event(_LOG, logging.WARNING, text, partner=name, twins=state.not_imported)
+        if (state.problems or state.over_limit) and not (before.problems or before.over_limit):
+            text = "a part of a partner's extract is not used: see `rmb-relay partner list`"
+            event(_LOG, logging.WARNING, text, partner=name)
+        if self._has_warned:
+            event(_LOG, logging.INFO, "the link with a partner works again", partner=name)
+        self._failing_since_s, self._has_warned = None, False
+
+    def _failed(self, reason: str) -> None:
+        self._state = replace(self._state, error=reason)
+        self._failing_since_s = self._failing_since_s or time.monotonic()
+        if not self._has_warned and time.monotonic() - self._failing_since_s >= _WARN_AFTER_S:
+            self._has_warned = True
+            event(_LOG, logging.WARNING, "cannot follow a partner", partner=self._partner.name, reason=reason)

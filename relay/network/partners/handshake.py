@@ -1,0 +1,97 @@
+"""How a partnership begins and ends, at either side. No I/O."""
+
+from typing import Any, NamedTuple
+
+from relay.directory.identity import NetworkIdentity
+from relay.network.partners.exports import withdrawals
+from relay.network.partners.extract import Extract, read_extract, relay_entries
+from relay.network.partners.imports import import_relays
+from relay.network.partners.invitations import ASK_AGAIN
+from rmb_peer.protocol.delimited import delimited
+from rmb_peer.protocol.directory.entry import NETWORK_KEY_BYTES
+from rmb_peer.protocol.directory.facts import Fact
+from rmb_peer.protocol.directory.partner_facts import PARTNERS_MAX, Partner
+from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.signatures import SIGNATURE_BYTES, Ed25519Signer, verify
+from rmb_peer.protocol.twin_record import hex_field
+from rmb_peer.registry.errors import RegistryRefused
+
+
+class Proposal(NamedTuple):
+    """A network's request to become a partner, signed with its key."""
+
+    key: bytes
+    ticket: str
+
+
+def propose(signer: Ed25519Signer, directory: Directory, inviter: bytes, ticket: str) -> dict[str, Any]:
+    """Return the body with which the network of `signer` accepts an invitation."""
+    signature = signer.sign(_text(inviter, signer.account, ticket))
+    fields = {"key": signer.account.hex(), "partner_ticket": ticket, "signature": signature.hex()}
+    return fields | {"entries": [entry.to_json() for entry in relay_entries(directory)]}
+
+
+def read_proposal(body: Any, inviter: bytes) -> Proposal:
+    """Verify the result of `propose`, apart from its entries, or raise `BadRequest` or `InvalidSignature`."""
+    if not isinstance(body, dict) or not isinstance(ticket := body.get("partner_ticket"), str):
+        raise BadRequest("expected a network's `key`, `partner_ticket`, `entries` and `signature`")
+    key = hex_field(body, "key", NETWORK_KEY_BYTES)
+    verify(hex_field(body, "signature", SIGNATURE_BYTES), _text(inviter, key, ticket), key)
+    return Proposal(key, ticket)
+
+
+def _text(inviter: bytes, joiner: bytes, ticket: str) -> bytes:
+    return delimited("rmb-partner-1", inviter, joiner, ticket)
+
+
+def read_acceptance(body: Any, partner: Partner, own: bytes) -> Extract:
+    """Verify the inviter's response, or raise `BadRequest` or `InvalidSignature`."""
+    extract = read_extract(body, partner.key, own)
+    if extract.about_us is None or (stated := extract.about_us[1]).invitation != partner.invitation:
+        raise BadRequest("the response does not confirm this invitation")
+    if not stated.is_active:
+        raise BadRequest(f"the other network has ended this partnership: {ASK_AGAIN}")
+    return extract
+
+
+def check_name(directory: Directory, network: NetworkIdentity, name: str, key: bytes | None = None) -> None:
+    """Raise `RegistryRefused` unless a partner may get this name. `key` is the partner's, if it is known."""
+    partners = directory.partners
+    if name == network.name:
+        raise RegistryRefused(f"{name} is the name of this network: give the partner another name")
+    if (holder := partners.named(name)) is not None and holder.is_active and holder.key != key:
+        raise RegistryRefused(f"{name} is a partner already: choose another name, or end that partnership first")
+    if sum(one.is_active for one in partners.known.values() if one.key != key) >= PARTNERS_MAX:
+        raise RegistryRefused(f"a network can have {PARTNERS_MAX} partners: end a partnership first")
+
+
+def beginning(directory: Directory, network: NetworkIdentity, partner: Partner, extract: Extract) -> list[Fact]:
+    """Return the facts that begin a partnership, in which nothing is shared; none if it has begun.
+
+    Raises:
+        RegistryRefused: the name is taken, none of the partner's relays can be used, or this partnership has ended.
+    """
+    if has_begun(directory, partner):
+        return []
+    check_name(directory, network, partner.name, partner.key)
+    relays = import_relays(directory, partner, extract, is_new=True)
+    if not relays.usable:
+        raise RegistryRefused("; ".join(relays.problems[:3]) or "the other network lists no relay that can be used")
+    return [*withdrawals(directory.partners, partner.key), *relays.withdrawals, *relays.additions, partner]
+
+
+def has_begun(directory: Directory, partner: Partner) -> bool:
+    """Return whether the partnership of this invitation exists; raise `RegistryRefused` if it has ended."""
+    if (known := directory.partners.known.get(partner.key)) is None or known.invitation != partner.invitation:
+        return False
+    if not known.is_active:
+        raise RegistryRefused(f"the partnership that this invitation began has ended: {ASK_AGAIN}")
+    return True
+
+
+def ending(directory: Directory, partner: Partner) -> list[Fact]:
+    """Return the facts that end a partnership; none if another one with that network has begun since."""
+    if (known := directory.partners.known[partner.key]).invitation != partner.invitation:
+        return []
+    return [*([known._replace(is_active=False)] * known.is_active), *withdrawals(directory.partners, partner.key)]

@@ -1,0 +1,98 @@
+"""Decides what a network accepts of a partner's extract, and restates it as facts. No I/O."""
+
+from collections.abc import Container, Mapping
+from dataclasses import dataclass, field
+from urllib.parse import urlsplit
+
+from relay.directory.partner_addresses import check_partner_relay
+from relay.federation.address_policy import AddressForbidden
+from relay.network.partners.extract import Extract
+from rmb_peer.protocol.directory.partner_facts import PARTNER_RELAYS_MAX, SHARED_MAX, Guest, Partner, PartnerRelay
+from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.protocol.names import relay_of_url
+from rmb_peer.runtime.error_text import without_wire_prefix
+
+
+@dataclass(slots=True)
+class Import:
+    """The result for one page of an extract.
+
+    Attributes:
+        withdrawals: the new facts that take something away. No budget delays them.
+        additions: the other new facts.
+        usable: the keys of the relays that were checked and accepted.
+        accounts: the account of each accepted site that is shared now.
+        bad_records: why a site's record is invalid, by id.
+        problems, not_imported, over_limit: as in `LinkState`.
+    """
+
+    withdrawals: list[Guest | PartnerRelay] = field(default_factory=list)
+    additions: list[Guest | PartnerRelay] = field(default_factory=list)
+    usable: set[bytes] = field(default_factory=set)
+    accounts: dict[int, bytes] = field(default_factory=dict)
+    bad_records: dict[int, str] = field(default_factory=dict)
+    problems: list[str] = field(default_factory=list)
+    not_imported: list[int] = field(default_factory=list)
+    over_limit: list[int] = field(default_factory=list)
+
+
+def import_relays(directory: Directory, partner: Partner, extract: Extract, *, is_new: bool = False) -> Import:
+    """Return what follows from the relays in an extract. In a new partnership, the known ones are checked again."""
+    result, known = Import(), directory.partners.relays.get(partner.key, {})
+    for version, key in extract.retired:
+        if (before := known.get(key)) is not None and not before.is_retired:
+            result.withdrawals.append(before._replace(stated=(*version,), is_retired=True))
+    room = PARTNER_RELAYS_MAX - len(known)
+    for version, relay in extract.relays:
+        before = known.get(relay.key)
+        if before is not None and (before.is_retired or (version <= before.stated and not is_new)):
+            continue
+        url = f"{urlsplit(relay.url).scheme}://{relay_of_url(relay.url)}"  # no path or query
+        fact = PartnerRelay(partner.key, relay.key, url, relay.tls_pin, (*version,))
+        try:
+            check_partner_relay(directory, partner, fact)
+        except AddressForbidden as error:
+            result.problems.append(f"a relay is not used: {without_wire_prefix(str(error))}")
+            continue
+        if before is None and (room := room - 1) < 0:
+            result.problems.append(f"a relay is not used: {fact.name} exceeds the limit of {PARTNER_RELAYS_MAX}")
+        else:
+            result.usable.add(fact.key)
+            result.additions += [fact] * (fact != before)
+    return result
+
+
+def import_page(
+    directory: Directory, partner: Partner, extract: Extract, own_ids: Container[int], records: Mapping[int, int]
+) -> Import:
+    """Return what follows from a page.
+
+    `own_ids` has those of its ids that own sites have or had, and `records` the versions of its stored records.
+    """
+    assert extract.about_us is not None
+    result, guests = import_relays(directory, partner, extract), directory.partners.guests
+    room = SHARED_MAX - sum(one.partner == partner.key for one in guests.values()) if extract.exports else 0
+    for twin_id, (version, export) in extract.exports.items():
+        is_shared = export.is_shared and version > extract.about_us[0]  # otherwise it is of an earlier partnership
+        before = guests.get(twin_id)
+        if twin_id in own_ids or (before and (before.partner, before.account) != (partner.key, export.account)):
+            result.not_imported += [twin_id] * is_shared
+            if before is not None and before.partner == partner.key and before.is_shared and version > before.stated:
+                result.withdrawals.append(before._replace(stated=(*version,), is_shared=False))
+        elif before is None and is_shared and (room := room - 1) < 0:
+            result.over_limit.append(twin_id)
+        elif before is not None or is_shared:
+            stated = Guest(partner.key, twin_id, export.account, export.name, (*version,), 0, is_shared)
+            stated = stated._replace(is_suspended=export.is_suspended and version > extract.about_us[0])
+            _restate(result, before, stated, records.get(twin_id, 0))
+    return result
+
+
+def _restate(result: Import, before: Guest | None, stated: Guest, record: int) -> None:
+    guest = stated if before is None or stated.stated > before.stated else before
+    guest = guest._replace(record=max(record, before.record if before else 0))
+    if guest.is_shared:
+        result.accounts[guest.twin_id] = guest.account
+    if guest != before:
+        is_withdrawal = before is not None and before.is_shared and not guest.is_shared
+        (result.withdrawals if is_withdrawal else result.additions).append(guest)

@@ -1,0 +1,255 @@
+"""The state of each partnership at one relay, for `rmb-relay partner list`, `status`, the status page and metrics."""
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from itertools import islice
+from typing import Any, Literal, NamedTuple
+
+from relay.directory.border import outbox_name, outbox_suffix
+from relay.federation.outbound.health import RelayHealth, read_health
+from relay.federation.outbound.outbox import Outboxes, OutboxFailed, OutboxView
+from relay.network.partners.link_state import CONTACT_S_MAX, LinkState, LinkStates
+from relay.store.client import Store
+from rmb_peer.monitoring.prometheus import Family
+from rmb_peer.protocol.directory.partner_facts import SHARED_MAX, Partner
+from rmb_peer.protocol.directory.partners import Partners
+from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.runtime.durations import span_text
+
+HEADS = ("partner", "link", "age of its data", "shared with it", "shared by it", "waiting", "last error")
+
+NAMES_SHOWN = 3
+"""Number of names or ids in a cell or a problem. `rmb-relay partner list PARTNER` shows all."""
+
+_QUOTED_CHARS_MAX = 200
+
+Link = Literal["up", "connecting", "catching up", "retrying", "not sending", "down", "ended"]
+
+
+class Outbox(NamedTuple):
+    """The messages that wait for one relay of a partner.
+
+    Attributes:
+        name: as in `rmb-relay federation list`.
+        relay: the relay's name, if the directory has it.
+    """
+
+    name: str
+    relay: str
+    view: OutboxView
+    health: RelayHealth
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether it has messages, and is paused or its last attempt failed."""
+        return bool(self.view.count and (self.health.failures or self.view.orders.paused))
+
+
+@dataclass(frozen=True, slots=True)
+class PartnerStatus:
+    """A snapshot of one partnership. Methods take the Unix time, so an old snapshot does not stay `up`.
+
+    Attributes:
+        groups: the own groups that are shared with it.
+        exported, imported: the name of each own, and of each of its sites that is shared now, by twin id.
+        relays: the names of its relays.
+    """
+
+    partner: Partner
+    state: LinkState
+    groups: list[str]
+    exported: dict[int, str]
+    imported: dict[int, str]
+    relays: list[str]
+    outboxes: list[Outbox]
+
+    @property
+    def waiting(self) -> int:
+        """The number of messages that wait at this relay for the partner's relays."""
+        return sum(one.view.count for one in self.outboxes)
+
+    def link(self, now_s: float) -> Link:
+        """Return the state of the link."""
+        state = self.state
+        if not self.partner.is_active:
+            return "ended"
+        if state.contact_s <= now_s - CONTACT_S_MAX:
+            return "down" if state.error or state.contact_s else "connecting"
+        if state.error:
+            return "retrying"
+        if any(one.is_stuck for one in self.outboxes):
+            return "not sending"
+        return "up" if state.is_current(now_s) else "catching up"
+
+    def age_s(self, now_s: float) -> float | None:
+        """Return the seconds since this relay was known to have all that the partner shares; `None` if never."""
+        return _since(self.state.current_s, now_s)
+
+    def oldest_s(self, now_s: float) -> float | None:
+        """Return the age in seconds of the oldest waiting message."""
+        return _since(min((one.view.oldest_at_s for one in self.outboxes if one.view.count), default=0), now_s)
+
+    def last_error(self, now_s: float) -> str | None:
+        """Return why the partner cannot be followed now, or else why sending last failed. Untrusted text."""
+        if self.state.error:
+            return _quoted(self.state.error)
+        last = max(self.outboxes, key=lambda one: one.health.failed_at_s, default=None)
+        if last is None or (ago_s := _since(last.health.failed_at_s, now_s)) is None:
+            return None
+        return f"{span_text(ago_s)} ago, sending to {last.relay}: {_quoted(last.health.error)}"
+
+    def problems(self, now_s: float) -> list[str]:
+        """Return one sentence for each problem. Any text of the partner is at the end, and untrusted."""
+        name, state, found = self.partner.name, self.state, list[str]()
+        if self.link(now_s) == "down":
+            reason = f"Last error: {_quoted(state.error)}" if state.error else "Check that this relay is running"
+            found.append(f"No contact with the partner {name}, so its changes do not arrive here. {reason}")
+        for one in (one for one in self.outboxes if one.is_stuck):
+            action = "resume" if one.view.orders.paused else "retry"
+            found.append(
+                f"{one.view.count} messages wait for a relay of {name}. To send them now, run `rmb-relay federation "
+                f"{action} {one.name}`. {one.relay}: {'paused' if action == 'resume' else _quoted(one.health.error)}"
+            )
+        if state.not_imported:
+            found.append(
+                f"Sites of {name} are not imported, because their ids are or were in use here: "
+                f"{_some(state.not_imported)}. Ask its operator to remove them, invite them again and share them"
+            )
+        if there := [self.exported[one] for one in state.not_imported_there if one in self.exported]:
+            found.append(
+                f"{name} reports that it cannot import sites, because their ids are or were in use there: "
+                f"{_some(there)}. To give them new ids, remove them, invite them again and share them"
+            )
+        limit = f"a partnership has at most {SHARED_MAX} in each direction, including those that were shared before"
+        if state.over_limit:
+            found.append(f"Sites of {name} are not imported, because {limit}: {_some(state.over_limit)}")
+        if state.not_exported:
+            found.append(f"{state.not_exported} sites are not shared with {name}, because {limit}")
+        return found + [f"A part of the data of {name} is not used: {_quoted(text)}" for text in state.problems]
+
+    def cells(self, now_s: float) -> tuple[str, ...]:
+        """Return the columns `HEADS`. The last is untrusted text."""
+        age_s, oldest_s = self.age_s(now_s), self.oldest_s(now_s)
+        groups = f" (with {_some([f'@{group}' for group in self.groups])})" if self.groups else ""
+        return (
+            self.partner.name,
+            self.link(now_s),
+            "-" if age_s is None else span_text(age_s),
+            _some(self.exported.values()) + groups,
+            _some(self.imported.values()),
+            "0" if oldest_s is None else f"{self.waiting}, for {span_text(oldest_s)}",
+            self.last_error(now_s) or "-",
+        )
+
+    def fields(self, now_s: float) -> dict[str, Any]:
+        """Return the JSON object of `rmb-relay partner list`."""
+        return {
+            "name": self.partner.name,
+            "key": self.partner.key.hex(),
+            "link": self.link(now_s),
+            "age_s": self.age_s(now_s),
+            "relays": self.relays,
+            "groups": self.groups,
+            "exported": [{"twin": twin, "name": name} for twin, name in self.exported.items()],
+            "imported": [{"twin": twin, "name": name} for twin, name in self.imported.items()],
+            "not_imported": self.state.not_imported,
+            "not_imported_there": [twin for twin in self.state.not_imported_there if twin in self.exported],
+            "waiting": self.waiting,
+            "oldest_s": self.oldest_s(now_s),
+            "last_error": self.last_error(now_s),
+            "problems": self.problems(now_s),
+        }
+
+
+def partner_families(
+    statuses: Iterable[PartnerStatus], rejected: Mapping[tuple[str, str], int], now_s: float
+) -> Iterator[Family]:
+    """Yield the metrics of the present partners, which are at most `PARTNERS_MAX` and are named by this network.
+
+    `rejected` has this process's counts by the partner's name and a fixed reason.
+    """
+    active = {one.partner.name: one for one in statuses if one.partner.is_active}
+
+    def gauge(name: str, text: str, values: Iterable[float | None]) -> Family:
+        pairs = zip(active, values, strict=True)
+        return name, "gauge", text, [({"partner": partner}, value) for partner, value in pairs if value is not None]
+
+    each = active.values()
+    if not each:
+        return
+    yield gauge("relay_partner_up", "1 while the link is up.", (int(one.link(now_s) == "up") for one in each))
+    yield gauge("relay_partner_data_age_seconds", "Age of the partner's data.", (one.age_s(now_s) for one in each))
+    yield gauge("relay_partner_exported", "Own sites shared with the partner.", (len(one.exported) for one in each))
+    yield gauge("relay_partner_imported", "Sites that the partner shares.", (len(one.imported) for one in each))
+    yield gauge("relay_partner_waiting", "Envelopes queued for the partner.", (one.waiting for one in each))
+    yield gauge("relay_partner_problems", "Problems of the partnership.", (len(one.problems(now_s)) for one in each))
+    counts = [({"partner": name, "reason": why}, count) for (name, why), count in rejected.items() if name in active]
+    yield "relay_partner_rejected_total", "counter", "Envelopes and posts that did not cross.", counts
+
+
+async def read_partners(store: Store, partners: Partners, now_s: float) -> list[PartnerStatus]:
+    """Return the present partners by name, then the former ones. Without partners, Redis is not read.
+
+    Raises:
+        RegistryUnavailable: Redis is unavailable.
+    """
+    if not partners.known:
+        return []
+    states, views = await LinkStates(store).read(), await _outboxes(store)
+    return [
+        _status(partners, one, states.get(one.key), views.get(outbox_suffix(one.key), {}), now_s)
+        for one in sorted(partners.known.values(), key=lambda one: (not one.is_active, one.name))
+    ]
+
+
+async def _outboxes(store: Store) -> dict[str, dict[str, OutboxView]]:
+    """Return the outboxes for partners, by `outbox_suffix` and name."""
+    outboxes = Outboxes(store, process="status", entries_max=0, bytes_max=0)
+    found: defaultdict[str, dict[str, OutboxView]] = defaultdict(dict)
+    try:
+        names = [name for name in await outboxes.names() if name.endswith(outbox_suffix(b""))]
+        for name, view in zip(names, await outboxes.look(names), strict=True):
+            found[name.partition(".")[2]][name] = view
+    except OutboxFailed as error:
+        raise RegistryUnavailable(str(error)) from None
+    finally:
+        await outboxes.close()
+    return found
+
+
+def _status(
+    partners: Partners, partner: Partner, state: LinkState | None, views: Mapping[str, OutboxView], now_s: float
+) -> PartnerStatus:
+    if not partner.is_active:
+        return PartnerStatus(partner, LinkState(), [], {}, {}, [], [])
+    key = partner.key
+    relays = partners.relays.get(key, {}).values()
+    names = {outbox_name(relay): relay.name for relay in relays}
+    shares, exports = partners.shares.get(key, {}).values(), partners.exports.get(key, {})
+    return PartnerStatus(
+        partner,
+        state or LinkState(),
+        sorted(one.what for one in shares if one.is_shared and isinstance(one.what, str)),
+        _by_name((twin, one.name or str(twin)) for twin, one in exports.items() if partners.is_exported(twin, key)),
+        _by_name((twin, partners.label(twin)) for twin in partners.shared_by(key)),
+        sorted(relay.name for relay in relays if not relay.is_retired),
+        [Outbox(one, names.get(one, one), view, read_health(view.health, now_s, 0)) for one, view in views.items()],
+    )
+
+
+def _by_name(sites: Iterable[tuple[int, str]]) -> dict[int, str]:
+    return dict(sorted(sites, key=lambda site: site[1]))
+
+
+def _since(at_s: float, now_s: float) -> float | None:
+    return round(max(0.0, now_s - at_s), 1) if at_s else None
+
+
+def _some(items: Collection[object]) -> str:
+    more = f" and {len(items) - NAMES_SHOWN} more" if len(items) > NAMES_SHOWN else ""
+    return ", ".join(map(str, islice(items, NAMES_SHOWN))) + more or "nothing"
+
+
+def _quoted(text: str) -> str:
+    return text if len(text) <= _QUOTED_CHARS_MAX else text[: _QUOTED_CHARS_MAX - 1] + "…"

@@ -1,0 +1,87 @@
+"""`rmb-relay --join`: enters a network with an invitation, once."""
+
+import logging
+from contextlib import aclosing, suppress
+from http import HTTPStatus
+from typing import Any
+
+from nacl.exceptions import CryptoError
+
+from relay.directory.application import Application
+from relay.directory.identity import NetworkIdentity, keep_network, read_network
+from relay.directory.store import DirectoryStore
+from relay.federation.address_policy import is_at_home
+from relay.federation.identity import RelayIdentity
+from relay.network.peers.client import PeerClient, RelaySigner
+from relay.start_failed import StartFailed
+from relay.store import keys
+from relay.store.answers import answer_of
+from relay.store.client import Store
+from rmb_peer.protocol.directory.entry import Entry
+from rmb_peer.protocol.directory.facts import Relay
+from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.protocol.errors import BadRequest, InvalidSignature
+from rmb_peer.protocol.invitation import Invitation, read_invitation
+from rmb_peer.protocol.names import relay_of_url
+from rmb_peer.protocol.signatures import Ed25519Signer
+from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.logs import event, get_logger
+
+_RESPONSE_BYTES_MAX = 1024 * 1024
+_LOG = get_logger("relay.network")
+
+
+async def join_network(redis: Store, text: str, identity: RelayIdentity, running: Relay, *, has_domain: bool) -> None:
+    """Join the network of an invitation as the relay `running`, unless this Redis is in it already.
+
+    Raises:
+        StartFailed: the relay cannot join.
+    """
+    try:
+        await _join(redis, read_invitation(text), identity, running, has_domain)
+    except (BadRequest, InvalidSignature, RegistryUnavailable) as error:
+        raise StartFailed(f"--join: {without_wire_prefix(str(error))}") from None
+
+
+async def _join(redis: Any, invitation: Invitation, identity: RelayIdentity, running: Relay, has_domain: bool) -> None:
+    if invitation.relay_ticket is None or (key := invitation.network_key) is None:
+        raise BadRequest("this invitation is for a site: create one for a relay with `rmb-relay invite --relay`")
+    if (network := await read_network(redis)) is not None:
+        if network.key != key:
+            raise BadRequest(f"this relay is in another network, {network.name}: omit --join, or use a new --data")
+        return
+    if twins := await answer_of(redis.hlen(keys.REGISTRY_RECORDS)):
+        raise BadRequest(
+            f"this relay hosts a registry of its own, with {twins} twins: use a new --data or --redis, and invite "
+            "those sites to the network"
+        )
+    if identity.public_key == invitation.relay_key:
+        raise BadRequest("this relay has the key of the relay that invited it: give it another --key-file")
+    if not (has_domain or is_at_home("", [relay_of_url(invitation.relay)])):
+        raise BadRequest("give --domain HOST:PORT, the address at which sites and the other relays reach this relay")
+    body = Application.make(key, running, "", RelaySigner(identity).sign).to_json()
+    body["relay_ticket"] = invitation.relay_ticket
+    async with aclosing(
+        PeerClient(Relay(invitation.relay_key, invitation.relay, invitation.tls_pin), identity)
+    ) as peer:
+        reply = await peer.request("POST", "/network/relays", body=body, answer_bytes_max=_RESPONSE_BYTES_MAX)
+    if reply.status != HTTPStatus.OK or not isinstance(reply.body, dict):
+        raise BadRequest(f"{peer.relay.name} answered {reply.status}: {reply.error or 'it is no relay of a network'}")
+    entries = list(map(Entry.from_json, values if isinstance(values := reply.body.get("entries"), list) else ()))
+    for entry in entries:
+        entry.verify(key)
+    part = Directory(entries)
+    if part.primary is None or (listed := part.relays.get(running.key)) is None:
+        raise BadRequest(f"the directory from {peer.relay.name} does not list this relay")
+    seed = _unseal(identity, reply.body.get("sealed_key"), key) if listed.has_key else None
+    await DirectoryStore(redis).receive(entries)
+    event(_LOG, logging.INFO, "joined a network", network=part.primary.network, has_key=listed.has_key)
+    await keep_network(redis, NetworkIdentity(part.primary.network, key, seed))
+
+
+def _unseal(identity: RelayIdentity, sealed: Any, network_key: bytes) -> bytes:
+    with suppress(CryptoError, ValueError, TypeError):
+        if Ed25519Signer(seed := identity.unseal(bytes.fromhex(sealed))).account == network_key:
+            return seed
+    raise BadRequest("the response lacks the network's key: try again")

@@ -1,0 +1,1 @@
+"""A named network whose relays agree on its directory and registry through a px log."""

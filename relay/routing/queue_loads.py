@@ -1,0 +1,74 @@
+"""Keeps and measures the estimates of mailboxes and outboxes that `deferral` decides by."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from relay.delivery.delivery import Delivery
+from relay.federation.outbound.federation import Federation
+from relay.mailboxes.retention import Retention
+from relay.routing.queue_load import QueueLoad
+from rmb_peer.protocol.address import Address
+from rmb_peer.protocol.errors import RmbError
+from rmb_peer.protocol.twin import Twin
+
+MEASURE_EVERY_S = 0.05
+"""Minimum seconds between two measurements of one queue."""
+
+MEASURE_S_MAX = 2.0
+"""Timeout of a measurement. The estimate then stays as it is, so senders wait for `STALLED_S` at most."""
+
+FORGET_S = 60.0
+"""Seconds after which the estimate of an unused queue is dropped."""
+
+QUEUES_MAX = 16_384
+"""Maximum number of estimated queues, and of one sender's paused destinations. Further ones get no deferrals."""
+
+
+class QueueLoads:
+    """The estimates of the queues that this process's senders use.
+
+    Attributes:
+        measuring: the queues that are being measured, or just were.
+    """
+
+    def __init__(self, retention: Retention, mailbox_size: Callable[[Address], Awaitable[tuple[int, int]]]) -> None:
+        self.measuring: set[QueueLoad] = set()
+        self._retention = retention
+        self._mailbox_size = mailbox_size
+        self._loads: dict[int, QueueLoad] = {}  # by hash, because senders choose the length of a session id
+        self._forget_at_s = 0.0
+
+    def of(self, federation: Federation | None, target: Address | Twin, parts: int, now_s: float) -> QueueLoad | None:
+        """Return the estimate for a mailbox, a remote twin's outbox, or its share of that; `None` if nothing waits."""
+        if now_s >= self._forget_at_s:
+            self._forget_at_s = now_s + FORGET_S
+            self._loads = {key: load for key, load in self._loads.items() if now_s - load.used_s < FORGET_S}
+        key = hash((target.relays, parts > 1 and target.id) if isinstance(target, Twin) else target)
+        load = self._loads.get(key)
+        if load is None and len(self._loads) < QUEUES_MAX:
+            if isinstance(target, Twin):
+                assert federation is not None
+                load = self._loads[key] = QueueLoad(*federation.outbox_limits, parts)
+            elif self._retention.when_full != "drop-oldest":
+                load = self._loads[key] = QueueLoad(self._retention.count, self._retention.bytes)
+        return load
+
+    async def measure(
+        self, federation: Federation | None, delivery: Delivery, target: Address | Twin, load: QueueLoad
+    ) -> None:
+        """Correct an estimate from Redis."""
+        stored = load.stored
+        try:
+            async with asyncio.timeout(MEASURE_S_MAX):
+                if isinstance(target, Twin):
+                    assert federation is not None
+                    load.measured(*await federation.outbox_state(target, load.parts), stored)
+                else:
+                    is_connected = await delivery.connected_anywhere(target)
+                    load.measured(*await self._mailbox_size(target), is_connected, stored)
+        except TimeoutError:
+            pass  # a slow Redis says nothing about the queue; the next envelope starts a new measurement
+        except RmbError:  # the envelopes go on, and their senders learn of the fault
+            load.measured(0, 0, False, stored)
+        finally:
+            asyncio.get_running_loop().call_later(MEASURE_EVERY_S, self.measuring.discard, load)

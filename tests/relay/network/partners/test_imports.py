@@ -1,0 +1,50 @@
+"""What a network accepts of a partner's extract."""
+
+import pytest
+
+from relay.network.partners import imports
+from relay.network.partners.extract import Extract
+from rmb_peer.protocol.directory.facts import Relay
+from rmb_peer.protocol.directory.partner_facts import Export, Guest, Partner, PartnerRelay
+from rmb_peer.protocol.directory.state import Directory
+from tests.support.directory import NETWORK, entry, key_of
+
+PARTNER, BEGAN, LATER = Partner(key_of(2), "globex", "ab" * 32), (1, 10), (1, 11)
+EXPORT = Export(NETWORK.account, 7, key_of(7), "porto")
+GUEST = Guest(PARTNER.key, 7, key_of(7), "porto", (1, 1))
+RELAY = PartnerRelay(PARTNER.key, key_of(3), "wss://relay.example.org", None, (1, 1))
+
+
+def imported(*known, own_ids=(), **page):
+    extract = Extract((BEGAN, PARTNER._replace(key=NETWORK.account)), **page)
+    return imports.import_page(Directory([entry(fact) for fact in (PARTNER, *known)]), PARTNER, extract, own_ids, {})
+
+
+@pytest.mark.parametrize("known", [[], [GUEST._replace(is_shared=False)]], ids=["new", "known"])
+@pytest.mark.parametrize(("version", "shared"), [((1, 9), []), (LATER, [7])])
+def test_an_export_of_an_earlier_partnership_is_not_shared(known, version, shared):
+    result = imported(*known, exports={7: (version, EXPORT)})
+    assert [guest.twin_id for guest in result.additions if guest.is_shared] == list(result.accounts) == shared
+
+
+def test_a_replayed_export_does_not_undo_its_withdrawal():
+    assert imported(GUEST._replace(stated=(1, 12), is_shared=False), exports={7: (LATER, EXPORT)}) == imports.Import()
+
+
+@pytest.mark.parametrize(("known", "own_ids"), [([], [7]), ([GUEST._replace(partner=key_of(9))], [])])
+def test_the_id_of_an_own_site_or_of_another_partner_is_not_taken(known, own_ids):
+    assert imported(*known, own_ids=own_ids, exports={7: (LATER, EXPORT)}) == imports.Import(not_imported=[7])
+
+
+@pytest.mark.parametrize("change", [{"account": key_of(8)}, {"is_shared": False}])
+def test_a_site_that_is_unshared_or_changes_its_account_is_withdrawn(change):
+    result = imported(GUEST, exports={7: (LATER, EXPORT._replace(**change))})
+    assert (result.withdrawals, result.additions) == ([GUEST._replace(stated=LATER, is_shared=False)], [])
+
+
+def test_a_retired_relay_is_withdrawn_and_does_not_return():
+    retired = RELAY._replace(stated=LATER, is_retired=True)
+    assert imported(RELAY, retired=[(LATER, RELAY.key), (LATER, key_of(4))]).withdrawals == [retired]
+    page = [((1, 12), Relay(RELAY.key, RELAY.url))]
+    assert imported(RELAY, relays=page).usable == {RELAY.key}
+    assert imported(retired, relays=page) == imports.Import()
