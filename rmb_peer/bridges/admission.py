@@ -16,7 +16,9 @@ from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.direct.core.quota import Quota
 from rmb_peer.direct.dispatcher import Handler
 from rmb_peer.endpoint.answers import ErrorAnswer
-from rmb_peer.endpoint.gate import Gate
+from rmb_peer.endpoint.checks import Arrival
+from rmb_peer.endpoint.guests import Guests
+from rmb_peer.endpoint.policy import Policy
 from rmb_peer.protocol.errors import NotAllowed, PeerError
 from rmb_peer.protocol.shares import ShareOf, share_of
 
@@ -63,12 +65,18 @@ class Admission:
         if not self._permits(peer, command):
             raise self._counted(NotAllowed(peer, command[:80]))
 
-    def admit_guests_at(self, gate: Gate) -> None:
-        """Open an endpoint to the guests that `readers` names, and to the takeover notices of those that we read."""
-        self._share = gate.guests.share
+    def use_guests(self, guests: Guests) -> None:
+        """Take the partners' shares of the quota, and their rejected requests, from an endpoint's `guests`."""
+        self._share, self.guest_problems = guests.share, guests.problems
 
-        def permits(twin: int, command: str) -> bool:
-            is_notice = command == TAKEOVER and gate.outsiders.is_awaited(twin)
+    def policy(self, own_twin: int, check: Callable[[Arrival], None], is_awaited: Callable[[int], bool]) -> Policy:
+        """Return the policy of a bridge's endpoint, whose requests must pass `check`.
+
+        It admits the guests that `readers` names, and the takeover notices of those that we read (`is_awaited`).
+        """
+
+        def admits_guest(twin: int, command: str) -> bool:
+            is_notice = command == TAKEOVER and is_awaited(twin)
             return is_notice or self._settings().is_reader(twin, is_guest=True)
 
         def advise(twin: int, name: str, command: str) -> str | None:
@@ -77,7 +85,12 @@ class Admission:
                 return None
             return f'to let it read a stream or bucket, add "{name}" to its `readers`'
 
-        gate.guests.permits, gate.guests.advise, self.guest_problems = permits, advise, gate.guests.problems
+        return Policy(
+            check=check,
+            is_outsider=lambda twin: twin != own_twin and self.excludes(twin),
+            admits_guest=admits_guest,
+            advise=advise,
+        )
 
     @contextmanager
     def reloading(self) -> Iterator[None]:

@@ -102,11 +102,11 @@ class RelayBridgeTransport:
             most_format=self._settings.most_format,
         )
         relays = replace(self._relays, urls=self._plan.start(twin))
-        self._endpoint = endpoint = Endpoint(who.under(twin), relays, self._cache, tasks)
+        endpoint: Endpoint
+        policy = self._admission.policy(twin.id, self._admit, lambda peer: endpoint.gate.outsiders.is_awaited(peer))
+        self._endpoint = endpoint = Endpoint(who.under(twin), relays, self._cache, tasks, policy=policy)
         endpoint.on_request(PREFIX, self._handle_request)
-        endpoint.admit_by(self._admit)
-        self._admission.admit_guests_at(endpoint.gate)
-        endpoint.gate.outsiders.includes = lambda peer: peer != twin.id and self._admission.excludes(peer)
+        self._admission.use_guests(endpoint.gate.guests)
         direct = None
         if self._socket is not None:
             direct = TwinLinks(

@@ -71,21 +71,14 @@ class Switch:
         self.counts = self._wire.counts
         self._own_twin = endpoint.who.twin_id
         self._outsiders = endpoint.gate.outsiders
-        self._permits: Callable[[int, str], bool] = lambda _twin, _command: True
+        self._gate = endpoint.gate
         self._entries: dict[Key, _Entry] = {}
         self._unsent = InFlightLimit(UNSENT_MAX, UNSENT_BYTES_MAX, endpoint.gate.guests.share)
         self._unknown_since_s: Lru[Key, float] = Lru(UNKNOWN_MAX)
         self._given_up: Lru[Key, bool] = Lru(UNKNOWN_MAX)
         """The offers that programs have withdrawn before a response. The service may have accepted them."""
         self._final_acks: Lru[tuple[Key, int], bytes] = Lru(COMPLETED_MAX)
-        endpoint.gate.exclusions.listeners.append(self._review_twin)
-        if endpoint.guests is not None:
-            endpoint.guests.listeners.append(self._review_twin)
-
-    def restrict(self, permits: Callable[[int, str], bool]) -> None:
-        """Reset each connection to a local service, now or later, as soon as `permits` is false for its caller."""
-        self._permits = permits
-        self.review()
+        endpoint.gate.watch(self._review_twin, self.review)
 
     def review(self) -> None:
         """Reset the connections that are no longer allowed, and forget those whose program has fallen silent."""
@@ -170,8 +163,9 @@ class Switch:
 
     def _admits(self, entry: _Entry, twin: int) -> bool:
         """Return whether a connection may continue, and reset it if not."""
-        error = self._wire.exclusion(twin) or self._wire.exclusion(self._own_twin) if twin else None
-        if error is None and entry.end.side is Side.SERVICE and not self._permits(twin, entry.end.command):
+        gate = self._gate
+        error = gate.why_unreachable(twin) or gate.why_unreachable(self._own_twin) if twin else None
+        if error is None and entry.end.side is Side.SERVICE and not gate.policy.may_continue(twin, entry.end.command):
             error = _DENIED
         if error is not None:
             self.counts["denied"] += 1

@@ -99,10 +99,8 @@ class Durable:
             departures=self._sender.departures,
             abandon=abandon,
         )
-        reviews = self._sender.review, self._fetcher.review
-        endpoint.gate.exclusions.listeners.extend(reviews)
-        if endpoint.guests is not None:
-            endpoint.guests.listeners.extend(reviews)
+        endpoint.gate.watch(self._sender.review)
+        endpoint.gate.watch(self._fetcher.review)
         endpoint.gate.owes_report = self._fetcher.may_owe  # the endpoint exists first: the fetcher sends through it
         endpoint.on_request(wire.COMMAND, self._respond)
 

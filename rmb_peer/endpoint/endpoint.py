@@ -1,6 +1,6 @@
 """The messaging endpoint of one twin: all envelopes are sent and received through it.
 
-    endpoint = Endpoint(who, relays, registry, tasks)
+    endpoint = Endpoint(who, relays, registry, tasks, policy=ALL_OWN_SITES)
     endpoint.on_request("clock.", tell_time)            # async def tell_time(request: Arrival) -> Answer
     tasks.create_task(endpoint.run())
     answer = await endpoint.ask(7, "clock.now", timeout_s=5)
@@ -16,6 +16,7 @@ import random
 import time
 from collections import Counter
 from collections.abc import Callable, Coroutine
+from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
@@ -29,6 +30,7 @@ from rmb_peer.endpoint.gate import Gate, Matcher
 from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.endpoint.outsiders import Outsiders
+from rmb_peer.endpoint.policy import ALL_OWN_SITES, Policy
 from rmb_peer.endpoint.receiver import Receiver, ReceiverCallbacks
 from rmb_peer.endpoint.relays import Relays as Relays
 from rmb_peer.endpoint.renewals import REFRESHES_MAX as REFRESHES_MAX
@@ -132,6 +134,7 @@ class Endpoint:
         journal: Journal | None = None,
         keyring: Keyring | None = None,
         names: SiteNames | None = None,
+        policy: Policy = ALL_OWN_SITES,
     ) -> None:
         """Create the endpoint; `run` connects it.
 
@@ -144,6 +147,7 @@ class Endpoint:
             journal: records message events.
             keyring: a persisted keyring (`sealing.prekey_store`); by default a new one.
             names: if given, it learns each sender's site name before that sender's first message is dispatched.
+            policy: who may call what. The default is for programs written before 0.5.0.
         """
         self.who = who
         self.message_bytes_max = relays.message_bytes_max
@@ -172,7 +176,9 @@ class Endpoint:
         self._expected: dict[str, _Route] = {}
         outsiders, self._excluded = Outsiders(self._block, time.monotonic), registry.exclusions.current
         guests, is_expected = Guests(view, who.twin_id), self._expected.__contains__
-        self.gate = Gate(outsiders, self.counts, is_expected, exclusions=registry.exclusions, guests=guests)
+        self.gate = Gate(
+            outsiders, self.counts, is_expected, policy=policy, exclusions=registry.exclusions, guests=guests
+        )
         self.gate.in_network = view is not None
         registry.exclusions.listeners.append(self._reconnect_if_resumed)
         self._keyring = keyring or who.new_keyring()
@@ -364,7 +370,7 @@ class Endpoint:
         `check` raises an exception to reject the request. If the payload is large or compressed, it is also called
         before that is read, and then sees an empty one.
         """
-        self.gate.rules = check
+        self.gate.enforce(replace(self.gate.policy, check=check))
 
     def on_answer(self, handler: Handler, *, keeps_marks: bool = False, matches: Matcher | None = None) -> None:
         """Register the default callback for received responses and errors.
@@ -409,7 +415,7 @@ class Endpoint:
         """Apply the access checks to a received message whose signature is verified.
 
         A message in format 1 (the older encryption format) must pass the restrictions on that format. A request must
-        also pass the check set with `admit_by`.
+        also pass the gate's policy.
 
         Raise an exception if a request is rejected. A rejected response is instead turned into an error message for the
         local caller.

@@ -13,6 +13,7 @@ from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.outsiders import SERVED_BYTES, Outsiders
+from rmb_peer.endpoint.policy import Policy
 from rmb_peer.endpoint.sealing.negotiation import PREKEY_COMMAND
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import LocalError, NotAllowed, SourceExcluded
@@ -43,10 +44,9 @@ class Gate:
         guests: the sites of partner networks.
         in_network: whether the site is in a named network.
         outsiders: the twins that may call nothing.
-        rules: raises an exception for a request that the access rules deny.
+        policy: who may call what. Only `enforce` replaces it.
         matches_response: decides on responses whose uid has no handler of its own; `None` if they have no handler.
         owes_report: returns whether a twin has yet to report on a durable message.
-        is_undecided: returns whether the denial of a twin's command (`None`: of all) may be due to outdated groups.
     """
 
     def __init__(
@@ -55,6 +55,7 @@ class Gate:
         counts: Counter[str],
         is_expected: Callable[[str], bool],
         *,
+        policy: Policy,
         exclusions: Exclusions | None = None,
         guests: Guests | None = None,
     ) -> None:
@@ -64,13 +65,44 @@ class Gate:
         self.guests = guests or Guests()
         self.outsiders = outsiders
         outsiders.guests, outsiders.share = self.guests.ids, self.guests.share
-        self.rules: Callable[[Arrival], None] | None = None
         self._is_expected = is_expected
         self.matches_response: Matcher | None = None
         self.owes_report: Callable[[int], bool] = lambda twin: False
-        self.is_undecided: Callable[[int, str | None], bool] = lambda twin, command: False
         self.session_problems: Callable[[], list[tuple[str, str]]] = list
         self._counts = counts
+        self._rule_listeners: list[Callable[[], None]] = []
+        self.enforce(policy)
+
+    def enforce(self, policy: Policy) -> None:
+        """Apply `policy` to all further messages. `rules_changed` applies it to idle streams and connections too."""
+        self.policy = self.guests.policy = policy
+        self.outsiders.includes = policy.is_outsider
+
+    def watch(self, on_twin: Callable[[int], None], on_rules: Callable[[], None] | None = None) -> None:
+        """Subscribe to all changes of access.
+
+        Args:
+            on_twin: called with each own site or guest for which `why_unreachable` may have a new result.
+            on_rules: called when the policy may have new results, for any twin.
+        """
+        self.exclusions.listeners.append(on_twin)
+        self.guests.watch(on_twin)
+        if on_rules is not None:
+            self._rule_listeners.append(on_rules)
+
+    def rules_changed(self) -> None:
+        """Tell the subscribers that the policy, or a name or group in it, may have changed."""
+        for tell in self._rule_listeners:
+            tell()
+
+    def why_unreachable(self, twin: int) -> tuple[int, str] | None:
+        """Return an error's code and text if a twin is removed, suspended or not shared."""
+        if (reason := self.guests.why_not(twin)) is not None:
+            return NotAllowed.code, reason
+        if (exclusion := self.exclusions.current.get(twin)) is None:
+            return None
+        error = exclusion.error()
+        return error.code, str(error)
 
     def problems(self) -> list[tuple[str, str]]:
         """Return a text and advice for each recent rejection that this site's operator should know of."""
@@ -123,10 +155,10 @@ class Gate:
         """
         twin, command = request.source.twin, request.envelope.request.command
         if command != PREKEY_COMMAND:
-            if twin in self.guests.ids and not self.guests.permits(twin, command):
+            if twin in self.guests.ids and not self.policy.admits_guest(twin, command):
                 raise self.guests.rejection(twin, command)
-            if self.rules is not None:
-                self.rules(request)
+            if (check := self.policy.check) is not None:
+                check(request)
         if command == PREKEY_COMMAND and request.is_costly:
             raise NotAllowed(twin, command)
         if command in (PREKEY_COMMAND, DURABLE_COMMAND) and twin in self.outsiders:
@@ -138,7 +170,7 @@ class Gate:
 
     def defer_if_undecided(self, twin: int, command: str | None) -> None:
         """Raise an error after which the sender of a denied durable message retries, if the denial may not last."""
-        if self.is_undecided(twin, command):
+        if self.policy.is_undecided(twin, command):
             raise ErrorAnswer(503, f"waiting for the network's directory to say whether twin {twin} is allowed")
 
     def permits_at_once(self, arrival: Arrival) -> bool:
@@ -157,7 +189,7 @@ class Gate:
 
     async def permits(self, arrival: Arrival) -> bool:
         """Return whether a costly payload may be read; false for a stray response. Raise if a request is denied."""
-        if arrival.source.twin in self.exclusions.current or self.guests.why_not(arrival.source.twin):
+        if self.why_unreachable(arrival.source.twin):
             return False
         if arrival.kind == "request":
             self.check_request(arrival)  # again, because the rules may have changed while it waited

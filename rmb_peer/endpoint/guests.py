@@ -5,6 +5,7 @@ import re
 import time
 from collections.abc import Callable, Container
 
+from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.protocol.errors import NotAllowed
 from rmb_peer.protocol.shares import share_of
 from rmb_peer.registry.network_view import NetworkView
@@ -27,16 +28,13 @@ class Guests:
 
     Attributes:
         ids: a live view of the twin ids of present and former guests. It has each guest whose record the site has.
-        permits: returns whether a rule lets a guest call a command.
-        advise: returns what would let a guest, given by id and label, call a command; `None` if it is denied on
-            purpose.
+        policy: that of the gate, which sets it.
     """
 
     def __init__(self, view: NetworkView | None = None, own_twin: int = 0) -> None:
         """`view` is `None` outside a named network, where there are no guests."""
         self.ids: Container[int] = () if view is None else view.directory.partners.guests
-        self.permits: Callable[[int, str], bool] = lambda twin, command: False
-        self.advise: Callable[[int, str, str], str | None] = lambda *_: "only a gateway or a bridge can serve partners"
+        self.policy = NOBODY
         self._view, self._own_twin = view, own_twin
         self._rejected_at_s: dict[tuple[int, str], float] = {}
         self._log_budget = Bucket(_LOG_RATE)
@@ -59,6 +57,11 @@ class Guests:
             return None
         return self._view.directory.partners.why_not(self._own_twin, twin)
 
+    def watch(self, listener: Callable[[int], None]) -> None:
+        """Call `listener` with each guest whose name, record or reachability may have changed."""
+        if self._view is not None:
+            self._view.guests.listeners.append(listener)
+
     def rejection(self, twin: int, command: str) -> NotAllowed:
         """Return the error for a guest's call that no rule allows, and tell this site's operator of the call."""
         assert self._view is not None
@@ -80,10 +83,10 @@ class Guests:
         """Return a text and advice for each recent call that was rejected, and still would be."""
         since_s = time.monotonic() - REJECTED_S
         calls = [call for call, at_s in self._rejected_at_s.items() if at_s > since_s and not self.why_not(call[0])]
-        return [problem for call in calls if not self.permits(*call) and (problem := self._problem(*call))]
+        return [problem for call in calls if not self.policy.admits_guest(*call) and (problem := self._problem(*call))]
 
     def _problem(self, twin: int, command: str) -> tuple[str, str] | None:
         assert self._view is not None
         label = self._view.directory.partners.label(twin)
-        advice = self.advise(twin, label if label[0].isalpha() else f"*@{label.partition('@')[2]}", command)
+        advice = self.policy.advise(twin, label if label[0].isalpha() else f"*@{label.partition('@')[2]}", command)
         return None if advice is None else (f"{label} called {command}, which no rule allows", advice)

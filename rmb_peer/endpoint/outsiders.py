@@ -43,7 +43,7 @@ class Outsiders:
     """Tracks the twins that no access rule allows any command.
 
     Attributes:
-        includes: returns whether a twin is such an outsider; `None` if there are no rules.
+        includes: returns whether a twin is such an outsider; `None` if there are no rules. The gate sets it.
         guests: the sites of partners. They are outsiders if there are no rules.
         share: returns whose budget a twin uses.
     """

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
+from rmb_peer.endpoint.policy import Policy
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND
 from rmb_peer.protocol.discovery import COMMANDS_COMMAND
 from rmb_peer.protocol.errors import BadRequest, NotAllowed
@@ -27,7 +28,6 @@ from rmb_peer.protocol.site_names import HoldersOf, IdOf
 
 if TYPE_CHECKING:  # `serve` imports this module, and needs no endpoint
     from rmb_peer.endpoint.checks import Arrival
-    from rmb_peer.endpoint.gate import Gate
 
 EVERYBODY = EVERYTHING = "*"
 
@@ -237,14 +237,21 @@ class Access:
             return True
         return any(rule.commands is None and self._is_denied_by(rule, twin) for rule in self._deny)
 
-    def enforce_at(self, gate: "Gate", own_twin: int) -> None:
-        """Make these rules those of an endpoint. The gateway's own twin, `own_twin`, may always call."""
+    def policy(self, own_twin: int) -> Policy:
+        """Return these rules as an endpoint's policy. The gateway's own twin, `own_twin`, may always call."""
         has_rules = bool(self._allow or self._deny)
-        gate.rules = self.check_for(own_twin) if has_rules else None
-        gate.guests.permits, gate.guests.advise = self._admits_guest, self._advice
-        has_rules = has_rules or bool(self._grants)
-        excludes = self.lenient().excludes  # no twin is blocked because a group is not loaded
-        gate.outsiders.includes = (lambda twin: twin != own_twin and excludes(twin)) if has_rules else None
+        lenient = self.lenient()  # no twin is blocked or cut off because a group is not loaded
+
+        def is_outsider(twin: int) -> bool:
+            return twin != own_twin and lenient.excludes(twin)
+
+        return Policy(
+            check=self.check_for(own_twin) if has_rules else None,
+            is_outsider=is_outsider if has_rules or self._grants else None,
+            admits_guest=self._admits_guest,
+            advise=self._advice,
+            may_continue=lambda twin, command: twin == own_twin or lenient.permits(twin, command),
+        )
 
     def _admits_guest(self, twin: int, command: str) -> bool:
         if command == DURABLE_COMMAND:  # its handler checks each message in the batch

@@ -15,6 +15,7 @@ from rmb_peer.bao.core.engines import chosen_engine_name
 from rmb_peer.connections.listener import Listener
 from rmb_peer.endpoint.candidate import Candidate
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
+from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.endpoint.sealing.prekey_store import PrekeyStore
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.endpoint.stored_relays import relay_finder
@@ -290,7 +291,15 @@ class Gateway:
         await self._unless_stopped(self._rules.refresher.refresh(self.names))
         async with direct_socket(config.direct_listen, config.iroh_relay) as socket, until_stopped() as tasks:
             endpoint = Endpoint(
-                who, relays, cache, tasks, crypto=workers, journal=self._journal, keyring=keyring, names=self.names
+                who,
+                relays,
+                cache,
+                tasks,
+                crypto=workers,
+                journal=self._journal,
+                keyring=keyring,
+                names=self.names,
+                policy=NOBODY,
             )
             parts = await self._build(endpoint, store, cache, tasks, uid_key, socket, workers)
             sending, topics_task = self._start(parts, store, collector, tasks)
@@ -367,7 +376,7 @@ class Gateway:
             compression=config.compression == "auto",
             metered=config.metered,
         )
-        rules.restrict(path, twin_id)
+        rules.restrict(endpoint.gate, twin_id)
         tasks.create_task(path.streams.run())
         await self._unless_stopped(path.streams.resume())
         ordered = OrderedLists(self._order_socket, config.order_groups, twin_id, address, queues)
@@ -402,7 +411,7 @@ class Gateway:
         outbound_task = tasks.create_task(path.cancellations.before(path.outbound.run))
         topics_task, durable_task = tasks.create_task(parts.topics.run()), tasks.create_task(path.durable.run())
         # Not at the reload itself: until a new name is resolved, its rule would end the streams of other sites.
-        restrict_streams = partial(self._rules.restrict, path, endpoint.who.twin_id)
+        restrict_streams = partial(self._rules.restrict, endpoint.gate, endpoint.who.twin_id)
         for work in (
             path.inbound.run(),
             path.cancellations.run(),

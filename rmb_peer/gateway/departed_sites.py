@@ -29,9 +29,7 @@ class DepartedSites:
         self._requests = DepartedRequests(queues.store, self._on_moved)
         self._searched: set[int] = set()
         self._is_due = asyncio.Event()
-        endpoint.gate.exclusions.listeners.append(self._on_twin)
-        if endpoint.guests is not None:
-            endpoint.guests.listeners.append(self._on_twin)
+        endpoint.gate.watch(self._on_twin)
         queues.rollbacks.listeners.append(self._on_rollback)
 
     async def run(self) -> None:

@@ -5,6 +5,7 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Collection
 from collections.abc import Set as AbstractSet
+from dataclasses import replace
 from itertools import chain
 from typing import Any
 
@@ -13,7 +14,6 @@ from rmb_peer.endpoint.gate import Gate
 from rmb_peer.gateway.access import EVERYTHING, Access, site_label, topic_lists, topic_twins, twin_ids
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.exposure import OWN_SITES_ADVICE, UNSTATED, exposure
-from rmb_peer.gateway.message_path import MessagePath
 from rmb_peer.gateway.name_refresher import NameRefresher
 from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.topics import Topics
@@ -66,7 +66,6 @@ class LiveRules:
         self._update_closed(config)
         self._applied = asyncio.Event()
         self._exposure: dict[str, Any] | None = None
-        self._path: MessagePath | None = None
         self._denied_at_s: Lru[int, float] = Lru(_WAITING_MAX)
         self._fixed_peers: list[int] = []
         self._group_peers: dict[LiveSet, list[int]] = {}
@@ -123,8 +122,7 @@ class LiveRules:
 
     def enforce_at(self, gate: Gate, own_twin: int) -> None:
         """Make `gate` enforce the access rules, including those of later reloads."""
-        self._enforced_at, self._path = (gate, own_twin), None
-        gate.is_undecided = self._is_undecided
+        self._enforced_at = gate, own_twin
         self._apply_access(self._reloads.config)
 
     def problems(self) -> list[tuple[str, str]]:
@@ -137,11 +135,10 @@ class LiveRules:
         """Return whether the current rules let a twin call a command."""
         return self.access.permits(twin, command)
 
-    def restrict(self, path: MessagePath, own_twin: int) -> None:
+    def restrict(self, gate: Gate, own_twin: int) -> None:
         """End the streams and connections of local services to callers that the current rules deny."""
-        self._path, access = path, self.access.lenient()
-        for part in (path.streams.sent, path.connections):
-            part.restrict(lambda twin, command: twin == own_twin or access.permits(twin, command))
+        gate.enforce(replace(gate.policy, may_continue=self.access.policy(own_twin).may_continue))
+        gate.rules_changed()
 
     def topic_peers(self) -> list[int]:
         """Return the twins to contact in every topic: those that `topic-peers` lists, and a few of each live set."""
@@ -176,9 +173,8 @@ class LiveRules:
         if self._enforced_at is not None and (names := self._names()) is not None:
             self._enforced_at[0].outsiders.review()
             names.on_change()
-        if self._path is not None:
-            self._path.streams.sent.review()
-            self._path.connections.review()
+        if self._enforced_at is not None:
+            self._enforced_at[0].rules_changed()
         if self.topics is not None:
             self.topics.use_peers(self.topic_peers())
             self.topics.review(twins)
@@ -209,7 +205,10 @@ class LiveRules:
         self._apply_names(config)
         self.refresher.wake()
         if self._enforced_at is not None and names is not None:
-            self.access.enforce_at(*self._enforced_at)
+            gate, own_twin = self._enforced_at
+            # What is open keeps the former rules until `restrict`, when the names in the new ones are resolved.
+            former = gate.policy.may_continue
+            gate.enforce(replace(self.access.policy(own_twin), may_continue=former, is_undecided=self._is_undecided))
             self._exposure = exposure(access)
             names.on_change()  # the mirror leaves out denied twins
 

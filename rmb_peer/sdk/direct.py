@@ -24,6 +24,7 @@ from typing import NoReturn, Self
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer, UnknownCommand
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
+from rmb_peer.endpoint.policy import ALL_OWN_SITES
 from rmb_peer.endpoint.relay_plan import RelayPlan, client_policy, plan_relays
 from rmb_peer.endpoint.sender import Draft, LocalTwin, SharedPayload
 from rmb_peer.protocol.address import Address
@@ -273,7 +274,9 @@ class DirectClient(BaseLoopClient):
                 names = SiteNames(cache, {})
                 stack.push_async_callback(names.close)
                 self._unresolved = NameQueue(names, self._resolved, tasks.create_task)
-                self._endpoint = endpoint = Endpoint(who.under(twin), relays, cache, tasks, names=names)
+                self._endpoint = endpoint = Endpoint(
+                    who.under(twin), relays, cache, tasks, names=names, policy=ALL_OWN_SITES
+                )
                 endpoint.on_request("", self._on_request)
                 endpoint.on_request(CANCEL_COMMAND, self._on_cancel)
                 endpoint.on_answer(self._on_response, matches=self._matches)

@@ -166,7 +166,7 @@ class CallerSide:
 
     async def _step(self, stream: _Stream, request: PendingRequest) -> bool:
         """Push the accepted parts, if any, and measure the reply list. Return whether the stream is still open."""
-        if error := self._wire.exclusion(stream.source.twin):
+        if error := self._wire.gate.why_unreachable(stream.source.twin):
             stream.core.fail(*error)
         core, batch = stream.core, stream.core.take()
         values = [

@@ -83,7 +83,6 @@ class ServiceSide:
         self._outbox = outbox
         self._tasks = tasks
         self._journal = journal
-        self._permits: Callable[[int, str], bool] = lambda _twin, _command: True
         self._open: dict[tuple[Address, str], _Stream] = {}
         self._by_share: Counter[int] = Counter()
         self._callers: dict[tuple[int, str], set[Address]] = {}
@@ -103,11 +102,6 @@ class ServiceSide:
         for caller, uid, saved in streams:
             stream = self._start(caller, uid, saved, self._carry)
             stream.command = commands.get(stream.id, "")
-
-    def restrict(self, permits: Callable[[int, str], bool]) -> None:
-        """End each stream, now or later, as soon as `permits` is false for its twin and command."""
-        self._permits = permits
-        self.review()
 
     def review(self) -> None:
         """Make each stream check whether its caller is still permitted."""
@@ -225,10 +219,10 @@ class ServiceSide:
     async def _carry(self, stream: _Stream) -> None:
         core, saved, save_at_s = stream.core, None, 0.0
         while not core.ended:
-            if error := self._wire.exclusion(stream.caller.twin):
+            if error := self._wire.gate.why_unreachable(stream.caller.twin):
                 core.close(*error)
             # A twin that may call anything may also cancel.
-            if not self._permits(stream.caller.twin, stream.command or CANCEL_COMMAND):
+            if not self._wire.gate.policy.may_continue(stream.caller.twin, stream.command or CANCEL_COMMAND):
                 core.abort(*_DENIED)
             window_bytes = min(
                 limits.window_bytes(limits.TWIN_BYTES, self._by_share[stream.share]),

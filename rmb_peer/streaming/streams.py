@@ -47,9 +47,8 @@ class Streams:
         self._store = store
         self.sent = ServiceSide(self._wire, store, outbox, tasks, journal, endpoint.gate.guests.share)
         self.received = CallerSide(self._wire, store, recall, name_of, tasks, journal)
-        endpoint.gate.exclusions.listeners.extend((self.sent.wake, self.received.wake))
-        if endpoint.guests is not None:
-            endpoint.guests.listeners.extend((self.sent.wake, self.received.wake))
+        endpoint.gate.watch(self.sent.wake, self.sent.review)
+        endpoint.gate.watch(self.received.wake)
 
     async def resume(self) -> None:
         """Reopen the streams of an earlier run."""

@@ -13,7 +13,7 @@ from rmb_peer.endpoint.sender import Draft
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.bounded_parser import BoundedParser
 from rmb_peer.protocol.envelope import FAIL_FAST, Envelope
-from rmb_peer.protocol.errors import NotAllowed, RmbError
+from rmb_peer.protocol.errors import RmbError
 from rmb_peer.protocol.lifetime import ERROR_LIFETIME_S
 from rmb_peer.protocol.names import STREAM_UID_PREFIX
 from rmb_peer.protocol.pb.stream_pb2 import StreamFrame
@@ -42,21 +42,14 @@ class Wire:
 
     Attributes:
         counts: the events of all streams, by the label that they have in the metrics.
+        gate: says with whom frames may be exchanged.
     """
 
     def __init__(self, endpoint: Endpoint) -> None:
         self.counts: Counter[str] = Counter()
+        self.gate = endpoint.gate
         self._endpoint = endpoint
         self._small_unsent = InFlightLimit(SMALL_UNSENT_MAX, SMALL_UNSENT_BYTES_MAX)
-
-    def exclusion(self, twin: int) -> tuple[int, str] | None:
-        """Return the error that ends the streams of a twin if it is deleted, suspended or no longer shared."""
-        if (reason := self._endpoint.gate.guests.why_not(twin)) is not None:
-            return NotAllowed.code, reason
-        if (exclusion := self._endpoint.gate.exclusions.current.get(twin)) is None:
-            return None
-        error = exclusion.error()
-        return error.code, str(error)
 
     def parse(self, data: bytes, *kinds: str) -> StreamFrame | None:
         """Return the frame in `data`. If it is invalid or not of one of `kinds`, count it and return `None`."""

@@ -1,5 +1,7 @@
 """Only the gateway of a connection's twin can put frames into it, and only while it is allowed."""
 
+from dataclasses import replace
+
 import pytest
 
 from rmb_peer.connections.core.frames import Side, is_reset
@@ -45,7 +47,7 @@ async def test_an_open_connection_is_reset_when_access_ends(change):
     ):
         caller, service = Local(a, Side.CALLER, b), Local(b, Side.SERVICE, a)
         allowed = {(a.who.twin_id, "db")}
-        service.switch.restrict(lambda *call: call in allowed)
+        b.gate.enforce(replace(b.gate.policy, may_continue=lambda *call: call in allowed))
         service.send()
         assert service.switch.programs() == [service]
         if change.endswith("suspended"):
@@ -53,6 +55,6 @@ async def test_an_open_connection_is_reset_when_access_ends(change):
             await b.gate.exclusions.apply([Exclusion(twin, b"", "suspended")])
         else:
             allowed.clear()
-            (service.switch.review if change == "rules" else caller.send)()
+            (b.gate.rules_changed if change == "rules" else caller.send)()
         assert [is_reset(frame) for frame in await until(lambda: service.frames)] == [True]
         assert (service.switch.programs(), service.switch.counts["denied"]) == ([], 1)

@@ -1,9 +1,17 @@
 """The gate's decisions on costly payloads, without an endpoint whose later checks could hide a wrong one."""
 
+import ast
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+
 import pytest
 
+import rmb_peer
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
+from rmb_peer.endpoint.endpoint import Endpoint
+from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import NotAllowed, SourceExcluded
@@ -11,6 +19,7 @@ from rmb_peer.protocol.names import DURABLE_COMMAND
 from rmb_peer.protocol.pb.sealed_pb2 import Box
 from rmb_peer.registry.exclusions import Exclusion
 from tests.gateway.test_partner_rules import OWN, SHOP, WAREHOUSE, Site
+from tests.support.endpoints import lone_gate
 from tests.support.guests import guest
 
 
@@ -22,7 +31,7 @@ def costly(twin, command, session=None, size=1000):
 def closed_gate():
     """A gate at which `SHOP` is an outsider, with no further rules."""
     gate = Site(allow=["900:*"]).gate
-    gate.rules = None
+    gate.enforce(replace(gate.policy, check=None))
     return gate
 
 
@@ -48,7 +57,7 @@ def test_of_outsiders_only_a_gateway_that_owes_a_report_may_send_a_costly_batch(
 
 def test_a_batch_is_deferred_while_the_groups_may_be_outdated():
     gate = closed_gate()
-    gate.is_undecided = lambda twin, command: True
+    gate.enforce(replace(gate.policy, is_undecided=lambda twin, command: True))
     with pytest.raises(ErrorAnswer, match="waiting for the network's directory"):
         gate.check_request(costly(SHOP, DURABLE_COMMAND))
 
@@ -59,3 +68,50 @@ async def test_a_suspended_site_sends_no_requests_but_keeps_its_responses():
     await gate.exclusions.apply([Exclusion(OWN, b"", "suspended")])
     assert isinstance(gate.exclusion_error(OWN, Envelope(destination={"twin": SHOP}, request={})), SourceExcluded)
     assert gate.exclusion_error(OWN, Envelope(destination={"twin": SHOP}, response={})) is None
+
+
+async def test_one_subscription_covers_own_sites_guests_and_rules():
+    site, told = Site(), []
+    gate = site.gate
+    gate.watch(lambda twin: told.append((twin, bool(gate.why_unreachable(twin)))), lambda: told.append("rules"))
+    site.rules.restrict(gate, OWN)
+    await gate.exclusions.apply([Exclusion(SHOP, b"", "suspended"), Exclusion(SHOP, b"", "active")])
+    assert told == ["rules", (SHOP, True), (SHOP, False)]
+    site.view.tell(guest(WAREHOUSE, "warehouse")._replace(stated=(9, 9), is_shared=False))
+    assert (WAREHOUSE, True) in told
+
+
+def test_a_reload_applies_to_what_is_open_only_after_its_names_are_resolved():
+    site = Site()
+    site.rules.restrict(site.gate, OWN)
+    site.reloads.reload(lambda: replace(site.reloads.config, allow=("porto:*",)))
+    with pytest.raises(NotAllowed):
+        site.gate.check_request(costly(SHOP, "work"))
+    assert site.gate.policy.may_continue(SHOP, "work")
+    site.rules.restrict(site.gate, OWN)
+    assert not site.gate.policy.may_continue(SHOP, "work")
+
+
+def test_nothing_is_allowed_before_the_rules_are_loaded():
+    with pytest.raises(NotAllowed):
+        lone_gate(NOBODY).check_request(costly(SHOP, "work"))
+    assert not NOBODY.may_continue(SHOP, "work")
+
+
+def test_admit_by_replaces_only_the_check():
+    endpoint = SimpleNamespace(gate=lone_gate(NOBODY))
+    Endpoint.admit_by(endpoint, print)
+    assert endpoint.gate.policy == replace(NOBODY, check=print)
+
+
+def test_every_endpoint_of_the_product_names_its_policy():
+    """The parameter has a default only because the constructor was released without it."""
+    calls = [
+        (path, {keyword.arg for keyword in node.keywords})
+        for path in Path(rmb_peer.__file__).parent.rglob("*.py")
+        if "Endpoint(" in (text := path.read_text(encoding="utf-8"))
+        for node in ast.walk(ast.parse(text))
+        if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "Endpoint"
+    ]
+    assert calls
+    assert [path for path, keywords in calls if "policy" not in keywords] == []

@@ -1,5 +1,7 @@
 """An endpoint and a partner's site, on a relay that passes everything."""
 
+from dataclasses import replace
+
 import pytest
 
 from rmb_peer.endpoint.answers import ErrorAnswer
@@ -28,7 +30,7 @@ async def test_without_rules_a_new_guest_may_call_nothing_but_may_respond(comman
 @pytest.mark.parametrize("size", [1, LARGE_BYTES + 1])
 async def test_a_message_that_may_not_cross_is_dropped_despite_a_rule(fact, size):
     async with pair(work=(handler := Collector())) as (view, own, other):
-        own.gate.guests.permits = lambda twin, command: True
+        own.gate.enforce(replace(own.gate.policy, admits_guest=lambda twin, command: True))
         view.tell(fact)
         for count in (1, 2):  # unknown before its lookup, then known
             other.send(request(own, "work", payload=bytes(size)))

@@ -14,6 +14,7 @@ from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.outsiders import Outsiders
+from rmb_peer.endpoint.policy import ALL_OWN_SITES
 from rmb_peer.gateway.exposure import UNSTATED, exposure, restricting_rule
 from rmb_peer.gateway.live_rules import LiveRules
 from rmb_peer.inspection.health import DENY_RULES, gateway_problems
@@ -39,7 +40,7 @@ class Gateway:
     async def start(self, **settings):
         self.reloads, names = Reloads(config(**settings), "gateway"), SiteNames(MemoryRegistry(), {"lisbon": 9})
         outsiders = Outsiders(lambda block: None, lambda: 0.0)
-        self.gate = Gate(outsiders, Counter(), lambda uid: False, guests=Guests(self.view, OWN))
+        self.gate = Gate(outsiders, Counter(), lambda uid: False, policy=ALL_OWN_SITES, guests=Guests(self.view, OWN))
         self.view.listeners.clear()
         self.rules = LiveRules(self.reloads, lambda: names)
         self.rules.groups.attach(self.view)
@@ -58,7 +59,7 @@ class Gateway:
         self.stored = await stored.get()
         task.cancel()
         calls = {(twin, command) for twin in TWINS for command in COMMANDS if self.rules.permits(twin, command)}
-        assert self.gate.rules is not None or (7, "payroll") in calls, "the endpoint enforces what is reported"
+        assert self.gate.policy.check is not None or (7, "payroll") in calls, "the endpoint enforces what is reported"
         return calls
 
     def is_held(self):

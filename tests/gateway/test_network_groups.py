@@ -12,6 +12,7 @@ from rmb_peer.commands.bridge_file import BridgeFile
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.outsiders import BURST, Outsiders
+from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.gateway import live_rules
 from rmb_peer.gateway.config import config_of
 from rmb_peer.gateway.live_rules import PEERS_PER_GROUP, LiveRules
@@ -43,7 +44,7 @@ class Site(Feed):
         super().__init__()
         names = SiteNames(MemoryRegistry(), {})
         self.blocks, self.reloads = [], Reloads(config(**settings), "gateway")
-        self.gate = Gate(Outsiders(self.blocks.append, lambda: 0.0), Counter(), lambda uid: False)
+        self.gate = Gate(Outsiders(self.blocks.append, lambda: 0.0), Counter(), lambda uid: False, policy=NOBODY)
         self.rules = LiveRules(self.reloads, lambda: names)
         self.rules.groups.attach(self.view)
         self.rules.enforce_at(self.gate, OWN)
@@ -130,11 +131,11 @@ def test_a_denial_is_undecided_until_the_group_is_loaded_and_for_a_while_after(m
     site = Site(allow=["@shops:stock.*"], deny=["8:*"])
     monkeypatch.setattr(live_rules, "JOINING_S", 0)
     asked = [(7, "stock.count"), (7, None), (7, "other"), (8, "stock.count"), (8, None)]
-    assert [site.gate.is_undecided(*one) for one in asked] == [True, True, False, False, False]
+    assert [site.gate.policy.is_undecided(*one) for one in asked] == [True, True, False, False, False]
     site.tell()
-    assert not any(site.gate.is_undecided(*one) for one in asked)
+    assert not any(site.gate.policy.is_undecided(*one) for one in asked)
     monkeypatch.setattr(live_rules, "JOINING_S", 1e6)
-    assert [site.gate.is_undecided(*one) for one in asked] == [True, True, False, False, False]
+    assert [site.gate.policy.is_undecided(*one) for one in asked] == [True, True, False, False, False]
 
 
 def test_topics_follow_a_group_and_contact_a_few_of_it():

@@ -11,6 +11,7 @@ from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.guests import REJECTED_MAX, Guests
 from rmb_peer.endpoint.outsiders import Outsiders
+from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.gateway.live_rules import LiveRules
 from rmb_peer.protocol.directory.facts import Membership
 from rmb_peer.protocol.errors import BadRequest
@@ -29,7 +30,7 @@ class Site:
         self.view, self.reloads = PartnerView(OWN), Reloads(config(**settings), "gateway")
         names = SiteNames(MemoryRegistry(), {"alias": WAREHOUSE})
         outsiders = Outsiders(lambda block: None, lambda: 0.0)
-        self.gate = Gate(outsiders, Counter(), lambda uid: False, guests=Guests(self.view, OWN))
+        self.gate = Gate(outsiders, Counter(), lambda uid: False, policy=NOBODY, guests=Guests(self.view, OWN))
         self.rules = LiveRules(self.reloads, lambda: names)
         self.rules.groups.attach(self.view)
         self.rules.enforce_at(self.gate, OWN)
@@ -37,7 +38,7 @@ class Site:
 
     def allowed(self, command="stock.count"):
         allowed = [twin for twin in TWINS if self.rules.permits(twin, command)]
-        assert all(self.gate.guests.permits(twin, command) == (twin in allowed) for twin in TWINS[1:])
+        assert all(self.gate.policy.admits_guest(twin, command) == (twin in allowed) for twin in TWINS[1:])
         return allowed
 
     def problems(self):
@@ -140,8 +141,11 @@ class Bridge:
         )
         self.settings = BridgeFile(file).named.outline()[0]
         self.view, self.admission, live = PartnerView(OWN), Admission(lambda: self.settings), self.settings.rules.live
-        self.gate = Gate(Outsiders(print, lambda: 0.0), Counter(), lambda uid: False, guests=Guests(self.view, OWN))
-        self.admission.admit_guests_at(self.gate)
+        self.gate = Gate(
+            Outsiders(print, lambda: 0.0), Counter(), lambda uid: False, policy=NOBODY, guests=Guests(self.view, OWN)
+        )
+        self.gate.enforce(self.admission.policy(OWN, lambda request: None, self.gate.outsiders.is_awaited))
+        self.admission.use_guests(self.gate.guests)
         live.use(self.settings.rules.groups)
         live.attach(self.view)
         live.on_change = self.admission.regroup
@@ -164,7 +168,7 @@ class Bridge:
 def test_the_readers_of_a_bridge(tmp_path, lines, rules, readers):
     bridge = Bridge(tmp_path, lines, rules)
     assert [twin for twin in TWINS if not bridge.admission.excludes(twin)] == readers
-    assert not bridge.gate.guests.permits(OTHER, "bridge.author")
+    assert not bridge.gate.policy.admits_guest(OTHER, "bridge.author")
 
 
 @pytest.mark.parametrize("readers", ["'*@acme'", "['*', 'warehouse@acme']"])

@@ -10,6 +10,7 @@ from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.endpoint.outsiders import BURST, Outsiders
+from rmb_peer.endpoint.policy import ALL_OWN_SITES
 from rmb_peer.gateway import cancel_marks
 from rmb_peer.gateway.dead_letter_quota import DeadLetterQuota
 from rmb_peer.gossip.quota import Quota
@@ -68,7 +69,9 @@ def guests():
 
 def test_a_partner_has_one_flood_budget(guests):
     blocks = []
-    outsiders = Gate(Outsiders(blocks.append, lambda: 0), Counter(), bool, guests=guests).outsiders
+    outsiders = Gate(
+        Outsiders(blocks.append, lambda: 0), Counter(), bool, policy=ALL_OWN_SITES, guests=guests
+    ).outsiders
     assert all(outsiders.charge(2, 0) for _ in range(BURST))
     assert [outsiders.charge(twin, 0) for twin in (3, 4, 5)] == [False, True, True]
     assert [block.twin for block in blocks] == [3]

@@ -16,6 +16,7 @@ from rmb_peer.store.address import StoreAddress
 from rmb_peer.streaming.core import limits
 from rmb_peer.streaming.service_side import ServiceSide
 from rmb_peer.streaming.store import StreamStore, request_mark, stream_id
+from tests.support.endpoints import lone_gate
 from tests.support.services import emptied
 from tests.support.waiting import PATIENCE_S
 
@@ -23,7 +24,7 @@ from tests.support.waiting import PATIENCE_S
 @pytest.mark.parametrize("is_complete", [False, True])
 async def test_a_cancellation_counts_a_stream_that_its_caller_has_just_closed(store_of_worker, is_complete):
     """The caller's gateway closes a cancelled stream by itself, and that may overtake `rmb.cancel`."""
-    caller, wire = Address(7), SimpleNamespace(counts=Counter(), exclusion=lambda _: None, send=lambda *_: None)
+    caller, wire = Address(7), SimpleNamespace(counts=Counter(), gate=lone_gate(), send=lambda *_: None)
     outbox = SimpleNamespace(acknowledge=lambda _: None, flush=lambda: asyncio.sleep(0))
     part = OutgoingResponse("uid", b"first", caller, None, 0, None)._replace(more=True)
     async with emptied(store_of_worker) as redis:
@@ -43,7 +44,7 @@ async def test_a_cancellation_counts_a_stream_that_its_caller_has_just_closed(st
 async def test_a_name_that_comes_to_mean_another_twin_ends_the_stream_before_its_next_part(store_of_worker):
     caller, ids, frames = Address(7), {"porto": 7}, asyncio.Queue()
     wire = SimpleNamespace(
-        counts=Counter(), exclusion=lambda _: None, send=lambda _to, _uid, data, _done: frames.put_nowait(data)
+        counts=Counter(), gate=lone_gate(), send=lambda _to, _uid, data, _done: frames.put_nowait(data)
     )
     outbox = SimpleNamespace(acknowledge=lambda _: None, flush=lambda: asyncio.sleep(0))
     part = OutgoingResponse("uid", b"first", caller, None, 0, None)._replace(more=True)
@@ -54,7 +55,7 @@ async def test_a_name_that_comes_to_mean_another_twin_ends_the_stream_before_its
         async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as tasks:
             side = ServiceSide(wire, store, outbox, tasks, Journal())
             await side.resume()
-            side.restrict(Access.read(["porto:log"], [], []).resolved_by(ids.get).permits)
+            wire.gate.enforce(Access.read(["porto:log"], [], []).resolved_by(ids.get).policy(1))
             side.add("1-0", part)
             assert b"first" in await frames.get()
             ids["porto"] = 8

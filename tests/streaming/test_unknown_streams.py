@@ -6,7 +6,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from rmb_peer.endpoint.guests import Guests
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.names import STREAM_UID_PREFIX
@@ -14,11 +13,11 @@ from rmb_peer.protocol.pb.stream_pb2 import StreamAck, StreamFrame, StreamPart, 
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import PendingRequest
 from rmb_peer.queues.journal import Journal
-from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.streaming.core.sending import Saved
 from rmb_peer.streaming.store import StreamStore, stream_id
 from rmb_peer.streaming.streams import Streams
+from tests.support.endpoints import lone_gate
 from tests.support.services import emptied
 from tests.support.waiting import PATIENCE_S
 
@@ -63,8 +62,7 @@ async def gateway(store_of_worker):
         store, tasks = StreamStore(StoreAddress.of(redis)), []
         await store.save_sent(stream_id(Address(CALLER), "served"), Address(CALLER), "served", Saved())
         owner = SimpleNamespace(create_task=create_task)
-        gate = SimpleNamespace(exclusions=Exclusions(), guests=Guests())
-        endpoint = SimpleNamespace(send=send, gate=gate, guests=None)
+        endpoint = SimpleNamespace(send=send, gate=lone_gate())
         streams = Streams(endpoint, store, None, recall, lambda _: None, owner, Journal())
         await streams.resume()
         try:

@@ -1,11 +1,15 @@
 """Endpoints in this process, without a gateway."""
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint, Handler, Relays
+from rmb_peer.endpoint.gate import Gate
+from rmb_peer.endpoint.outsiders import Outsiders
+from rmb_peer.endpoint.policy import ALL_OWN_SITES, Policy
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.registry.cached import CachedRegistry
@@ -68,3 +72,8 @@ class Collector:
         """Settle all messages that have come."""
         for arrival in self.got:
             arrival.settle()
+
+
+def lone_gate(policy: Policy = ALL_OWN_SITES) -> Gate:
+    """A gate without an endpoint or a network."""
+    return Gate(Outsiders(lambda block: None, lambda: 0.0), Counter(), lambda uid: False, policy=policy)

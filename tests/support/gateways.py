@@ -179,7 +179,7 @@ async def running_node(
         known = KnownCommands(queues, (access or Access()).names) if known_commands_only else None
         inbound = Inbound(endpoint, queues, remembered, writer, tasks, journal, known, names=names)
         if access is not None:
-            access.enforce_at(endpoint.gate, twin.id)
+            endpoint.gate.enforce(access.policy(twin.id))
         deadlines = Deadlines(queues, time.time, journal)
         for part in (outbound, inbound, endpoint, writer, deadlines):
             tasks.create_task(part.run())

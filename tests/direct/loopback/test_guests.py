@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+from dataclasses import replace
 
 import pytest
 
@@ -20,7 +21,7 @@ async def test_a_guest_is_neither_offered_nor_told_an_address():
         async def ask(twin, command, payload, timeout_s):
             return (await own.ask(twin, command, payload, timeout_s=timeout_s)).payload
 
-        own.gate.guests.permits = lambda twin, command: True
+        own.gate.enforce(replace(own.gate.policy, admits_guest=lambda twin, command: True))
         other.on_request(ADDRESSES, offers := Collector())
         async with asyncio.TaskGroup() as tasks:
             links = TwinLinks(socket, own, own._registry, tasks, ADDRESSES, ask, lambda twin: True)

@@ -1,0 +1,48 @@
+"""Who may call what at an endpoint. Each program gives its `Gate` one `Policy`."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
+
+from rmb_peer.protocol.errors import NotAllowed
+
+if TYPE_CHECKING:
+    from rmb_peer.endpoint.checks import Arrival
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Policy:
+    """A program's access rules, as the questions that its gate asks. No default allows anything.
+
+    Attributes:
+        check: raises an exception for a request that the rules deny; `None` if there are no rules.
+        is_outsider: returns whether a twin may call nothing; with `None`, those are the guests (partners' sites).
+        admits_guest: returns whether a rule lets a guest call a command. `check` applies as well.
+        advise: returns what would let a guest, given by id and label, call a command; `None` if it is denied on
+            purpose.
+        may_continue: returns whether a twin may keep its stream or connection to a local service's command.
+        is_undecided: returns whether the denial of a twin's command (`None`: of all) may be due to outdated groups.
+    """
+
+    check: Callable[["Arrival"], None] | None
+    is_outsider: Callable[[int], bool] | None
+    admits_guest: Callable[[int, str], bool]
+    advise: Callable[[int, str, str], str | None]
+    may_continue: Callable[[int, str], bool] = lambda twin, command: False
+    is_undecided: Callable[[int, str | None], bool] = lambda twin, command: False
+
+
+def _deny(request: "Arrival") -> None:
+    raise NotAllowed(request.source.twin, request.envelope.request.command[:80])
+
+
+NOBODY = Policy(
+    check=_deny,
+    is_outsider=None,
+    admits_guest=lambda twin, command: False,
+    advise=lambda twin, label, command: "only a gateway or a bridge can serve partners",
+)
+"""Denies every call. It is for a program that has yet to load its rules."""
+
+ALL_OWN_SITES = replace(NOBODY, check=None, may_continue=lambda twin, command: True)
+"""Allows every call, except those of guests."""
