@@ -21,6 +21,9 @@ from tests.benchmarks.wan.profiles import PROFILES
 from tests.faults.campaign import Campaign, Plan, Report, run
 from tests.faults.failover import FailoverPlan, run_failovers
 from tests.faults.injection import NAMES
+from tests.faults.lifecycle.campaign import DATA_CHARS_MAX, LifecyclePlan, run_lifecycle
+from tests.faults.lifecycle.model import Action, feasible, parse, written
+from tests.faults.lifecycle.sequences import KINDS, generate
 from tests.faults.mixed import MixedPlan, SetupFailed, run_mixed
 from tests.faults.mixed_report import print_json, print_text
 from tests.faults.operations.actions import ACTIONS
@@ -49,11 +52,15 @@ EXAMPLES = """examples:
       planned failovers, restarts, full servers, stopped services and backlogs for 30 minutes
   python -m tests.faults --partners --duration 300 --seed 1 --data run1
       two networks across an ocean, with outages, restores, promotions, new keys and changes of what is shared
+  python -m tests.faults --lifecycle --sequences 100 --seed 1 --data /tmp/run1
+      random sequences of the manual's actions on two networks; a failure is shrunk to a short one
 
 A third of the parts' lives is spent dead or paused when faults come faster than once in half a second; then little
 crosses, and the campaign takes longer than the faults alone."""
 
 PARTNERS_FLAGS = ("partners", "duration", "gap", "settle", "seed", "link", "data", "json")
+LIFECYCLE_ONLY = ("sequences", "length", "skip", "replay", "jobs", "shrink")
+LIFECYCLE_FLAGS = ("lifecycle", *LIFECYCLE_ONLY, "settle", "seed", "programs", "data", "json")
 
 
 def _matching(names: Collection[str], text: str) -> tuple[str, ...]:
@@ -74,6 +81,14 @@ def _programs(text: str) -> Path:
     return Path(text).absolute()
 
 
+def _sequence(text: str) -> list[Action]:
+    actions = parse(text)
+    for end in range(1, len(actions) + 1):
+        if feasible(actions[:end]) != actions[:end]:
+            raise argparse.ArgumentTypeError(f"action {end} is unknown or not possible: {written([actions[end - 1]])}")
+    return actions
+
+
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m tests.faults",
@@ -81,7 +96,8 @@ def _parser() -> argparse.ArgumentParser:
         "messages,\nstreams, cancellations and TCP connections cross.\n"
         "With --duration it carries plain and durable requests, a topic and an ordered list,\n"
         "moves clocks and rolls stores back.",
-        epilog=f"{EXAMPLES}\n\n{_listed('kinds of faults', NAMES)}\n\n{_listed('actions', ACTIONS)}",
+        epilog=f"{EXAMPLES}\n\n{_listed('kinds of faults', NAMES)}\n\n{_listed('actions', ACTIONS)}\n\n"
+        + _listed("actions of --lifecycle", KINDS),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
@@ -122,6 +138,14 @@ def _parser() -> argparse.ArgumentParser:
     add("--backlog", type=int, metavar="N", help="messages that expire together (default: 50000)")
     add = parser.add_argument_group("two networks").add_argument
     add("--partners", action="store_true", help="each fault once, or in rounds for --duration; --link is ocean")
+    add = parser.add_argument_group("sequences of operator actions on two networks").add_argument
+    add("--lifecycle", action="store_true", help="compare the networks with a model; also takes --settle")
+    add("--sequences", type=int, metavar="N", help="each has the next seed (default: 8)")
+    add("--length", type=int, metavar="N", help="actions in a sequence, not counting outages (default: 12)")
+    add("--skip", type=partial(_matching, KINDS), metavar="NAME,...", help="actions that are not drawn")
+    add("--replay", type=_sequence, action="append", metavar="ACTIONS", help="run this sequence instead; repeatable")
+    add("--jobs", type=int, metavar="N", help="sequences that run at once (default: 8)")
+    add("--shrink", type=int, metavar="N", help="most runs to shrink each kind of violation (default: 40; replay: 0)")
     return parser
 
 
@@ -130,10 +154,13 @@ def main(words: list[str] | None = None) -> int:
     parser = _parser()
     arguments = parser.parse_args(words)
     mixed = arguments.duration is not None
+    for name, value in vars(arguments).items():
+        for campaign, flags in (("partners", PARTNERS_FLAGS), ("lifecycle", LIFECYCLE_FLAGS)):
+            if getattr(arguments, campaign) and name not in flags and value != parser.get_default(name):
+                parser.error(f"--{name.replace('_', '-')} cannot be combined with --{campaign}")
+        if name in LIFECYCLE_ONLY and value is not None and not arguments.lifecycle:
+            parser.error(f"--{name} needs --lifecycle")
     if arguments.partners:
-        for name, value in vars(arguments).items():
-            if name not in PARTNERS_FLAGS and value != parser.get_default(name):
-                parser.error(f"--{name.replace('_', '-')} cannot be combined with --partners")
         if obstacle():
             print(f"the campaign was skipped: {obstacle()}", file=sys.stderr)
             return 3
@@ -142,7 +169,7 @@ def main(words: list[str] | None = None) -> int:
         for name in ("requests", "faults", "kinds", "without", "pause", "gap", "link", "workers", "plain", "failover"):
             if getattr(arguments, name):
                 parser.error(f"--{name} cannot be combined with --operations")
-    else:
+    elif not arguments.lifecycle:
         for name in ("actions", "backlog"):
             if getattr(arguments, name) is not None:
                 parser.error(f"--{name} needs --operations")
@@ -154,19 +181,23 @@ def main(words: list[str] | None = None) -> int:
             parser.error(f"--{name} cannot be combined with --failover")
     if arguments.no_wait and not arguments.failover:
         parser.error("--no-wait needs --failover")
-    for name, least in (("requests", 2), ("faults", 0), ("workers", 0), ("backlog", 1)):
+    for name, least in (("requests", 2), ("faults", 0), ("workers", 0), ("backlog", 1), ("shrink", 0)):
         if (value := getattr(arguments, name)) is not None and value < least:
             parser.error(f"--{name} must be at least {least}")
-    for name in ("gap", "duration", "pause", "settle"):
+    for name in ("gap", "duration", "pause", "settle", "sequences", "length", "jobs"):
         if (value := getattr(arguments, name)) is not None and not value > 0:
             parser.error(f"--{name} must be above 0")
-    needs_new_data = mixed or arguments.failover or arguments.operations or arguments.partners
+    needs_new_data = mixed or arguments.failover or arguments.operations or arguments.partners or arguments.lifecycle
     if needs_new_data and arguments.data is not None and arguments.data.exists():
         parser.error(f"{arguments.data} exists: for this campaign, --data needs a new directory")
     seed = secrets.randbits(32) if arguments.seed is None else arguments.seed
     with tempfile.TemporaryDirectory(prefix="rmb-faults-") as temporary, route_over(arguments.link) as route:
         data = (arguments.data or Path(temporary)).absolute()
+        if arguments.lifecycle and len(str(data.resolve())) > DATA_CHARS_MAX:
+            parser.error(f"{data} is too long for Unix sockets: give --data at most {DATA_CHARS_MAX} characters")
         data.mkdir(parents=True, exist_ok=True)
+        if arguments.lifecycle:
+            return _run_lifecycle(arguments, seed, data)
         if arguments.failover:
             return _run_failovers(arguments, seed, data)
         if arguments.operations:
@@ -235,6 +266,18 @@ def _run_operations(arguments: argparse.Namespace, seed: int, data: Path) -> int
 def _run_partners(arguments: argparse.Namespace, seed: int, data: Path, route: Route) -> int:
     times = {f"{name}_s": value for name in ("duration", "gap", "settle") if (value := getattr(arguments, name))}
     return _judged(run_partners, PartnersPlan(seed, route, **times), data, arguments.json)
+
+
+def _run_lifecycle(arguments: argparse.Namespace, seed: int, data: Path) -> int:
+    options = {name: value for name in ("jobs", "settle", "shrink") if (value := getattr(arguments, name)) is not None}
+    if arguments.replay:
+        sequences = {f"replay-{number}": actions for number, actions in enumerate(arguments.replay, 1)}
+        options.setdefault("shrink", 0)
+    else:
+        kinds, seeds = set(KINDS) - set(arguments.skip or ()), range(seed, seed + (arguments.sequences or 8))
+        sequences = {f"seed-{one}": generate(one, arguments.length or 12, kinds) for one in seeds}
+    print(f"follow the commands in {data}/*/commands.log", file=sys.stderr)
+    return run_lifecycle(LifecyclePlan(sequences, arguments.programs, **options), data, arguments.json)
 
 
 def _judged(campaign, plan: MixedPlan | OperationsPlan | PartnersPlan, data: Path, as_json: bool) -> int:

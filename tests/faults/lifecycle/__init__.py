@@ -1,0 +1,1 @@
+"""`python -m tests.faults --lifecycle`: seeded sequences of operator actions, judged by a model."""

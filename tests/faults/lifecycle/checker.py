@@ -1,0 +1,167 @@
+"""Says from the model who must reach whom, and compares observations with it. Pure, and independent of the product."""
+
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from tests.faults.lifecycle.model import GROUP, PARTNER, Model, Site, network_of
+
+COMMANDS = ("open", "staff", "chief")
+
+
+class Violation(NamedTuple):
+    """A broken promise. Shrinking keeps the kind."""
+
+    kind: str
+    text: str
+
+
+class Probe(NamedTuple):
+    """A message to try: the only machine that may get it, if any, and whether it has to."""
+
+    sender: str
+    destination: str
+    command: str
+    durable: bool
+    receiver: str | None
+    required: bool
+
+    def __str__(self) -> str:
+        return f"{'durable' if self.durable else 'call'} `{self.command}` from {self.sender} to {self.destination}"
+
+
+@dataclass
+class Attempt:
+    """What became of one message."""
+
+    probe: Probe
+    arrived: list[str] = field(default_factory=list)
+    answered: bool = False
+    error: str = ""
+
+    @property
+    def succeeded(self) -> bool:
+        return self.probe.receiver in self.arrived and (self.answered or self.probe.durable)
+
+
+def rules(network: str) -> list[str]:
+    """The `allow` rules of every site."""
+    return ["*:open", f"*@{PARTNER[network]}:open", f"{GROUP}:staff", "hq:chief"]
+
+
+def full_name(sender: Site, network: str, name: str) -> str:
+    """How the sender writes the name of a site in that network."""
+    return name if sender.network == network else f"{name}@{network}"
+
+
+def probes(model: Model, accepted: bool) -> Iterator[Probe]:
+    """From each running site to each name ever used. `accepted`: the sites have accepted new holders of names."""
+    for sender in model.sites.values():
+        for network in model.networks if sender.running else ():
+            for name in model.networks[network].holders:
+                yield from _probes_to(model, sender, network, name, accepted)
+
+
+def _probes_to(model: Model, sender: Site, network: str, name: str, accepted: bool) -> Iterator[Probe]:
+    holders, holder = model.networks[network].holders, model.holder(network, name)
+    if holder is None and len(holders[name]) > 1:
+        return  # it stands for whichever former holder the sender has pinned
+    target = holder or model.sites[min(holders[name])]
+    if target is sender:
+        return
+    own, chief = sender.network == network, model.holder(network, "hq")
+    allowed = {
+        "open": True,
+        "staff": own and sender.in_group,
+        "chief": sender is chief if chief else sender.id in holders["hq"],
+    }
+
+    def is_certain(name: str) -> bool:
+        return model.holder(network, name) is not None and (accepted or len(holders[name]) == 1)
+
+    for command, durable in [("open", True), *((command, False) for command in COMMANDS)]:
+        may = allowed[command] and model.may_talk(sender, target)
+        must = may and is_certain(name) and (command != "chief" or is_certain("hq"))
+        yield Probe(sender.id, full_name(sender, network, name), command, durable, target.id if may else None, must)
+
+
+def misdelivered(attempts: list[Attempt]) -> Iterator[Violation]:
+    """Messages that arrived where they must not, or twice."""
+    for attempt in attempts:
+        probe = attempt.probe
+        for machine in sorted(set(attempt.arrived) - {probe.receiver}):
+            yield Violation("wrong-site" if probe.receiver else "denied-arrives", f"{probe} arrived at {machine}")
+        if attempt.arrived.count(probe.receiver) > 1:
+            yield Violation("duplicate", f"{probe} arrived more than once")
+
+
+def undelivered(attempts: list[Attempt]) -> Iterator[Violation]:
+    """Required probes of which no attempt succeeded."""
+    passed = {attempt.probe for attempt in attempts if attempt.succeeded}
+    errors = {attempt.probe: attempt.error for attempt in attempts if attempt.error}
+    for probe in dict.fromkeys(attempt.probe for attempt in attempts):
+        if probe.required and probe not in passed:
+            kind = "partner-unreachable" if "@" in probe.destination else "site-unreachable"
+            yield Violation(kind, f"{probe}: {errors.get(probe, 'no outcome')}")
+
+
+def backlog(model: Model, attempts: list[Attempt]) -> Iterator[Violation]:
+    """Each durable message that a steady pair sent between the actions must have arrived once."""
+    owed = [one for one in attempts if (one.probe.sender, one.probe.receiver) in model.steady_pairs()]
+    yield from misdelivered(owed)
+    yield from (Violation("backlog-missing", f"{one.probe}: {one.error}") for one in owed if not one.succeeded)
+
+
+def directory(model: Model, relay: str, sites: list[dict], twins: Mapping[str, int]) -> Iterator[Violation]:
+    """Compare the output of `rmb-relay sites`."""
+    shown = {
+        one["twin"]: (one["name"], bool(one["groups"]), one["state"]) for one in sites if one["state"] != "removed"
+    }
+    for site in model.sites.values():
+        expected = None if site.removed else (site.name, site.in_group, "suspended" if site.suspended else "member")
+        if site.network == network_of(relay) and (found := shown.get(twins[site.id])) != expected:
+            yield Violation("wrong-sites-listed", f"{relay} lists {site.id} as {found}, not as {expected}")
+
+
+def relay_list(model: Model, relay: str, relays: list[dict], addresses: Mapping[str, str]) -> Iterator[Violation]:
+    """Compare the output of `rmb-relay relays`."""
+    primary = model.networks[network_of(relay)].primary
+    shown = sorted((one["name"], one["role"]) for one in relays if one["role"] in ("primary", "relay"))
+    members = model.relays_of(primary.network)
+    expected = sorted((addresses[one.id], "primary" if one is primary else "relay") for one in members)
+    if shown != expected:
+        yield Violation("wrong-relays-listed", f"{relay} lists {shown}, not {expected}")
+
+
+def gateway(model: Model, site: Site, status: dict, addresses: Mapping[str, str]) -> Iterator[Violation]:
+    """Compare the output of `rmb-peer status`: a site uses two relays if it can, and says when it is cut off."""
+    links = (status.get("live") or {}).get("relays", [])
+    usable = {f"wss://{addresses[one.id]}" for one in model.known_relays(site, site.network) if site.admitted}
+    used = {link["url"] for link in links if link["connected"]} & usable
+    if len(used) < min(2, len(usable)):
+        state = {link["url"]: link["connected"] or link["last_error"] for link in links}
+        yield Violation("relay-unused" if used else "site-stranded", f"{site.id} can use {sorted(usable)}: {state}")
+    if not used and status.get("healthy"):
+        yield Violation("healthy-but-cut-off", f"`status` at {site.id} is healthy")
+
+
+def partner_links(attempts: list[Attempt], links: Mapping[str, list[str]]) -> Iterator[Violation]:
+    """If no allowed call crosses in either direction, `rmb-relay partner list` must not show the link as up."""
+    calls = [one for one in attempts if one.probe.required and not one.probe.durable and "@" in one.probe.destination]
+    if calls and not any(one.succeeded for one in calls):
+        for relay in (relay for relay, states in links.items() if "up" in states):
+            yield Violation("link-up-but-cut-off", f"no call crosses, but {relay} shows its partner as up")
+
+
+def warning(stranded: list[Site], output: str) -> Iterator[Violation]:
+    """`relays remove` must name the sites that knew only that relay."""
+    for site in stranded:
+        if not re.search(rf"\b{site.name}\b", output):
+            yield Violation("no-warning", f"`relays remove` does not name {site.name}: {output}")
+
+
+def advice(site: Site, output: str) -> Iterator[Violation]:
+    """`doctor` at a stranded site must name the command that repairs it."""
+    if "rmb-peer join" not in output:
+        yield Violation("no-advice", f"`doctor` at the stranded {site.id} does not name `rmb-peer join`")

@@ -1,0 +1,113 @@
+"""The checker expects what the manual says, and finds each violation."""
+
+import pytest
+
+from tests.faults.lifecycle import checker
+from tests.faults.lifecycle.checker import Attempt, Probe
+from tests.faults.lifecycle.model import SETUP, Model, parse
+
+HQ, SHOP, NEW, FAR = "acme-s1", "acme-s2", "acme-s3", "globex-s1"
+REUSE = "rename acme-s1 lab; reuse-name acme-s3 hq"
+ADDRESSES = {"acme-r1": "one", "acme-r2": "two"}
+CALL = Probe(SHOP, "hq", "open", False, HQ, True)
+DENIED = (None, False)
+
+
+def after(actions=""):
+    return Model(SETUP + parse(actions))
+
+
+def kinds(violations):
+    return [violation.kind for violation in violations]
+
+
+@pytest.mark.parametrize(
+    ("actions", "accepted", "message", "expected"),
+    [
+        ("", False, (SHOP, "hq", "open"), (HQ, True)),
+        ("", False, (SHOP, "hq", "staff"), DENIED),
+        ("group acme-s2", False, (SHOP, "hq", "staff"), (HQ, True)),
+        ("suspend acme-s1", False, (SHOP, "hq", "open"), DENIED),
+        ("remove acme-s2", False, (SHOP, "hq", "open"), DENIED),
+        ("", False, (FAR, "hq@acme", "open"), (HQ, True)),
+        ("", False, (FAR, "hq@acme", "chief"), DENIED),
+        ("", False, (FAR, "shop@acme", "open"), DENIED),
+        ("share acme acme-s2", False, (FAR, "shop@acme", "open"), (SHOP, True)),
+        ("ungroup globex-s1", False, (FAR, "hq@acme", "open"), DENIED),
+        ("end globex", False, (FAR, "hq@acme", "open"), DENIED),
+        ("rename acme-s1 lab", True, (SHOP, "hq", "open"), (HQ, False)),
+        (REUSE, False, (SHOP, "hq", "open"), (NEW, False)),
+        (REUSE, True, (SHOP, "hq", "open"), (NEW, True)),
+        (REUSE, True, (HQ, "shop", "chief"), DENIED),
+        (REUSE, True, (NEW, "shop", "chief"), (SHOP, True)),
+    ],
+)
+def test_who_reaches_whom(actions, accepted, message, expected):
+    """Calls and durable messages have the same receiver, which follows from names, groups and shares."""
+    found = [probe for probe in checker.probes(after(actions), accepted) if probe[:3] == message]
+    assert {(probe.receiver, probe.required) for probe in found} == {expected}
+
+
+@pytest.mark.parametrize(
+    ("attempts", "expected"),
+    [
+        ([Attempt(CALL), Attempt(CALL, [HQ], True)], []),
+        ([Attempt(CALL, [HQ])], ["site-unreachable"]),
+        ([Attempt(CALL._replace(destination="hq@acme"))], ["partner-unreachable"]),
+        ([Attempt(CALL, [HQ, HQ], True)], ["duplicate"]),
+        ([Attempt(CALL._replace(required=False), [NEW], True)], ["wrong-site"]),
+        ([Attempt(CALL._replace(receiver=None, required=False), [HQ])], ["denied-arrives"]),
+    ],
+)
+def test_deliveries(attempts, expected):
+    """A required message arrives and is answered; none arrives elsewhere or twice."""
+    assert kinds([*checker.misdelivered(attempts), *checker.undelivered(attempts)]) == expected
+
+
+def test_backlog():
+    """The loss of a site's Redis excuses a missing durable message, but that of a relay's does not."""
+    lost = [Attempt(CALL._replace(durable=True))]
+    assert kinds(checker.backlog(after("flush acme-r1; stop acme-s1"), lost)) == ["backlog-missing"]
+    assert kinds(checker.backlog(after("flush acme-s2"), lost)) == []
+
+
+@pytest.mark.parametrize(
+    ("actions", "connected", "healthy", "expected"),
+    [
+        ("", True, True, []),
+        ("", False, False, ["site-stranded"]),
+        ("add-relay acme-r2", True, True, ["relay-unused"]),
+        ("move acme-r1", False, False, []),
+        ("suspend acme-s1", False, True, ["healthy-but-cut-off"]),
+    ],
+)
+def test_status_of_a_gateway(actions, connected, healthy, expected):
+    """A site uses the relays that it can know, and is not healthy without one."""
+    model, link = after(actions), {"url": "wss://one", "connected": connected, "last_error": None}
+    status = {"healthy": healthy, "live": {"relays": [link]}}
+    assert kinds(checker.gateway(model, model.sites[HQ], status, ADDRESSES)) == expected
+
+
+def test_lists_of_a_relay():
+    """A relay that has missed a change is found."""
+    sites, twins = [{"twin": 7, "name": "hq", "groups": ["staff"], "state": "member"}], {FAR: 7}
+    assert kinds(checker.directory(after(), "globex-r1", sites, twins)) == []
+    assert kinds(checker.directory(after(f"ungroup {FAR}"), "globex-r1", sites, twins)) == ["wrong-sites-listed"]
+    model, relays = after("add-relay acme-r2"), [{"name": "one", "role": "primary"}, {"name": "two", "role": "relay"}]
+    assert kinds(checker.relay_list(model, "acme-r1", relays, ADDRESSES)) == []
+    model.apply(("promote", "acme-r2"))
+    assert kinds(checker.relay_list(model, "acme-r1", relays, ADDRESSES)) == ["wrong-relays-listed"]
+
+
+def test_link_of_a_partner():
+    """A link that carries no call is not up."""
+    call, links = CALL._replace(destination="hq@acme"), {"acme-r1": ["up"], "globex-r1": ["down"]}
+    assert kinds(checker.partner_links([Attempt(call)], links)) == ["link-up-but-cut-off"]
+    assert kinds(checker.partner_links([Attempt(call), Attempt(call, [HQ], True)], links)) == []
+
+
+def test_words_for_a_stranded_site():
+    """The command names the site, and `doctor` names the repair."""
+    site = after().sites[SHOP]
+    assert kinds([*checker.warning([site], "shop knows no other"), *checker.advice(site, "run rmb-peer join")]) == []
+    assert kinds([*checker.warning([site], "removed"), *checker.advice(site, "refused")]) == ["no-warning", "no-advice"]

@@ -1,0 +1,80 @@
+"""The model, the generator and the shrinker."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.faults.lifecycle.model import SETUP, Model, feasible, parse, written
+from tests.faults.lifecycle.sequences import KINDS, OUTAGES, generate, shrink
+
+REPLACE = "add-relay acme-r2; promote acme-r2; remove-relay acme-r1"
+
+
+@pytest.mark.parametrize("name", ["model", "checker", "sequences"])
+def test_independent_of_the_product(name):
+    """The pure files import only each other and the standard library."""
+    source = Path(__file__).with_name(f"{name}.py").read_text()
+    imported = re.findall(r"(?m)^\s*(?:from|import) ((?:rmb_peer|relay|tests)\S*)", source)
+    assert set(imported) <= {"tests.faults.lifecycle.model"}
+
+
+@pytest.mark.parametrize(
+    ("actions", "stranded"),
+    [
+        (REPLACE, []),
+        (f"stop acme-s2; {REPLACE}", ["acme-s2"]),
+        (f"stop acme-s2; {REPLACE}; start acme-s2", []),
+        (f"stop acme-s2; {REPLACE}; stop acme-r1; start acme-s2", ["acme-s2"]),
+        ("move acme-r1", ["acme-s1", "acme-s2"]),
+        ("move acme-r1; repair acme-s1", ["acme-s2"]),
+        ("add-relay acme-r2; move acme-r1", []),
+        ("copy acme-r1; tls acme-r1 ca; flush acme-r1", []),
+    ],
+)
+def test_stranded_sites(actions, stranded):
+    """A site is stranded only if nothing at an address that it knows has told it of a present relay."""
+    assert [site.id for site in Model(SETUP + parse(actions)).stranded()] == stranded
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "stop acme-r1; rename acme-s1 lab",
+        "rename acme-s1 shop",
+        "revoke acme fleet; join acme-s3 fleet",
+        "add-relay acme-r2; remove-relay acme-r1",
+        "group acme-s2; restore acme-r1",
+        "stop globex-r1; move acme-r1; stop acme-r1; start globex-r1; move globex-r1",
+    ],
+)
+def test_impossible_actions(text):
+    """An action that the manual rejects, or whose result it leaves open, is not drawn."""
+    assert feasible(parse(text)) == parse(text)[:-1]
+
+
+def test_generated_sequences():
+    """Sequences have their length, can be replayed, and together contain every action."""
+    sequences = [generate(seed, 12) for seed in range(30)]
+    assert {action[0] for actions in sequences for action in actions} == {*KINDS, *OUTAGES}
+    assert {sum(action[0] not in OUTAGES for action in actions) for actions in sequences} == {12}
+    assert feasible(parse(written(sequences[0]))) == sequences[0] == generate(0, 12)
+
+
+def test_skipped_kinds():
+    """Only the given kinds are drawn, and the sequence ends when none is possible."""
+    assert sorted(generate(1, 12, ["revoke"])) == parse("revoke acme fleet; revoke globex fleet")
+
+
+def test_shrinking():
+    """What remains is the cause and its prerequisites; no candidate is impossible or runs twice."""
+    tried = []
+
+    def fails(actions):
+        assert actions == feasible(actions)
+        assert actions not in tried
+        tried.append(actions)
+        return Model(SETUP + actions).stranded()
+
+    long = parse(f"group acme-s2; stop acme-s2; end acme; copy globex-r1; {REPLACE}; partner acme; flush acme-s1")
+    assert written(shrink(long, lambda candidates: next(filter(fails, candidates), None))) == f"stop acme-s2; {REPLACE}"

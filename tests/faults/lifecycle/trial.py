@@ -1,0 +1,192 @@
+"""Runs one sequence in a new world, lets it settle, and checks it."""
+
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
+from pathlib import Path
+
+from tests.faults.lifecycle import checker
+from tests.faults.lifecycle.checker import Attempt, Probe, Violation
+from tests.faults.lifecycle.model import SETUP, Action
+from tests.faults.lifecycle.programs import Release
+from tests.faults.lifecycle.traffic import Traffic
+from tests.faults.lifecycle.world import Failed, World
+
+SPREAD_S = 6  # the manual promises that a change applies within five seconds
+RECONNECT_S = 35
+ROUND_S = 2
+DISRUPTIVE = ("stop", "move", "tls", "promote", "remove-relay", "flush", "empty", "restore", "restore-over", "backup")
+
+
+class Unsettled(Exception):
+    """A check still failed when its time was over, so that the later ones would only repeat it."""
+
+
+class Trial:
+    """One run of a sequence."""
+
+    def __init__(self, release: Release, data: Path, settle_s: float) -> None:
+        self._world, self._settle_s = World(release, data), settle_s
+        self._model, self._traffic, self._found = self._world.model, Traffic(self._world), self._world.violations
+        self._backlog: list[Attempt] = []
+        self._probed: list[Attempt] = []
+        self._settled: list[Attempt] = []
+        self._changed_s: float | None = None
+
+    def run(self, actions: list[Action]) -> list[Violation]:
+        """Returns the violations in the order in which they were found."""
+        with closing(self._world), closing(self._traffic):
+            try:
+                for action in SETUP:
+                    self._world.do(action)
+                self._reach(accepted=False)
+                if actions:
+                    self._settled.clear()  # a denied durable message may wait, and be allowed later
+                    for action in actions:
+                        self._act(action)
+                    self._check()
+            except Failed as failure:
+                self._found.append(Violation(*failure.args))
+            except Unsettled:
+                self._found += checker.partner_links(self._probed, self._partner_links())
+        return list(dict.fromkeys(self._found))
+
+    def _act(self, action: Action) -> None:
+        model = self._model
+        if action[0] in DISRUPTIVE:
+            self._let_spread()
+        stranded = model.stranded()
+        output = self._world.do(action)
+        if action[0] == "remove-relay":
+            self._found += checker.warning([site for site in model.stranded() if site not in stranded], output)
+        if action[0] not in ("stop", "backup"):
+            self._changed_s = time.monotonic()
+        if action[0] in ("flush", "restore", "restore-over"):
+            self._let_spread()
+        self._traffic.serve()
+        for pair in model.steady_pairs():
+            sender, receiver = map(model.sites.get, pair)
+            name = checker.full_name(sender, receiver.network, receiver.name)
+            attempt = sender.running and self._traffic.send(Probe(sender.id, name, "open", True, receiver.id, True))
+            if attempt and not attempt.error:
+                self._backlog.append(attempt)
+
+    def _let_spread(self) -> None:
+        """Give running machines the time to learn what the model assumes. Only the final checks judge that."""
+        if self._changed_s is not None:
+            if any(self._disconnected()):
+                if late := self._wait(self._disconnected, RECONNECT_S):
+                    self._world.note(f"# still not connected: {', '.join(late)}")
+                self._changed_s = time.monotonic()
+            self._serve(self._changed_s + SPREAD_S - time.monotonic())
+            self._changed_s = None
+
+    def _disconnected(self) -> Iterator[str]:
+        model, world = self._model, self._world
+        if model.partners and all(network.primary.running for network in model.networks.values()):
+            yield from (f"{relay} to its partner" for relay, links in self._partner_links().items() if links != ["up"])
+        for machine in model.machines.values():
+            known = model.known_relays(machine, machine.network)
+            others = {world.addresses[relay.id] for relay in known if relay.running and relay is not machine}
+            if machine.removed or not (machine.running and others):
+                continue
+            if machine.id in model.relays:
+                listed = world.read(machine.id, "relays").get("relays", [])
+                if others - {one["name"] for one in listed if one["copy"] == "current"}:
+                    yield machine.id
+            elif machine.admitted and not world.read(machine.id, "status").get("connected"):
+                yield machine.id
+
+    def _check(self) -> None:
+        model, world = self._model, self._world
+        world.note("# the checks begin")
+        members = [machine for machine in model.machines.values() if not machine.removed]
+        for machine in members:
+            if not machine.running:
+                self._act(("start", machine.id))
+        self._try_revoked()
+        self._require(self._reports)  # before the probes, whose failures would make any status unhealthy
+        for site in model.stranded():
+            self._found += checker.advice(site, world.run(site.id, "doctor").text)
+            world.do(("repair", site.id))
+        self._reach(accepted=False)
+        self._require(lambda: checker.backlog(model, self._backlog))
+        self._accept_names()
+        for machine in members:
+            world.do(("restart", machine.id))
+        self._reach(accepted=True)
+        self._require(self._reports)
+        for network in model.networks:
+            world.must(f"{network}-s-new", "join", world.must(world.primary(network), "invite", "--once").out)
+        self._traffic.serve()
+        self._found += [*checker.misdelivered(self._settled), *checker.backlog(model, self._backlog)]
+
+    def _try_revoked(self) -> None:
+        for (network, label), text in self._world.invitations.items():
+            if self._model.networks[network].invitations[label].revoked:
+                self._let_spread()
+                if not self._world.run(f"{network}-s-{label}", "join", text).code:
+                    self._found.append(Violation("revoked-admits", f"a new site joined {network} with `{label}`"))
+                    raise Unsettled
+
+    def _accept_names(self) -> None:
+        for network, state in self._model.networks.items():
+            for name in (name for name, holders in state.holders.items() if len(holders) > 1):
+                for site in (site for site in self._model.sites.values() if site.admitted):
+                    self._world.run(site.id, "twin", "accept", checker.full_name(site, network, name))
+
+    def _reports(self) -> Iterator[Violation]:
+        model, world = self._model, self._world
+        for name, server in world.servers.items():
+            removed = model.machines[name].removed
+            if server.ended() and not removed:
+                raise Failed("program-ends", f"{name}: {server.text[-500:]}")
+            if name in model.sites:
+                yield from checker.gateway(model, model.sites[name], world.read(name, "status"), world.addresses)
+            elif not removed:
+                yield from checker.directory(model, name, world.read(name, "sites"), world.twins)
+                yield from checker.relay_list(
+                    model, name, world.read(name, "relays").get("relays", []), world.addresses
+                )
+
+    def _partner_links(self) -> dict[str, list[str]]:
+        primaries = map(self._world.primary, self._model.networks)
+        return {relay: [one["link"] for one in self._world.read(relay, "partner", "list")] for relay in primaries}
+
+    def _reach(self, accepted: bool) -> None:
+        """Send rounds of probes until each required one has passed, and a whole round went nowhere else.
+
+        From that round on, every wrong delivery counts, also a late one.
+        """
+        probes, attempts, latest = list(checker.probes(self._model, accepted)), [], []
+        self._probed = attempts
+
+        def one_round() -> list[Violation]:
+            passed = {attempt.probe for attempt in attempts if attempt.succeeded and attempt.probe.required}
+            latest[:] = [self._traffic.send(probe) for probe in probes if probe not in passed]
+            attempts.extend(latest)
+            self._serve(ROUND_S, lambda: all(attempt.answered or attempt.error for attempt in latest))
+            return [*checker.misdelivered(latest), *checker.undelivered(attempts)]
+
+        self._require(lambda: one_round() or one_round())
+        self._settled += attempts if accepted else latest
+
+    def _require(self, check: Callable[[], Iterable[Violation]]) -> None:
+        if violations := self._wait(check, self._settle_s):
+            self._found += violations
+            raise Unsettled
+
+    def _wait(self, check: Callable[[], Iterable], limit_s: float) -> list:
+        """Repeat a check until it finds nothing, or until one that began after the limit still does."""
+        begin_s = time.monotonic()
+        while True:
+            waited_s = time.monotonic() - begin_s
+            if not (found := list(check())) or waited_s >= limit_s:
+                return found
+            self._serve(min(1 + waited_s / 3, limit_s - waited_s))
+
+    def _serve(self, seconds: float, done: Callable[[], bool] = bool) -> None:
+        end_s = time.monotonic() + seconds
+        while time.monotonic() < end_s and not done():
+            time.sleep(0.2)
+            self._traffic.serve()

@@ -1,0 +1,225 @@
+"""Does the model's actions to real relays and gateways, with the manual's commands."""
+
+import json
+import re
+import shutil
+import time
+from itertools import count
+from pathlib import Path
+
+import redis
+
+from tests.faults.lifecycle.checker import Violation, rules
+from tests.faults.lifecycle.model import GROUP, PARTNER, Action, Model, network_of
+from tests.faults.lifecycle.programs import Program, Release
+from tests.support.ports import HOST, server_port
+
+COMMAND_S = 90
+COPY_S = 10  # how long a copy runs beside its original
+SITE, RELAY = "rmb-gateway", "rmb-relay-data"
+
+
+class Failed(Exception):
+    """The sequence cannot go on. The arguments are those of a `Violation`."""
+
+
+def _is_site(machine: str) -> bool:
+    return machine.partition("-")[2].startswith("s")
+
+
+class World:
+    """Each machine is a directory in `data`. `commands.log` there has every action and command."""
+
+    def __init__(self, release: Release, data: Path) -> None:
+        self.model = Model()
+        self.addresses: dict[str, str] = {}
+        self.twins: dict[str, int] = {}
+        self.invitations: dict[tuple[str, str], str] = {}
+        self.servers: dict[str, Program] = {}
+        self.violations: list[Violation] = []
+        self._release, self._data, self._numbers = release, data, count(1)
+        self._membership: dict[str, list[str]] = {}
+        (data / "logs").mkdir(parents=True)
+
+    def note(self, text: str) -> None:
+        """Add a line to `commands.log`."""
+        with (self._data / "commands.log").open("a") as log:
+            print(time.strftime("%H:%M:%S", time.gmtime()), re.sub(r"[\w-]{100,}", "INVITATION", text), file=log)
+
+    def store(self, machine: str) -> Path:
+        """The directory of the machine's embedded Redis."""
+        return self._data / machine / (f"{SITE}/store" if _is_site(machine) else RELAY)
+
+    def primary(self, subject: str) -> str:
+        """The primary relay of a network, or of a machine's network."""
+        return self.model.networks[network_of(subject)].primary.id
+
+    def run(self, machine: str, *words: object) -> Program:
+        """Run a command to its end."""
+        return self._finish(machine, self._spawn(machine, words), COMMAND_S)
+
+    def must(self, machine: str, *words: object) -> Program:
+        """Run a command that has to succeed."""
+        if (done := self.run(machine, *words)).code:
+            raise Failed(f"{words[0]}-fails", f"at {machine}: {done.text[-500:]}")
+        return done
+
+    def read(self, machine: str, *words: str) -> dict | list:
+        """The JSON of a command that changes nothing. Only its last output is kept."""
+        program = self._spawn(machine, [*words, "--json"], f"last-{words[0]}")
+        return json.loads(self._finish(machine, program, COMMAND_S).out or "{}")
+
+    def do(self, action: Action) -> str:
+        """Do an action here and in the model. Returns the output in which a warning is due, if any."""
+        self.note(f"# {' '.join(action)}")
+        self.model.apply(action)
+        primary = self.primary(action[1])
+        if action[0] == "remove-relay":
+            return self.must(primary, "relays", "remove", self.addresses[action[1]]).text
+        self._for_sites(action, primary)
+        self._for_relays(action, primary)
+        self._for_partners(action, primary)
+        self._for_machines(action)
+        return ""
+
+    def close(self) -> None:
+        """Stop everything."""
+        for machine in sorted(self.servers, key=_is_site, reverse=True):
+            self._stop(machine)
+
+    def _for_sites(self, action: Action, primary: str) -> None:
+        match action:
+            case "invite", network, label:
+                self.invitations[network, label] = self.must(primary, "invite", "--for", label).out
+            case "revoke", _, label:
+                if (done := self.run(primary, "invite", "--revoke", label)).code:
+                    self.violations.append(Violation("revoke-fails", f"at {primary}: {done.text}"))
+            case "add-site" | "reuse-name", site, name:
+                self._join(site, self.must(primary, "invite", "--for", name, "--once").out)
+            case "join", site, label:
+                self._join(site, self.invitations[network_of(site), label])
+            case "rename", site, name:
+                self.must(primary, "rename", self.twins[site], name)
+            case ("group" | "ungroup") as kind, site:
+                self.must(primary, "group", "add" if kind == "group" else "remove", GROUP[1:], self.twins[site])
+            case ("suspend" | "resume") as kind, site:
+                self.must(primary, "twins", kind, self.twins[site])
+            case "remove", site:
+                self.must(primary, "remove", self.twins[site])
+            case "repair", site:
+                self.must(site, "join", self.must(primary, "invite", "--address").out)
+                self._start(site)
+
+    def _for_relays(self, action: Action, primary: str) -> None:
+        match action:
+            case "create", relay:
+                self._membership[relay] = ["--network", network_of(relay)]
+                self._start(relay)
+            case "add-relay", relay:
+                self._membership[relay] = ["--join", self.must(primary, "invite", "--relay").out]
+                self._start(relay)
+            case "promote", relay:
+                self.must(primary, "promote", "--force")
+            case "move", relay:
+                self._stop(relay)
+                self.must(relay, "backup", "move.backup")
+                shutil.rmtree(self.store(relay))
+                self.must(relay, "restore", "move.backup", "--data", RELAY)
+                del self.addresses[relay]
+                self._start(relay)
+            case "copy", relay:  # the product may refuse to restore or start it
+                spare = f"{relay}-copy{next(self._numbers)}"
+                if not self.run(spare, "restore", f"../{relay}/last.backup", "--data", RELAY).code:
+                    copy = self._spawn(spare, self._flags(relay, f"{HOST}:{server_port()}"))
+                    self._comes_up(spare, copy)
+                    self._finish(spare, copy, COPY_S)
+
+    def _for_partners(self, action: Action, primary: str) -> None:
+        match action:
+            case "partner", network:
+                other = self.primary(PARTNER[network])
+                for side in PARTNER:  # one side may not have heard of the end
+                    self.run(self.primary(side), "partner", "end", PARTNER[side])
+                self.must(other, "partner", "join", self.must(primary, "partner", "invite", PARTNER[network]).out)
+                for side in PARTNER:
+                    for what in self.model.networks[side].shared:
+                        self.must(self.primary(side), "partner", "share", PARTNER[side], what)
+            case ("share" | "unshare") as kind, network, what:
+                self.must(primary, "partner", kind, PARTNER[network], self.twins.get(what, what))
+            case "end", network:
+                self.must(primary, "partner", "end", PARTNER[network])
+
+    def _for_machines(self, action: Action) -> None:
+        kind, machine = action[:2]
+        place = ["--config", SITE] if _is_site(machine) else ["--data", RELAY]
+        if kind in ("stop", "empty", "restore", "restore-over"):
+            self._stop(machine)
+        if kind in ("empty", "restore"):
+            shutil.rmtree(self.store(machine) / "appendonlydir")
+            (self.store(machine) / "dump.rdb").unlink(missing_ok=True)
+        match kind:
+            case "backup":
+                self.must(machine, "backup", "last.backup", *place)
+            case "restore" | "restore-over":
+                self.must(machine, "restore", "last.backup", *place, *["--replace"] * (kind == "restore-over"))
+                self._start(machine)
+            case "flush":
+                self.note(f"{machine}: FLUSHALL")
+                with redis.Redis(unix_socket_path=str(self.store(machine) / "valkey.sock")) as client:
+                    client.flushall()
+            case "start" | "restart" | "tls" | "empty":
+                self._start(machine)
+
+    def _join(self, site: str, invitation: str) -> None:
+        self.twins[site] = json.loads(self.must(site, "join", invitation, "--json").out)["twin"]
+        config = self._data / site / SITE / "gateway.toml"
+        settings = re.sub(r"(?m)^http = .*\n", "", config.read_text())  # another sequence could choose the same port
+        config.write_text(f"allow = {json.dumps(rules(network_of(site)))}\n{settings}")
+        self._start(site)
+
+    def _flags(self, relay: str, address: str) -> list[object]:
+        certificate, key = self._release.certificate
+        own = self.model.relays[relay].tls == "own"
+        tls = ["--tls", "own"] if own else ["--tls-cert", certificate, "--tls-key", key]
+        return ["--domain", address, "--listen", address, *tls, *self._membership[relay]]
+
+    def _start(self, machine: str) -> None:
+        self._stop(machine)
+        if not (_is_site(machine) or machine in self.addresses):
+            self.addresses[machine] = f"{HOST}:{server_port()}"
+        flags = ["--config", SITE] if _is_site(machine) else self._flags(machine, self.addresses[machine])
+        server = self.servers[machine] = self._spawn(machine, flags)
+        if not self._comes_up(machine, server):
+            kind = "gateway-does-not-start" if _is_site(machine) else "relay-does-not-start"
+            raise Failed(kind, f"{machine}: {server.text[-500:]}")
+
+    def _comes_up(self, machine: str, server: Program) -> bool:
+        deadline_s = time.monotonic() + COMMAND_S
+        while not server.ended(0.1) and time.monotonic() < deadline_s:
+            # A gateway without a relay may log only that it waits.
+            has_redis = (self.store(machine) / "valkey.sock").exists()
+            if has_redis and ('"event"' if _is_site(machine) else '"listening"') in server.text:
+                return True
+        return False
+
+    def _stop(self, machine: str) -> None:
+        if server := self.servers.pop(machine, None):
+            self.note(f"{machine}: SIGTERM")
+            self._finish(machine, server, 0)
+
+    def _spawn(self, machine: str, arguments, log: str = "") -> Program:
+        words = ["rmb-peer" if _is_site(machine) else "rmb-relay", *map(str, arguments)]
+        if not log:
+            log = f"{next(self._numbers):03}"
+            self.note(f"{machine}: {' '.join(words)}  # log {log}")
+        (self._data / machine).mkdir(exist_ok=True)
+        return Program(self._release, words, self._data / machine, self._data / "logs" / f"{log}-{machine}")
+
+    def _finish(self, machine: str, program: Program, wait_s: float) -> Program:
+        if not program.ended(wait_s):
+            program.stop()
+        if "Traceback (most recent" in program.text:
+            self.violations.append(
+                Violation("traceback", f"{machine}: {program.text.partition('Traceback')[2][:1500]}")
+            )
+        return program
