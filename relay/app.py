@@ -13,6 +13,7 @@ import socket
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
@@ -32,7 +33,7 @@ from relay.entrance.certificates import Certificates
 from relay.federation.address_policy import AddressPolicy
 from relay.federation.expected_responses import ExpectedResponses
 from relay.federation.identity import RelayIdentity
-from relay.federation.inbound.factory import open_gate, open_identity
+from relay.federation.inbound.factory import open_gate
 from relay.federation.inbound.gate import PostGate
 from relay.federation.outbound.factory import open_federation
 from relay.federation.outbound.federation import Federation
@@ -47,7 +48,6 @@ from relay.http_setup import (
     REQUESTS_S_MAX,
     accept_connections,
     open_listener,
-    own_certificates,
     read_certificates,
     serve_admin,
     well_known_document,
@@ -59,7 +59,7 @@ from relay.limits.twin_rates import TwinRates
 from relay.limits.windows import RateLimiter
 from relay.mailboxes.base import Limit, Mailboxes, MailboxFailed
 from relay.mailboxes.cluster_janitor import ClusterJanitor, janitor_for
-from relay.mailboxes.expiry import ExpiringMailboxes, Expiry, ExpiryFilter
+from relay.mailboxes.expiry import ExpiringMailboxes, ExpiryFilter
 from relay.mailboxes.forged import is_forged
 from relay.mailboxes.janitor import Janitor
 from relay.mailboxes.redis_mailboxes import RedisMailboxes
@@ -69,17 +69,16 @@ from relay.monitoring.metrics import Metrics
 from relay.monitoring.probe import Probe, ProbeIdentity, ProbeLookup
 from relay.monitoring.readiness import Readiness
 from relay.network_start import settled
-from relay.redis_setup import STORE_TIMEOUT_S, RedisSetup, read_earlier_ms, store_relay_details
+from relay.own_keys import open_own_keys
+from relay.redis_setup import STORE_TIMEOUT_S, RedisSetup, read_earlier_ms
 from relay.registry.opening import hosts_registry
 from relay.routing.exchange import Exchange
 from relay.routing.queue_loads import QueueLoads
-from relay.settings.about import about_relay
 from relay.settings.config import RelayConfig, default_domains
 from relay.settings.location import write_location
 from relay.settings.sockets import address_of, local_address_of
-from relay.signin.admission import AdmissionRule
 from relay.signin.invitations import Invitations
-from relay.signin_setup import SignIn, Startup, start_sign_in
+from relay.signin_setup import SignIn, SignInSetup, Startup
 from relay.start_failed import StartFailed
 from relay.store.lease import Lease
 from rmb_peer.protocol.address import Address
@@ -194,18 +193,21 @@ class RelayApp:
         up, listener, in_network = await self._start_storage(stack)
         config, port = self._config, listener.getsockname()[1]
         self.url = f"ws://{local_address_of(listener)}"
-        if config.limits.tls_own:
-            self.tls_pin, certificates, renew = await own_certificates(config, up.client, up.domains, self._now_s)
-            up.run(renew())
-        up, sign_in = await self._start_sign_in(up, admission, port, in_network)
-        parts = await self._start_delivery(up, sign_in.lookup)
-        gate = await self._start_federation(up, sign_in.lookup, parts)
-        await store_relay_details(config, sign_in.invitations, port, self.identity.public_key, self.tls_pin)
+        keys = await open_own_keys(config, up.client, up.domains, port, up.run, self._now_s)
+        self.identity, self.tls_pin, certificates = keys.identity, keys.about.tls_pin, keys.certificates or certificates
+        invitations, connect = Invitations(up.client, self._now_s), partial(self._redis.connect, stack, up.store_url)
+        setup = SignInSetup(up, config, admission, invitations, keys, self._lookup, self.metrics, connect, self._now_s)
+        sign_in = await setup.start(in_network=in_network)
+        self.network = sign_in.network
+        up = replace(up, domains=sign_in.domains, own_name=sign_in.own_name)
+        parts = await self._start_delivery(up, sign_in)
+        gate = await self._start_federation(up, sign_in, parts)
+        await keys.store_description(invitations)
         occupancy: Occupancy[str] = Occupancy(config.limits.connections_per_address)
-        server = self._start_server(up, admission, sign_in, parts, gate, occupancy, certificates)
+        server = self._start_server(up, invitations, sign_in, parts, gate, occupancy, certificates)
         if certificates is not None:
             self.url = f"wss://{local_address_of(listener)}"
-        await self._start_monitoring(up, sign_in.invitations)
+        await self._start_monitoring(up, invitations, sign_in)
         await accept_connections(
             stack, config, up.app, listener, self.metrics, occupancy, certificates, partial(self._drain, server)
         )
@@ -241,33 +243,14 @@ class RelayApp:
         app = web.Application(client_max_size=config.message_bytes_max)
         return Startup(stack, tasks, app, domains, own_name, url, client), listener, in_network
 
-    async def _start_sign_in(
-        self, up: Startup, admission: AdmissionRule, port: int, in_network: bool
-    ) -> tuple[Startup, SignIn]:
-        config, invitations = self._config, Invitations(up.client, self._now_s)
-        self.identity = await open_identity(config.inbound.key_file, up.client)
-        if in_network:
-            from relay.network.setup import open_network
-
-            about = about_relay(config, port, self.identity.public_key, self.tls_pin)
-            self.network = await open_network(
-                config, up.client, admission, invitations, about, self.identity, self.metrics, up.stack, up.tasks
-            )
-            self.network.start_monitor(up.client, up.run, self.metrics, self._now_s)
-            up = up.in_network(self.network)
-        connect = partial(self._redis.connect, up.stack, up.store_url)
-        return up, await start_sign_in(
-            up, config, admission, invitations, self.network, lookup=self._lookup, metrics=self.metrics, connect=connect
-        )
-
-    async def _start_delivery(self, up: Startup, lookup: RefreshingLookup) -> Delivering:
+    async def _start_delivery(self, up: Startup, sign_in: SignIn) -> Delivering:
         config, stack, url, stored = self._config, up.stack, up.store_url, self.mailboxes
         sessions = Sessions(config.sessions_max, config.limits.sessions_per_twin)
         self.metrics.sessions = lambda: len(sessions)
         epochs = SenderEpochs()
         self.presence = await self._redis.open_presence(stack, up.tasks, url, self.process, sessions, epochs)
-        border, routes = (self.network.border, self.network.routes(lookup)) if self.network else (None, lookup)
-        senders = Senders(lookup=lookup, border=border)
+        border, routes = sign_in.border, sign_in.routes
+        senders = Senders(lookup=sign_in.lookup, border=border)
         up.run(senders.run())
         payers = senders.payers if config.retention.sender_share < 100 else no_payers
         delivery = Delivery(
@@ -288,15 +271,15 @@ class RelayApp:
         up.run(self.passing.run())
         self.error_replies = ErrorReplies(delivery, routes, up.domains, self.metrics, self._now_s)
         stack.push_async_callback(self.error_replies.close)
-        mailboxes, janitor = self._open_retention(stack, url, stored, lookup, await read_earlier_ms(up.client))
+        mailboxes, janitor = self._open_retention(stack, url, stored, sign_in, await read_earlier_ms(up.client))
         up.run(EvictionWatch(up.client, self.metrics.evicting).run())
         return Delivering(routes, sessions, epochs, senders, payers, delivery, mailboxes, janitor)
 
-    async def _start_federation(self, up: Startup, lookup: RefreshingLookup, parts: Delivering) -> PostGate:
+    async def _start_federation(self, up: Startup, sign_in: SignIn, parts: Delivering) -> PostGate:
         """Start the forwarding to other relays, and return the gate for envelopes from them."""
-        config, client = self._config, up.client
+        config, client, lookup = self._config, up.client, sign_in.lookup
         awaited = ExpectedResponses(client, self._now_s)
-        places = address_policy(config, up.domains, self.network)
+        places = address_policy(config, up.domains, sign_in.relays, sign_in.border)
         if config.federation.enabled:
             self.federation = await self._open_federation(up, parts, places, awaited)
             if isinstance(lookup, CachedRegistry):
@@ -317,7 +300,7 @@ class RelayApp:
     def _start_server(
         self,
         up: Startup,
-        admission: AdmissionRule,
+        invitations: Invitations,
         sign_in: SignIn,
         parts: Delivering,
         gate: PostGate,
@@ -325,7 +308,8 @@ class RelayApp:
         certificates: Certificates | None,
     ) -> Server:
         config, sessions = self._config, parts.sessions
-        invitations, membership, lookup, provisional, enforcement = sign_in
+        lookup, provisional, enforcement = sign_in.lookup, sign_in.provisional, sign_in.enforcement
+        admission = sign_in.membership.rule
         absent_twins_max = 2 * config.sessions_max  # spec rmb 6.9
         limiter = RateLimiter(config.rate_limit, absent_twins_max)
         self.reloads.on_change("rate_limit", limiter.change)
@@ -344,11 +328,10 @@ class RelayApp:
             senders=parts.senders,
             admission=admission,
             passing=self.passing,
-            border=self.network.border if self.network else None,
+            border=sign_in.border,
             tell=self.error_replies.tell_soon,
             loads=QueueLoads(config.retention, self.mailboxes.size),
         )
-        more = self.network.well_known() if self.network else None
         session_log = SessionLog(lambda: len(sessions))
         up.stack.callback(session_log.end)
         server = Server(
@@ -359,20 +342,19 @@ class RelayApp:
             rhythm=config.rhythm.within(config.retention.count // 8, config.retention.bytes // 8),
             message_bytes_max=config.message_bytes_max,
             direct_s_max=config.direct_s_max,
-            well_known=well_known_document(config, up.domains, self.identity, up.own_name, more=more),
+            well_known=well_known_document(config, up.domains, self.identity, up.own_name, more=sign_in.well_known),
             admits=ProbeLookup(provisional or lookup, self._probe_identity),
             session_log=session_log,
-            membership=membership,
+            membership=sign_in.membership,
             body_s=config.limits.body_s,
             confirm=provisional.confirm if provisional else None,
-            contacts=self.network.monitor.contacts if self.network else None,
+            contacts=sign_in.contacts,
         )
         server.add_to(up.app)
         up.run(invitations.watch(server.guests, server.send_away))
         enforcement.on_change = server.check_twin
-        if self.network is not None:
-            server.on_pong = self.network.announcer.on_pong
-            self.network.on_retirement(lambda: server.admit(admission.now))
+        server.on_pong = sign_in.on_pong
+        sign_in.on_retirement(lambda: server.admit(admission.now))
         up.run(enforcement.run(), server.end_revoked())
         if isinstance(lookup, CachedRegistry):
             lookup.listeners.append(server.revocations.changed)
@@ -382,7 +364,7 @@ class RelayApp:
         up.run(*(files.run() for files in watched_files(self.reloads, server, certificates)))
         return server
 
-    async def _start_monitoring(self, up: Startup, invitations: Invitations) -> None:
+    async def _start_monitoring(self, up: Startup, invitations: Invitations, sign_in: SignIn) -> None:
         probe = Probe(self._probe_identity, self.url, now_s=self._now_s, clock=time.monotonic)
         self.readiness = readiness = Readiness(probe, time.monotonic, self._redis.topology)
         if (topology := self._redis.topology) is not None:
@@ -390,11 +372,9 @@ class RelayApp:
         for name in ("drain_s", "drain_notice_s"):
             self.reloads.on_change(f"operating.{name}", lambda _: None)  # read on demand
         guests = invitations if self._config.limits.admission == "ticket" else None
-        monitor = self.network.monitor if self.network else None
-        if self.network is not None:
-            readiness.is_retired = self.network.live.is_retired
+        readiness.is_retired = sign_in.is_retired
         source = relay_source(
-            up.own_name, self._all_metrics, readiness, self.federation, guests, self._now_s, network=monitor
+            up.own_name, self._all_metrics, readiness, self.federation, guests, self._now_s, network=sign_in.status
         )
         self.admin_address = await serve_admin(
             up.stack, self._config, up.app, source, self._all_metrics, self.mailboxes, readiness
@@ -442,7 +422,7 @@ class RelayApp:
         return mailboxes
 
     def _open_retention(
-        self, stack: AsyncExitStack, url: str, stored: RedisMailboxes, lookup: RefreshingLookup, earlier_ms: int
+        self, stack: AsyncExitStack, url: str, stored: RedisMailboxes, sign_in: SignIn, earlier_ms: int
     ) -> tuple[Mailboxes, Janitor | ClusterJanitor]:
         """Set up the expiry of mailbox entries, and return a wrapped mailbox store and a `Janitor`.
 
@@ -451,13 +431,12 @@ class RelayApp:
         """
         age_s = self._config.retention.age_s
         self._dropping = DropHandler(self.error_replies, self.metrics, age_s)
-        expiry = (self.network.expiry if self.network else Expiry)(age_s, earlier_ms)
+        expiry = sign_in.expiry(age_s, earlier_ms)
         expiry_filter = partial(ExpiryFilter, stored, expiry, self._dropping.gone, self._now_s)
         client = self._redis.connect(stack, url, timeout_s=None)
-        sieve, report = expiry_filter(partial(is_forged, lookup)), self.metrics.set_stored
+        sieve, report = expiry_filter(partial(is_forged, sign_in.lookup)), self.metrics.set_stored
         self._janitor = janitor_for(client, stored.usage_changes, sieve, report, self._now_s, self._found_mail)
-        if self.network is not None:
-            self.network.on_removal(lambda twin: self._scan_soon(Address(twin), "mailboxes"))
+        sign_in.on_removal(lambda twin: self._scan_soon(Address(twin), "mailboxes"))
         return ExpiringMailboxes(stored, expiry_filter()), self._janitor
 
     def _found_mail(self, twin: int) -> None:

@@ -7,10 +7,13 @@ from relay.settings.config import RelayConfig
 from rmb_peer.protocol.names import normalize_relay
 
 if TYPE_CHECKING:
-    from relay.network.setup import NetworkRelay
+    from relay.directory.border import Border
+    from relay.directory.relays import NetworkRelays
 
 
-def address_policy(config: RelayConfig, domains: frozenset[str], network: "NetworkRelay | None") -> AddressPolicy:
+def address_policy(
+    config: RelayConfig, domains: frozenset[str], relays: "NetworkRelays | None", border: "Border | None"
+) -> AddressPolicy:
     """Return the policy that maps another relay's name to its URL, and decides whether this relay may connect to it."""
     rules = config.federation
     return AddressPolicy(
@@ -19,6 +22,6 @@ def address_policy(config: RelayConfig, domains: frozenset[str], network: "Netwo
         allow=rules.allow,
         deny=rules.deny,
         at_home=is_at_home(config.listen_host, map(normalize_relay, config.domains)),
-        network=network.peers.relays if network else None,
-        border=network.border if network else None,
+        network=relays,
+        border=border,
     )

@@ -1,16 +1,15 @@
 """HTTP setup at relay startup: sockets, certificates, the aiohttp runner, admin pages and the well-known document."""
 
 import socket
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from typing import Any
 
 from aiohttp import web
 
-from relay.entrance.certificates import CertificateBad, Certificates, pin_of_file
+from relay.entrance.certificates import CertificateBad, Certificates
 from relay.entrance.listener import Listener
-from relay.entrance.own_certificate import open_own_certificate
 from relay.entrance.request_middleware import RequestMiddleware
 from relay.federation.identity import RelayIdentity
 from relay.http.admin import add_admin_routes
@@ -25,7 +24,6 @@ from relay.registry.opening import copies_registry, offered_registry
 from relay.settings.config import RelayConfig
 from relay.settings.sockets import address_of, listen
 from relay.start_failed import StartFailed
-from relay.store.client import Store
 from rmb_peer import __version__
 from rmb_peer.monitoring.status_page.access import Access
 from rmb_peer.monitoring.status_page.routes import Source, StatusPage
@@ -113,17 +111,6 @@ def read_certificates(config: RelayConfig) -> Certificates | None:
         return Certificates(limits.tls_certificate, limits.tls_key) if limits.tls_certificate else None
     except CertificateBad as error:
         raise StartFailed(f"--tls-cert: {error}") from None
-
-
-async def own_certificates(
-    config: RelayConfig, store: Store, domains: frozenset[str], now_s: Callable[[], float]
-) -> tuple[str, Certificates, Callable[[], Coroutine[Any, Any, None]]]:
-    """Return the pin, the certificate and the renewal task's function for `--tls own`, or raise `StartFailed`."""
-    try:
-        own = await open_own_certificate(config.data_folder, store, domains, now_s)
-        return pin_of_file(own.file), Certificates(own.file, own.key_file), own.run
-    except CertificateBad as error:
-        raise StartFailed(f"--tls own: {error}") from None
 
 
 async def accept_connections(

@@ -13,9 +13,7 @@ from relay.delivery.redis_presence import RedisPresence
 from relay.delivery.sender_epochs import SenderEpochs
 from relay.delivery.sessions import Sessions
 from relay.federation.outbound.outbox import Outboxes, OutboxShare
-from relay.settings.about import about_relay
 from relay.settings.config import RelayConfig
-from relay.signin.invitations import Invitations
 from relay.start_failed import StartFailed
 from relay.store.client import STORE_ERRORS, Store, connect, connect_for_news, server_of, topology_of
 from relay.store.keys import EARLIER, FORMAT
@@ -194,18 +192,3 @@ async def read_earlier_ms(store: Any) -> int:
             return int(stored)
         await store.set(EARLIER, now_ms, nx=True)
     return now_ms
-
-
-async def store_relay_details(
-    config: RelayConfig, invitations: Invitations, port: int, public_key: bytes, tls_pin: str | None
-) -> None:
-    """Store what `rmb-relay invite` needs to know about this relay. A failure is only logged."""
-    try:
-        await invitations.tell(about_relay(config, port, public_key, tls_pin))
-    except STORE_ERRORS as error:
-        event(
-            get_logger("relay"),
-            logging.WARNING,
-            "cannot store this relay's details for `rmb-relay invite`",
-            reason=reason_of(error),
-        )

@@ -64,7 +64,7 @@ LAYERS = {
         processes
         app
         limit_reload redis_setup delivery_setup http_setup federation_setup signin_setup network_start
-        network
+        network own_keys
         registry
         settings
         http

@@ -53,7 +53,8 @@ class Members(AdmissionControl):
         self._name = live.network.name
         self._may_be_open = may_be_open
         self._joining = asyncio.Lock()
-        rule.excluded, rule.has_directory = _Excluded(live.directory, live.relay_key), True
+        self.excluded: Container[int | None] = _Excluded(live.directory, live.relay_key)
+        rule.has_directory = True
 
     async def admit(self, twin: int | None, ticket: str | None, account: bytes | None = None) -> Admitted | Refusal:
         """Admit a member, whatever its ticket, and no one else. Sign-in and all requests to the registry ask this."""

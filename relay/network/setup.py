@@ -128,7 +128,7 @@ class NetworkRelay:
 
     def expiry(self, retain_age_s: int, earlier_ms: int) -> Expiry:
         """Return the rule for mailboxes that also drops what is from an excluded site, or for a removed one."""
-        excluded, removed = self.members.rule.excluded, self.live.directory.removed
+        excluded, removed = self.members.excluded, self.live.directory.removed
         return Expiry(retain_age_s, earlier_ms, excluded=excluded, removed=removed)
 
     def routes(self, lookup: RefreshingLookup) -> RefreshingLookup:

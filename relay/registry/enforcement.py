@@ -1,11 +1,11 @@
-"""Applies suspensions and the registry's exclusions to a running relay process.
+"""Applies suspensions to a running relay process.
 
 The relay that hosts the registry publishes its suspensions there. Each process does so for every change that it sees,
 which is idempotent. So it also covers suspensions by an earlier release, and those made while no relay was running.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from contextlib import suppress
 
 from relay.registry.exclusions import ExclusionStore
@@ -14,33 +14,26 @@ from relay.signin.admission import AdmissionRule
 from relay.signin.suspensions import Suspensions
 from relay.store.client import STORE_ERRORS, Store
 from rmb_peer.registry.base import RegistryUnavailable
-from rmb_peer.registry.exclusions import Exclusions
 
 
 class Enforcement:
-    """Keeps the suspended and excluded twins of an admission rule up to date.
+    """Keeps the suspended twins of an admission rule up to date.
 
     Attributes:
         on_change: called with each twin whose state may have changed.
+        published: the suspended twins, if the registry publishes them to other relays and to gateways.
     """
 
     def __init__(self, rule: AdmissionRule, store: Store, hosted: ExclusionStore | None) -> None:
         """Follow the suspensions in `store`; `hosted` is given if this relay hosts the registry."""
         self.on_change: Callable[[int], None] = lambda twin: None
-        self._rule = rule
         self._store = store
         self._suspensions = Suspensions(store)
         self._hosted = hosted if hosted is not None and hosted.published else None
         self._unpublished: set[int] = set()
         self._must_compare = False
         rule.suspended = self._suspensions.current
-        if self._hosted is not None:
-            rule.excluded = self._suspensions.current
-
-    def follow(self, exclusions: Exclusions) -> None:
-        """Also apply the exclusions of a registry that another relay hosts."""
-        self._rule.excluded = exclusions.current
-        exclusions.listeners.append(lambda twin: self.on_change(twin))
+        self.published: Container[int | None] = () if self._hosted is None else self._suspensions.current
 
     async def run(self) -> None:
         """Apply each change of the suspensions, until cancelled."""

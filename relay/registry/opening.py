@@ -66,7 +66,6 @@ async def open_lookup(
     connect: Callable[[], Store],
     membership: AdmissionControl,
     on_hosted: Callable[[ProvisionalSignIn], None] = lambda sign_in: None,
-    network: RegistryNetwork | None = None,
 ) -> RefreshingLookup:
     """Open the configured registry and return a twin lookup for it.
 
@@ -79,7 +78,6 @@ async def open_lookup(
         metrics: receives the cache and registry metrics.
         membership: decides which twins may use a hosted registry.
         on_hosted: receives the lookup for authentication, if the registry is hosted.
-        network: the relay's named network, if it is in one.
         connect: creates a Redis client, for a hosted registry or for the persistent cache of a remote one.
 
     Returns:
@@ -94,13 +92,10 @@ async def open_lookup(
     kept = pool = None
     if hosts_registry(config):
         redis = connect()
-        shared = None if network is None else network.shared
-        registry = store = shared or await _open_store(stack, tasks, config, redis, metrics)
-        if network is None:
-            pool = ProvisionalIds(redis, store, membership)
-        else:
-            network.use_registry(store, metrics)
-        _serve(app, store, config, domains, membership, pool, network)
+        registry = store = await _open_store(stack, tasks, config, redis, metrics)
+        pool = ProvisionalIds(redis, store, membership)
+        access = RegistryAccess(membership, store, domains, _readers(config), time.time)
+        _routes(config, domains, membership)(app, store, access=access, provisional=pool)
     else:
         from rmb_peer.registry.opening import open_registry
 
@@ -116,6 +111,28 @@ async def open_lookup(
         await cached.load_exclusions()
     follower = tasks.create_task(cached.follow())
     stack.push_async_callback(end_tasks, [follower])
+    return cached
+
+
+async def open_network_lookup(
+    stack: AsyncExitStack,
+    tasks: asyncio.TaskGroup,
+    config: RelayConfig,
+    *,
+    app: web.Application,
+    domains: Collection[str],
+    metrics: Metrics,
+    redis: Store,
+    membership: AdmissionControl,
+    network: RegistryNetwork,
+) -> RefreshingLookup:
+    """Like `open_lookup`, for the registry of a named network, which each of its relays hosts."""
+    store = network.shared or await _open_store(stack, tasks, config, redis, metrics)
+    network.use_registry(store, metrics)
+    access = RegistryAccess(membership, store, domains, _readers(config), time.time, is_relay=network.is_relay)
+    _routes(config, domains, membership)(app, store, access=access, network=network.served, decides=network)
+    cached = _open_cache(stack, store, metrics, None)
+    stack.push_async_callback(end_tasks, [tasks.create_task(cached.follow())])
     return cached
 
 
@@ -189,29 +206,14 @@ async def _open_store(
     return registry
 
 
-def _serve(
-    app: web.Application,
-    store: RegistryStore,
-    config: RelayConfig,
-    domains: Collection[str],
-    membership: AdmissionControl,
-    pool: ProvisionalIds | None,
-    network: RegistryNetwork | None,
-) -> None:
-    limits, rule = config.limits, membership.rule
-    is_relay = network.is_relay if network else lambda key: False
-    access = RegistryAccess(membership, store, domains, _readers(config), time.time, is_relay=is_relay)
-    add_registry_routes(
-        app,
-        store,
+def _routes(config: RelayConfig, domains: Collection[str], membership: AdmissionControl) -> partial[None]:
+    """Return `add_registry_routes` with the arguments that all hosted registries share."""
+    return partial(
+        add_registry_routes,
         audience_names=domains,
-        admission=rule,
-        uncounted=limits.uncounted,
-        access=access,
-        provisional=pool,
+        admission=membership.rule,
+        uncounted=config.limits.uncounted,
         waiting_max=_long_polls_max(),
-        network=network.served if network else None,
-        decides=network,
     )
 
 
