@@ -40,20 +40,26 @@ def setup_logging(debug: int, log_format: LogFormat = "auto", stream: TextIO | N
     as_text = log_format == "text" or (log_format == "auto" and terminal)
     colours = terminal and not os.environ.get("NO_COLOR")  # no-color.org
     handler.setFormatter(_TextFormatter(colours) if as_text else _JsonFormatter())
-    handler.addFilter(lambda record: not _is_abandoned_handshake(record))
+    handler.addFilter(lambda record: not _is_about_an_ended_connection(record))
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(logging.WARNING)  # libraries log only warnings and errors
     logging.getLogger("rmb").setLevel((logging.INFO, logging.DEBUG, TRACE)[min(debug, 2)])
 
 
-def _is_abandoned_handshake(record: logging.LogRecord) -> bool:
-    """Return whether uvloop reports the reset of a TLS handshake whose caller has already timed out or given up."""
-    if record.name != "asyncio" or not record.exc_info or "was never retrieved" not in record.getMessage():
+def _is_about_an_ended_connection(record: logging.LogRecord) -> bool:
+    """Return whether uvloop reports its own error on a TLS connection whose owner learns of the end anyway.
+
+    That is the reset of a handshake whose caller has given up, or a last write to a socket that has just closed.
+    """
+    if record.name != "asyncio" or not record.exc_info:
         return False
     _, error, trace = record.exc_info
     files = {frame.f_code.co_filename for frame, _ in walk_tb(trace)}
-    return isinstance(error, ConnectionError) and files == {"uvloop/sslproto.pyx"}
+    if "was never retrieved" in (text := record.getMessage()):
+        return isinstance(error, ConnectionError) and files == {"uvloop/sslproto.pyx"}
+    is_late_write = text.startswith("Fatal error on SSL protocol") and str(error).endswith("the handler is closed")
+    return is_late_write and all(file.startswith("uvloop/") for file in files)
 
 
 def get_logger(name: str) -> logging.Logger:

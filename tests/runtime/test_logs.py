@@ -89,3 +89,20 @@ def test_the_reset_of_an_abandoned_handshake_is_no_error(file, is_logged) -> Non
     error = raised.value.with_traceback(raised.tb.tb_next)
     logging.getLogger("asyncio").error("Future exception was never retrieved\nfuture: <Future>", exc_info=error)
     assert bool(stream.getvalue()) == is_logged
+
+
+@pytest.mark.parametrize(
+    ("file", "text", "is_logged"),
+    [
+        ("uvloop/handles/handle.pyx", "the handler is closed", False),
+        ("uvloop/handles/handle.pyx", "another fault", True),
+        ("ours.py", "the handler is closed", True),
+    ],
+)
+def test_tls_output_for_a_closed_socket_is_no_error(file, text, is_logged) -> None:
+    setup_logging(0, "json", stream := io.StringIO())
+    with pytest.raises(RuntimeError) as raised:
+        exec(compile(f"raise RuntimeError({text!r})", file, "exec"))
+    error = raised.value.with_traceback(raised.tb.tb_next)
+    logging.getLogger("asyncio").error("Fatal error on SSL protocol\nprotocol: <SSLProtocol>", exc_info=error)
+    assert bool(stream.getvalue()) == is_logged
