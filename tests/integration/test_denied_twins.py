@@ -79,7 +79,7 @@ async def test_a_response_to_an_earlier_run_passes_the_block_of_its_sender(sites
     await home.gateway.stop()
     await home.gateway.start()
     await home.gateway.connected()
-    for _ in range(5):
+    for _ in range(8):  # well above the budget, which refills meanwhile
         await service.push(home.twin, ret="denied", dat=base64.b64encode(os.urandom(7_000_000)).decode())
     await home.gateway.event("a denied twin sends too many messages; relays are asked to block it")
     await service.respond(request)
