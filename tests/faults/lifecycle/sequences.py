@@ -22,10 +22,16 @@ def generate(seed: int, length: int, kinds: Collection[str] = KINDS) -> list[Act
     """Draw `length` actions, and outages between them; fewer if none of `kinds` is possible.
 
     A seed prefers two or three themes and one network, because most faults need several actions on the same thing.
+    For that reason it also prefers kinds that it has not used yet, and the first machines, on which most depends.
     """
     chance, model, actions = random.Random(seed), Model(SETUP), []
     preferred = {kind for theme in chance.sample(THEMES, chance.randint(2, 3)) for kind in theme}
     network = chance.choices(list(PARTNER), (3, 1))[0]
+    first = set(model.machines)
+
+    def weight(kind: str, at: str) -> int:
+        unused = not any((action[0], network_of(action[1])) == (kind, at) for action in actions)
+        return (60 if kind in preferred else 1) * (12 if at == network else 1) * (4 if unused else 1)
 
     def draw(among: Collection[str]) -> bool:
         choices: dict[tuple[str, str], list[Action]] = {}
@@ -33,14 +39,14 @@ def generate(seed: int, length: int, kinds: Collection[str] = KINDS) -> list[Act
             if action[0] in among:
                 choices.setdefault((action[0], network_of(action[1])), []).append(action)
         if choices:
-            weights = [(20 if kind in preferred else 1) * (4 if at == network else 1) for kind, at in choices]
-            actions.append(chance.choice(chance.choices(list(choices.values()), weights)[0]))
+            alike = chance.choices(list(choices.values()), [weight(*key) for key in choices])[0]
+            actions.extend(chance.choices(alike, [4 if action[1] in first else 1 for action in alike]))
             model.apply(actions[-1])
         return bool(choices)
 
     for _ in range(length):
         offline = sum(not (machine.running or machine.removed) for machine in model.machines.values())
-        if chance.random() < 0.15 * offline:
+        if chance.random() < (0.1 * offline if model.networks[network].primary.running else 0.6):
             draw(["start"])
         elif "stop" in kinds and chance.random() < (0.15 if offline else 0.5):
             draw(["stop"])

@@ -31,6 +31,7 @@ class Trial:
         self._backlog: list[Attempt] = []
         self._probed: list[Attempt] = []
         self._settled: list[Attempt] = []
+        self._given_up: set[str] = set()
         self._changed_s: float | None = None
 
     def run(self, actions: list[Action]) -> list[Violation]:
@@ -74,8 +75,11 @@ class Trial:
     def _let_spread(self) -> None:
         """Give running machines the time to learn what the model assumes. Only the final checks judge that."""
         if self._changed_s is not None:
-            if any(self._disconnected()):
-                if late := self._wait(self._disconnected, RECONNECT_S):
+            disconnected = set(self._disconnected())
+            self._given_up &= disconnected
+            if disconnected - self._given_up:
+                if late := self._wait(lambda: set(self._disconnected()) - self._given_up, RECONNECT_S):
+                    self._given_up.update(late)
                     self._world.note(f"# still not connected: {', '.join(late)}")
                 self._changed_s = time.monotonic()
             self._serve(self._changed_s + SPREAD_S - time.monotonic())
