@@ -260,7 +260,13 @@ class Bridge:
 
     async def _read(self, peer: int, command: str, payload: bytes) -> bytes:
         if self._buckets is not None and command in self._buckets.commands:
-            return await self._buckets.answer(peer, command, payload)
+            try:
+                if not self._is_closed:
+                    return await self._buckets.answer(peer, command, payload)
+            except Exception:
+                if not self._is_closed:  # otherwise its S3 client or database was closed under it
+                    raise
+            raise ErrorAnswer(503, "this bridge is stopping")
         if command not in (*Streams.commands, *(Buckets.commands if self.settings.buckets else ())):
             raise UnknownCommand(command)
         if self._streams is None or command in Buckets.commands:

@@ -442,8 +442,6 @@ async def backup_and_restore(net, shop):
     await relay.run("backup", of_relay)
     await restore("now connected")
     assert await shop.redis.get("ours") == b"kept"
-    if shop.bridge is not None:
-        await shop.start_bridge()
     await calls_work(net, shop)
     yield
     await restore("a standby's check reached no relay")
@@ -459,6 +457,8 @@ async def everything_stops_with_the_partnership(net):
     """One side ends it alone, while streams and connections are open and a topic and the bridges are in use."""
     ways = both_ways(net, net.shop)
     await net.start_bridges()
+    if not net.shop.bridge.runs:  # since the restore
+        await net.shop.start_bridge()
     await _objects_are_copied(net, net.shop)
     async with AsyncExitStack() as stack:
         topics = {site: await stack.enter_async_context(_listening(site, "closed")) for site in net.sites}
