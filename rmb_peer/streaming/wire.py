@@ -7,6 +7,7 @@ from functools import partial
 from google.protobuf.message import DecodeError
 
 from rmb_peer.endpoint.endpoint import Endpoint
+from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.endpoint.large import DecodedPayload
 from rmb_peer.endpoint.sender import Draft
@@ -42,14 +43,17 @@ class Wire:
 
     Attributes:
         counts: the events of all streams, by the label that they have in the metrics.
-        gate: says with whom frames may be exchanged.
     """
 
     def __init__(self, endpoint: Endpoint) -> None:
         self.counts: Counter[str] = Counter()
-        self.gate = endpoint.gate
         self._endpoint = endpoint
         self._small_unsent = InFlightLimit(SMALL_UNSENT_MAX, SMALL_UNSENT_BYTES_MAX)
+
+    @property
+    def gate(self) -> Gate:
+        """Says with whom frames may be exchanged."""
+        return self._endpoint.gate
 
     def parse(self, data: bytes, *kinds: str) -> StreamFrame | None:
         """Return the frame in `data`. If it is invalid or not of one of `kinds`, count it and return `None`."""
