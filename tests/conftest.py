@@ -35,7 +35,7 @@ settings.load_profile("rmb")
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     """`-n auto`: more workers than cores, because many tests wait for processes of their own, the slow ones most."""
-    return (os.cpu_count() or 1) + (2 if config.option.markexpr == ORDINARY else 4)
+    return (os.cpu_count() or 1) + (2 if config.option.markexpr == ORDINARY else 3)
 
 
 @pytest.hookimpl(tryfirst=True)

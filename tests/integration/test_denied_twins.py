@@ -3,6 +3,7 @@
 import asyncio
 import base64
 import os
+from functools import partial
 
 import pytest
 import pytest_asyncio
@@ -10,7 +11,7 @@ import pytest_asyncio
 from rmb_peer.endpoint.outsiders import BURST
 from tests.support.gateways import request_json
 from tests.support.programs import network, payload
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 PAYLOADS = {"small": b"1", "compressed": bytes(100_000), "large": os.urandom(400_000)}
@@ -79,8 +80,19 @@ async def test_a_response_to_an_earlier_run_passes_the_block_of_its_sender(sites
     await home.gateway.stop()
     await home.gateway.start()
     await home.gateway.connected()
-    for _ in range(8):  # well above the budget, which refills meanwhile
-        await service.push(home.twin, ret="denied", dat=base64.b64encode(os.urandom(7_000_000)).decode())
-    await home.gateway.event("a denied twin sends too many messages; relays are asked to block it")
+    large = base64.b64encode(os.urandom(7_000_000)).decode()
+
+    def is_blocked():
+        return any("relays are asked to block it" in line["event"] for line in home.gateway.events)
+
+    async def has_progressed(count):
+        return is_blocked() or await service.redis.llen("denied") > count - 3
+
+    for count in range(60):  # the budget refills meanwhile, so a slow machine needs more
+        await service.push(home.twin, ret="denied", dat=large)
+        await until(partial(has_progressed, count))
+        if is_blocked():
+            break
+    assert is_blocked()
     await service.respond(request)
     assert payload(await home.pop("earlier")) == b'"ok"'
