@@ -5,6 +5,8 @@ import json
 import signal
 from contextlib import AsyncExitStack
 from dataclasses import replace
+from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
@@ -17,6 +19,7 @@ from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.positions import LEASE_KEY
 from rmb_peer.bridges.preflight import check_configuration
 from rmb_peer.bridges.s3.login import S3Login
+from rmb_peer.bridges.s3.store import S3Store
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.bridges.standby import Standby
 from rmb_peer.bridges.takeover_notice import OpenRequests
@@ -139,6 +142,23 @@ async def test_a_request_for_a_bucket_during_startup_is_not_an_unknown_command()
     bridge = Bridge(BridgeSettings(buckets=BucketSettings(S3Login(f"http://127.0.0.1:{CLOSED}"))), IDENTITY)
     with pytest.raises(ErrorAnswer, match="is starting"):
         await bridge._handle_request(2, BYTES, b"")
+
+
+async def test_a_request_for_a_bucket_during_shutdown_is_told_so():
+    bridge, store = (
+        Bridge(BridgeSettings(), IDENTITY),
+        S3Store(S3Login(f"http://127.0.0.1:{CLOSED}", access_key="a", secret_key="b")),
+    )
+
+    async def answer(*_):
+        await bridge._close_entries()
+        return await store.read("bucket", "key", "etag", 0, 1)
+
+    bridge._streams = SimpleNamespace(close=partial(asyncio.sleep, 0))
+    bridge._buckets = SimpleNamespace(commands=[BYTES], answer=answer, close=store.close)
+    for _ in ("in progress", "new"):
+        with pytest.raises(ErrorAnswer, match="is stopping"):
+            await bridge._handle_request(2, BYTES, b"")
 
 
 async def test_a_notice_fails_only_the_requests_to_its_sender():
