@@ -23,7 +23,9 @@ async def test_an_idle_reader_loses_its_unread_parts_and_gets_error_408(store_of
     monkeypatch.setattr(receiving, "POLL_S_MAX", 0.01)
     request, acks = PendingRequest("uid", "my-ref", "my-ret", 0, (7,), stream=True), []
     wire = SimpleNamespace(
-        counts=Counter(), exclusion=lambda _: None, send_ack=lambda _to, _uid, frame: acks.append(frame.ack)
+        counts=Counter(),
+        gate=SimpleNamespace(why_unreachable=lambda _: None),
+        send_ack=lambda _to, _uid, frame: acks.append(frame.ack),
     )
     frame = StreamFrame(parts=StreamParts(parts=[StreamPart(payload=b"unread", more=True)] * 3))
     async with emptied(store_of_worker) as redis:
