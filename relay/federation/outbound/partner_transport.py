@@ -2,7 +2,6 @@
 
 import asyncio
 import ssl
-from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from ipaddress import IPv4Address, IPv6Address
@@ -14,6 +13,7 @@ from relay.federation.address_policy import AddressForbidden, AddressPolicy
 from relay.federation.outbound.transport import PostResult, QueuedEnvelope, Rejected, RelayTransport, TryAgain
 from rmb_peer.protocol.directory.partner_facts import PartnerRelay
 from rmb_peer.protocol.large_envelope import for_routing
+from rmb_peer.runtime.lru import Lru
 
 OpenTransport = Callable[[PartnerRelay, AddressPolicy], AbstractAsyncContextManager[RelayTransport]]
 
@@ -47,7 +47,8 @@ class PartnerTransport(RelayTransport):
         self._open_transport = open_transport
         self._stack = AsyncExitStack()
         self._current: tuple[PartnerAddress, RelayTransport] | None = None
-        self._attempted: OrderedDict[str, None] = OrderedDict()
+        self._attempted: Lru[str, bool] = Lru(KEPT_MAX)
+        """Outbox entries that were sent. A partner must not get to report another error after each retry."""
 
     async def deliver(self, batch: Sequence[QueuedEnvelope]) -> Sequence[PostResult]:
         border = self._border
@@ -59,7 +60,8 @@ class PartnerTransport(RelayTransport):
         assert relay is not None
         envelopes = [for_routing(queued.data) for queued in batch]
         for queued, envelope in zip(batch, envelopes, strict=True):
-            if envelope.HasField("request") and self._is_first_attempt(queued):
+            if envelope.HasField("request") and not self._attempted.get(queued.id):
+                self._attempted.put(queued.id, True)
                 border.sent.note(relay.partner, envelope)
 
         def check() -> None:
@@ -84,14 +86,6 @@ class PartnerTransport(RelayTransport):
             unknown = next(one.text for one in results if isinstance(one, Rejected) and _is_unknown(relay, one))
             return [TryAgain("busy", unknown.partition(": ")[2])] * len(batch)
         return results
-
-    def _is_first_attempt(self, queued: QueuedEnvelope) -> bool:
-        """Record an attempt. Otherwise a partner could cause retries, and report another error after each."""
-        is_first = queued.id not in self._attempted
-        self._attempted[queued.id] = None
-        if len(self._attempted) > KEPT_MAX:
-            self._attempted.popitem(last=False)
-        return is_first
 
     async def _transport_to(self, relay: PartnerRelay) -> tuple[PartnerAddress, RelayTransport]:
         address = self._border.address_of(relay)
