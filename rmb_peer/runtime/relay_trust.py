@@ -63,6 +63,7 @@ class RelayTrust:
             self._configured.setdefault(address, set()).add(pin)
         self._pins = self._learned = self._configured
         self._kept: list[str] = []
+        self._accepts_any = False
         self._authorities = None if ca_file is None else _read_authorities(Path(ca_file))
 
     def learn(self, relays: "Iterable[Relay]") -> None:
@@ -98,6 +99,12 @@ class RelayTrust:
     def _combine(self) -> None:
         self._pins = self._learned | {name: self._configured[name] for name in self._kept}
 
+    def unverified(self) -> "RelayTrust":
+        """Return a trust that accepts any server, but verifies a proxy. Send no credentials with it."""
+        trust = RelayTrust()
+        trust._authorities, trust._accepts_any = self._authorities, True
+        return trust
+
     def apply(self) -> None:
         """Use this trust for the rest of the current task, and in the tasks that it starts from now on."""
         _CURRENT.set(self)
@@ -128,11 +135,11 @@ class RelayTrust:
             PinMismatch: the address is pinned, but the connection would not use TLS.
         """
         address = _address(host, port)
-        if address not in self._pins:
+        if address not in self._pins and not (self._accepts_any and secure):
             return self._authorities if secure else None
         if not secure:
             raise PinMismatch(f"relay-pin has a key for {address}, but the URL has no TLS: use wss:// or https://")
-        context = pinned_context(address, self._pins[address])
+        context = pinned_context(address, self._pins.get(address))
         if proxy is not None and proxy.scheme == "https" and proxy.host != host:
             context.proxy = proxy.host, self._authorities or ssl.create_default_context()
         return context
@@ -150,7 +157,7 @@ class _PinnedContext(ssl.SSLContext):
     """A TLS context for one pinned address. `proxy` is the host and the context of an HTTPS proxy on the way."""
 
     address: str
-    pins: set[str]
+    pins: set[str] | None
     proxy: tuple[str, ssl.SSLContext] | None = None
 
     def wrap_bio(self, *args: Any, **options: Any) -> ssl.SSLObject:
@@ -159,8 +166,8 @@ class _PinnedContext(ssl.SSLContext):
         return super().wrap_bio(*args, **options)
 
 
-def pinned_context(address: str, pins: set[str]) -> _PinnedContext:
-    """Return a TLS context that accepts the server at `address` by its key alone."""
+def pinned_context(address: str, pins: set[str] | None) -> _PinnedContext:
+    """Return a TLS context that accepts the server at `address` by its key alone; with `None`, by any key."""
     context = _PinnedContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE  # OpenSSL still checks that the server has the certificate's private key
@@ -193,7 +200,7 @@ def _check_pin(connection: ssl.SSLObject | ssl.SSLSocket) -> None:
         found = pin_of_certificate(connection.getpeercert(binary_form=True) or b"")
     except ValueError:
         found = "an unreadable certificate"
-    if found not in context.pins:
+    if context.pins is not None and found not in context.pins:
         error = PinMismatch(
             f"the TLS key of {context.address} is not the pinned one: ask the relay's operator whether it was "
             f"replaced, and only then change relay-pin (the server has {found})"

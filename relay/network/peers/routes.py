@@ -1,4 +1,4 @@
-"""The routes with which a relay joins the network, changes its address, and learns that it was retired."""
+"""The routes with which a relay joins the network, changes its address, and tells anyone who it is."""
 
 import logging
 import time
@@ -17,8 +17,9 @@ from relay.network.relay_invitations import RelayInvitations
 from relay.registry.parsing import read_json
 from relay.registry.responses import Handler, Rejected, json_response, with_error_responses
 from rmb_peer.protocol.directory.facts import PRIMARY_PLACE, Fact, Relay, Retirement
+from rmb_peer.protocol.directory.relay_entries import NONCE_BYTES, signed_entries
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.protocol.signatures import ACCOUNT_BYTES
+from rmb_peer.protocol.signatures import ACCOUNT_BYTES, Signer
 from rmb_peer.protocol.twin_record import hex_field
 from rmb_peer.registry.base import RegistryRefused
 from rmb_peer.registry.urls import REGISTRY_PATH
@@ -26,6 +27,9 @@ from rmb_peer.runtime.logs import event, get_logger
 
 REQUESTS_PER_MINUTE = 60.0
 """Maximum requests to these routes per minute from one IP address."""
+
+OWN_ENTRY_PER_MINUTE = 600.0
+"""The separate limit for `GET /network/relays`, which all sites behind one address may need at once."""
 
 RETIRED = "this relay was removed from the network: to add it again, join with a new invitation and a new --data"
 
@@ -50,9 +54,19 @@ class RelayRoutes:
         app.router.add_put(path + "/{key}", self._guarded(self._move))
         app.router.add_get(path + "/{key}", self._guarded(self._retirement), allow_head=False)
 
-    def _guarded(self, handler: Handler) -> Handler:
+    def add_own_entry_to(self, app: web.Application, signer: Signer) -> None:
+        """Add `GET /network/relays`, which is open to all, because its caller cannot trust the connection."""
+
+        async def own_entry(request: web.Request) -> web.Response:
+            live, nonce = self._live, hex_field(dict(request.query), "nonce", NONCE_BYTES)
+            return json_response(200, signed_entries(live.directory, live.network.key, signer, nonce))
+
+        handler = self._guarded(own_entry, AddressRates(OWN_ENTRY_PER_MINUTE))
+        app.router.add_get(f"{REGISTRY_PATH}/network/relays", handler, allow_head=False)
+
+    def _guarded(self, handler: Handler, rates: AddressRates | None = None) -> Handler:
         async def guarded(request: web.Request) -> web.Response:
-            if self._rates.take(request.remote or "", time.monotonic()):
+            if (self._rates if rates is None else rates).take(request.remote or "", time.monotonic()):
                 raise Rejected(429, "too many requests from your address: try again in 1 s", {"Retry-After": "1"})
             try:
                 return await handler(request)

@@ -17,7 +17,7 @@ from relay.directory.relays import NetworkRelays
 from relay.federation.identity import RelayIdentity
 from relay.network.dropped import report_dropped
 from relay.network.peer_state import PeerStates
-from relay.network.peers.client import PeerClient
+from relay.network.peers.client import PeerClient, RelaySigner
 from relay.network.peers.copying import PeerRecords
 from relay.network.peers.follower import PeerFollower
 from relay.network.peers.own_entry import OwnEntry
@@ -88,7 +88,9 @@ class Peers:
 
     def add_routes(self, app: web.Application) -> None:
         """Serve `/network/relays`."""
-        RelayRoutes(self._live, RelayInvitations(self._redis)).add_to(app)
+        routes = RelayRoutes(self._live, RelayInvitations(self._redis))
+        routes.add_to(app)
+        routes.add_own_entry_to(app, RelaySigner(self._identity))
 
     async def start(self) -> None:
         """Catch up from the other relays, for a bounded time, and then try to update this relay's entry.

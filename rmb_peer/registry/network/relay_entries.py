@@ -1,0 +1,58 @@
+"""Asks an address which relay it is, without credentials and without trusting its certificate."""
+
+import secrets
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from http import HTTPStatus
+from urllib.parse import urlsplit
+
+from rmb_peer.protocol.directory.relay_entries import NONCE_BYTES, RelayEntries
+from rmb_peer.protocol.errors import BadRequest, InvalidSignature
+from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.registry.http import JsonClient, Reply
+from rmb_peer.registry.urls import REGISTRY_PATH, http_of_relay
+from rmb_peer.runtime.relay_trust import current_trust
+
+FETCH_S_MAX = 5.0
+
+RESPONSE_BYTES_MAX = 256 * 1024
+
+
+async def fetch_relay_entries(
+    url: str, network_key: bytes, get: Callable[[str], Awaitable[Reply]] | None = None
+) -> RelayEntries:
+    """Return the verified entries of the relay at a WebSocket URL.
+
+    Any relay that the network has ever listed can make such a response, so check which one it is.
+
+    Args:
+        url: the address to ask.
+        network_key: the key that must have signed the entries.
+        get: requests a path with its query from that address, for a caller that restricts addresses.
+
+    Raises:
+        RegistryUnavailable: no relay of this network responds there, or it is older than 0.5.0.
+    """
+    nonce = secrets.token_bytes(NONCE_BYTES)
+    reply = await (get or partial(_get, url))(f"{REGISTRY_PATH}/network/relays?nonce={nonce.hex()}")
+    if reply.status != HTTPStatus.OK:
+        raise RegistryUnavailable(f"{url} does not return its signed entry: status {reply.status}")
+    try:
+        return RelayEntries.read(reply.body, network_key, nonce)
+    except (BadRequest, InvalidSignature):
+        raise RegistryUnavailable(f"{url} did not prove that it is a relay of this network") from None
+
+
+async def _get(url: str, path: str) -> Reply:
+    with current_trust().unverified().applied():
+        client = JsonClient(http_of_relay(url), total_s=FETCH_S_MAX, terse=True)
+    get = partial(client.request, "GET", answer_bytes_max=RESPONSE_BYTES_MAX)
+    try:
+        if prefix := urlsplit(url).path.rstrip("/"):  # a reverse proxy may serve the relay there
+            with suppress(RegistryUnavailable):
+                if (reply := await get(prefix + path)).status == HTTPStatus.OK:
+                    return reply
+        return await get(path)
+    finally:
+        await client.close()
