@@ -15,6 +15,7 @@ import orjson
 from relay.store import keys
 from relay.store.answers import answer_of
 from relay.store.client import Store
+from relay.store.disk import sync_to_disk
 from relay.store.lua import read_lua
 from relay.store.script_keys import DELETION_KEYS
 from rmb_peer.protocol.directory.entry import BEFORE_ALL, DIGEST_MODULUS, Entry, Place, Version
@@ -33,6 +34,7 @@ from rmb_peer.protocol.directory.facts import (
     wins,
 )
 from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.registry.errors import RegistryUnavailable
 
 EVERY_CHANNEL = "*"
 
@@ -169,6 +171,13 @@ class DirectoryStore:
         for listener in self.after_receive:
             listener(merged, [one for one in entries if not one.version.is_possible(now_s)])
         return merged
+
+    async def sync_to_disk(self) -> None:
+        """Wait until all merged entries are on disk, if Redis is the embedded one."""
+        try:
+            await answer_of(sync_to_disk(self._redis))
+        except RegistryUnavailable as error:
+            raise RegistryUnavailable(f"the change is made, but may not be on disk: {error.__cause__}") from error
 
     async def position(self) -> Position:
         """Return the copy's current position."""

@@ -38,7 +38,7 @@ class DirectoryWriter:
         self._now_s = now_s
 
     async def change(self, plan: Plan) -> list[Entry]:
-        """Atomically add the facts that `plan` returns, and return their entries.
+        """Atomically add the facts that `plan` returns, and return their entries once they are on disk.
 
         Raises:
             NotPrimary: another relay is the primary.
@@ -98,5 +98,7 @@ class DirectoryWriter:
                     raise NotPrimary("a holder of the network key has used up the versions: create a new network")
                 entries.append(sign_fact(signer, fact, version))
             if not entries or await self.store.merge(entries, seen=seen) is not None:
+                if entries:
+                    await self.store.sync_to_disk()
                 return entries
         raise RegistryUnavailable("the directory keeps changing: try again")
