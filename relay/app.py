@@ -203,6 +203,7 @@ class RelayApp:
         parts = await self._start_delivery(up, sign_in)
         gate = await self._start_federation(up, sign_in, parts)
         await keys.store_description(invitations)
+        up.run(keys.run(invitations))
         occupancy: Occupancy[str] = Occupancy(config.limits.connections_per_address)
         server = self._start_server(up, invitations, sign_in, parts, gate, occupancy, certificates)
         if certificates is not None:

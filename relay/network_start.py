@@ -1,10 +1,12 @@
 """Finds out at startup whether a relay is in a named network, and which settings it then runs with."""
 
 import logging
+import os
 import time
 from dataclasses import replace
 from typing import Any
 
+from relay.entrance.certificates import OWN_CERTIFICATE
 from relay.settings.config import REGISTRY_PX, RelayConfig, registry_problem
 from relay.signin.invitations import Invitations
 from relay.start_failed import StartFailed
@@ -36,7 +38,8 @@ async def settled(config: RelayConfig, store: Any, *, quiet: bool = False) -> tu
         if not (network.is_given or await store.exists(keys.NETWORK) or _has_network_journal(config)):
             return config, False
         about = await Invitations(store, time.time).about()
-        had_own_tls = bool(about.tls_pin if about else await store.exists(keys.TLS_KEY))
+        has_certificate = os.path.lexists(config.data_folder / OWN_CERTIFICATE)  # noqa: ASYNC240
+        had_own_tls = bool(about.tls_pin if about else has_certificate or await store.exists(keys.TLS_KEY))
         in_use = (keys.REGISTRY_ACCOUNTS, keys.REGISTRY_ACCOUNTS + keys.COPY, keys.INVITATIONS)
         is_used = any([await store.exists(key) for key in in_use])
     except STORE_ERRORS as error:

@@ -1,9 +1,13 @@
-"""The relay's signing key, its own TLS key, and the description of itself that invitations carry."""
+"""What identifies a relay: its signing key, its own TLS key, its network, and the description in its invitations."""
 
+import asyncio
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
 
+from relay.directory.identity import NetworkIdentity, keep_network
 from relay.entrance.certificates import CertificateBad, Certificates, pin_of_file
 from relay.entrance.own_certificate import open_own_certificate
 from relay.federation.identity import RelayIdentity
@@ -12,28 +16,81 @@ from relay.settings.about import about_relay
 from relay.settings.config import RelayConfig
 from relay.signin.invitations import Invitations, RelayDescription
 from relay.start_failed import StartFailed
+from relay.store import keys
+from relay.store.answers import answer_of
 from relay.store.client import STORE_ERRORS, Store
+from relay.store.disk import sync_to_disk
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.errors import reason_of
+
+LOOK_S = 5.0
+"""Seconds between two checks of whether Redis was emptied. In a network, the directory notices that sooner."""
 
 _LOG = get_logger("relay")
 
 
-@dataclass(frozen=True, slots=True)
 class OwnKeys:
-    """What identifies this relay. `certificates` is set with `--tls own`, and `about` then has their pin."""
+    """Holds what identifies this relay, and stores all of it again if Redis is emptied.
 
-    identity: RelayIdentity
-    certificates: Certificates | None
-    about: RelayDescription
+    Attributes:
+        certificates: set with `--tls own`; `about` then has their pin.
+        network: set once the relay's network has opened.
+    """
+
+    def __init__(
+        self,
+        identity: RelayIdentity,
+        certificates: Certificates | None,
+        about: RelayDescription,
+        store: Store,
+        secrets: dict[str, bytes],
+    ) -> None:
+        """`secrets` has the private keys that `store` holds, by Redis key."""
+        self.identity = identity
+        self.certificates = certificates
+        self.about = about
+        self.network: NetworkIdentity | None = None
+        self._redis: Any = store
+        self._secrets = secrets
 
     async def store_description(self, invitations: Invitations) -> None:
-        """Store what `rmb-relay invite` needs to know about this relay. A failure is only logged."""
+        """Store what commands need to know about this relay, and put its keys on disk. A failure is only logged."""
         try:
-            await invitations.tell(self.about)
-        except STORE_ERRORS as error:
+            await self._store(invitations)
+        except RegistryUnavailable as error:
             text = "cannot store this relay's details for `rmb-relay invite`"
-            event(_LOG, logging.WARNING, text, reason=reason_of(error))
+            event(_LOG, logging.WARNING, text, reason=error.detail)
+
+    async def describe_for_repair(self, invitations: Invitations) -> None:
+        """After a failed start, let commands act with this relay's key, unless another relay runs on this Redis."""
+        with suppress(*STORE_ERRORS):
+            seconds, _ = await self._redis.time()
+            stored = await invitations.about()
+            if stored is None or not await self._redis.zcount(keys.PROCESSES, seconds * 1000, "+inf"):
+                await invitations.tell(replace(stored or self.about, key=self.about.key))
+
+    async def run(self, invitations: Invitations) -> None:
+        """Call `restore` periodically, until cancelled."""
+        while True:
+            await asyncio.sleep(LOOK_S)
+            with suppress(RegistryUnavailable):  # the outage is logged elsewhere
+                await self.restore(invitations)
+
+    async def restore(self, invitations: Invitations) -> None:
+        """Store everything again if Redis has lost it, or raise `RegistryUnavailable`."""
+        if not await answer_of(self._redis.exists(keys.ABOUT)):
+            await self._store(invitations)
+            event(_LOG, logging.WARNING, "Redis had lost this relay's keys: they are stored again")
+
+    async def _store(self, invitations: Invitations) -> None:
+        """Write the keys first, because a network without them cannot start. The description marks the end."""
+        for key, value in self._secrets.items():
+            await answer_of(self._redis.set(key, value, nx=True))
+        if self.network is not None:
+            await keep_network(self._redis, self.network)
+        await answer_of(invitations.tell(self.about))
+        await answer_of(sync_to_disk(self._redis))
 
 
 async def open_own_keys(
@@ -59,4 +116,8 @@ async def open_own_keys(
             raise StartFailed(f"--tls own: {error}") from None
         run(own.run())
     identity = await open_identity(config.inbound.key_file, store)
-    return OwnKeys(identity, certificates, about_relay(config, port, identity.public_key, tls_pin))
+    try:
+        secrets = {key: value for key in (keys.IDENTITY, keys.TLS_KEY) if (value := await store.get(key))}
+    except STORE_ERRORS as error:
+        raise StartFailed(f"cannot read the relay's keys: {reason_of(error)}") from error
+    return OwnKeys(identity, certificates, about_relay(config, port, identity.public_key, tls_pin), store, secrets)

@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Callable, Container, Coroutine, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
@@ -21,6 +22,7 @@ from relay.settings.config import RelayConfig
 from relay.signin.admission import AdmissionRule
 from relay.signin.invitations import Invitations
 from relay.signin.membership import AdmissionControl
+from relay.start_failed import NameInUse
 from relay.store.client import Store
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.lookup import RefreshingLookup
@@ -154,9 +156,14 @@ class SignInSetup:
         from relay.network.setup import open_network
 
         up, config, keys, metrics = self.up, self.config, self.keys, self.metrics
-        network = await open_network(
-            config, up.client, self.rule, self.invitations, keys.about, keys.identity, metrics, up.stack, up.tasks
-        )
+        try:
+            network = await open_network(
+                config, up.client, self.rule, self.invitations, keys.about, keys.identity, metrics, up.stack, up.tasks
+            )
+        except NameInUse:
+            await keys.describe_for_repair(self.invitations)
+            raise
+        keys.network, network.live.restore_keys = network.live.network, partial(keys.restore, self.invitations)
         network.start_monitor(up.client, up.run, metrics, self.now_s)
         listed = network.peers.listed  # the other relays know this one's key by its name in the directory
         domains = up.domains | {listed.name, *listed.aliases}

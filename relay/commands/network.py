@@ -4,13 +4,14 @@ import argparse
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import nullcontext
 from typing import NamedTuple
 
 import orjson
 
 from relay.commands.common import EXIT_FAILED, complain
 from relay.commands.relay_locator import find_relay
-from relay.commands.store import add_store_flags, no_store, opened_store
+from relay.commands.store import add_store_flags, no_store, opened_store, started_store
 from relay.directory.identity import read_network
 from relay.directory.store import DirectoryStore
 from relay.directory.writer import DirectoryWriter
@@ -82,16 +83,19 @@ def run_in_network(
     parser: argparse.ArgumentParser,
     argv: Sequence[str],
     run: Callable[[argparse.Namespace, OpenNetwork], Awaitable[int]],
+    *,
+    if_stopped: bool = False,
 ) -> int:
     """Parse the arguments of `rmb-relay NAME`, open the relay's network, and return the exit code of `run`.
 
     A `RegistryRefused`, a failure of Redis and the lack of a network are printed, and give the exit code 1.
+    With `if_stopped`, the command also works on the embedded Redis of a relay that does not run.
     """
     flags = parser.parse_args(argv)
     find_relay(parser, flags)
 
     async def opened() -> int:
-        async with opened_store(flags) as store:
+        async with started_store(name, flags) if if_stopped else nullcontext(), opened_store(flags) as store:
             return await run(flags, await open_network(store))
 
     try:

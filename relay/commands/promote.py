@@ -24,7 +24,7 @@ No relay needs a restart, and no site a change. If the old primary returns, it i
 
 def main(argv: Sequence[str]) -> int:
     """Run `rmb-relay promote` with the arguments after its name, and return the exit code."""
-    return run_in_network("promote", build_parser(), argv, _run)
+    return run_in_network("promote", build_parser(), argv, _run, if_stopped=True)
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -38,6 +38,7 @@ def build_parser() -> argparse.ArgumentParser:
 async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
     writer = network.writer
     own, old = await promote_relay(writer, force=flags.force)
+    name = own.name if own else "this relay"
     advice = ["open invitations of the old primary do not work here: create them again with `rmb-relay invite`"]
     if old is not None and old != own:
         state = (await PeerStates(network.store).read()).peers.get(old.key, PeerState())
@@ -46,9 +47,9 @@ async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
             advice.append(f"the latest changes at {old.name} may be missing (the copy here: {age})")
         advice.append(f"if {old.name} is gone for good, run `rmb-relay relays remove {old.name}`")
     if flags.json:
-        print(json.dumps({"primary": own.name, "before": old and old.name, "advice": advice}))
+        print(json.dumps({"primary": own and own.name, "before": old and old.name, "advice": advice}))
     else:
-        print(f"{own.name} is the primary of {writer.network.name}")
+        print(f"{name} is the primary of {writer.network.name}")
     for line in advice:
         complain("promote", printable(line))
     return EXIT_OK

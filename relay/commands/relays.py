@@ -33,7 +33,7 @@ examples:
 
 def main(argv: Sequence[str]) -> int:
     """Run `rmb-relay relays` with the arguments after its name, and return the exit code."""
-    return run_in_network("relays", build_parser(), argv, _run)
+    return run_in_network("relays", build_parser(), argv, _run, if_stopped="remove" in argv)
 
 
 def build_parser() -> argparse.ArgumentParser:

@@ -4,10 +4,11 @@ import argparse
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+from relay.commands.common import complain
 from relay.commands.relay_locator import add_locator_flags
 from relay.registry.errors import NoAgreement
-from relay.store.client import Store, connect, detect_cluster
-from rmb_peer.embedded.valkey import checked_url_in
+from relay.store.client import STORE_ERRORS, Store, connect, detect_cluster
+from rmb_peer.embedded.valkey import STORE_FOLDER, EmbeddedServerFailed, EmbeddedValkey, checked_url_in
 
 ANSWER_S_MAX = 30.0
 """Timeout in seconds for one Redis command; generous, to allow for a slow disk."""
@@ -32,6 +33,35 @@ async def opened_store(flags: argparse.Namespace) -> AsyncIterator[Store]:
         yield client
     finally:
         await client.aclose()
+
+
+@asynccontextmanager
+async def started_store(command: str, flags: argparse.Namespace) -> AsyncIterator[None]:
+    """Run the embedded Redis of a stopped relay during the block.
+
+    Raises:
+        ValueError: it does not start, or the socket is another user's.
+    """
+    if flags.redis or not (flags.data / STORE_FOLDER).exists() or await _responds(flags):
+        yield
+        return
+    try:
+        server = await EmbeddedValkey.start(flags.data, memory_bytes_max=0)
+    except EmbeddedServerFailed as error:
+        raise ValueError(str(error)) from None
+    try:
+        complain(command, "the relay is not running: sites and other relays learn of changes when it starts")
+        yield
+    finally:
+        await server.stop()
+
+
+async def _responds(flags: argparse.Namespace) -> bool:
+    try:
+        async with opened_store(flags) as store:
+            return bool(await store.time())
+    except STORE_ERRORS:
+        return False
 
 
 def no_store(flags: argparse.Namespace, reason: object) -> str:

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
 from relay.directory.identity import NetworkIdentity, keep_network, read_network
@@ -29,6 +29,7 @@ class LiveDirectory:
         directory: the entries, changed in place.
         listeners: called with the entries that were added to `directory`.
         on_stored: called when this process has added entries of any channel to Redis.
+        restore_keys: called first if Redis has lost the network; stores it together with the relay's own keys.
         store: the whole directory.
         writer: changes the directory, if this relay is the primary.
     """
@@ -50,6 +51,7 @@ class LiveDirectory:
         self.directory = Directory()
         self.listeners: list[Callable[[Sequence[Entry]], None]] = []
         self.on_stored: list[Callable[[], None]] = []
+        self.restore_keys: Callable[[], Awaitable[None]] | None = None
         self.store = DirectoryStore(redis, self._stored) if shared is None else shared(self._stored)
         self.writer = DirectoryWriter(self.store, network, relay_key)
         self._redis = redis
@@ -91,7 +93,10 @@ class LiveDirectory:
 
     async def _check_network(self) -> None:
         """Store the network again if Redis has lost it, and never mix its entries with those of another."""
-        stored = await read_network(self._redis) or await keep_network(self._redis, self.network)
+        if (stored := await read_network(self._redis)) is None:
+            if self.restore_keys is not None:
+                await self.restore_keys()
+            stored = await keep_network(self._redis, self.network)
         was_foreign, self._is_foreign = self._is_foreign, stored.key != self.network.key
         if self._is_foreign:
             text = "Redis now holds another network than the one that this relay started with: restart the relay"

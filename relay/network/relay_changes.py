@@ -16,13 +16,15 @@ def relay_id(relay: Relay) -> str:
     return relay.key[:_ID_BYTES].hex()
 
 
-async def promote_relay(writer: DirectoryWriter, *, force: bool) -> tuple[Relay, Relay | None]:
-    """Make this relay the primary, and return it and the former one, or raise `RegistryRefused`."""
+async def promote_relay(writer: DirectoryWriter, *, force: bool) -> tuple[Relay | None, Relay | None]:
+    """Make this relay the primary, and return its entry and the former primary's, or raise `RegistryRefused`."""
     await writer.store.catch_up(directory := Directory(), COMMON)
     if directory.is_shared:
         raise RegistryRefused("this network has no primary: each relay changes it through the px cluster")
-    if (own := directory.relays.get(writer.relay_key)) is None:
+    if writer.relay_key in directory.retired:
         raise RegistryRefused("this relay was removed from the network: promote another one")
+    if (own := directory.relays.get(writer.relay_key)) is None and not force:
+        raise RegistryRefused("the network does not list this relay's key: if its former key is lost, add --force")
     if writer.network.seed is None:
         others = ", ".join(sorted(relay.name for relay in directory.relays.values() if relay.has_key))
         raise RegistryRefused(f"this relay was invited without the network's key; these relays hold it: {others}")

@@ -18,7 +18,7 @@ from relay.store import keys
 from relay.store.answers import answer_of
 from relay.store.client import Store
 from rmb_peer.protocol.directory.entry import Entry
-from rmb_peer.protocol.directory.facts import Relay
+from rmb_peer.protocol.directory.facts import PRIMARY_PLACE, Relay
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.invitation import Invitation, read_invitation
@@ -33,7 +33,7 @@ _LOG = get_logger("relay.network")
 
 
 async def join_network(redis: Store, text: str, identity: RelayIdentity, running: Relay, *, has_domain: bool) -> None:
-    """Join the network of an invitation as the relay `running`, unless this Redis is in it already.
+    """Join the network of an invitation as the relay `running`, unless it is in it already with this key.
 
     Raises:
         StartFailed: the relay cannot join.
@@ -50,8 +50,10 @@ async def _join(redis: Any, invitation: Invitation, identity: RelayIdentity, run
     if (network := await read_network(redis)) is not None:
         if network.key != key:
             raise BadRequest(f"this relay is in another network, {network.name}: omit --join, or use a new --data")
-        return
-    if twins := await answer_of(redis.hlen(keys.REGISTRY_RECORDS)):
+        known = Directory(await DirectoryStore(redis).get([running.place, PRIMARY_PLACE]))
+        if known.primary is None or known.get(running.place) or known.is_primary(running.key):
+            return
+    elif twins := await answer_of(redis.hlen(keys.REGISTRY_RECORDS)):
         raise BadRequest(
             f"this relay hosts a registry of its own, with {twins} twins: use a new --data or --redis, and invite "
             "those sites to the network"

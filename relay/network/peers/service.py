@@ -26,7 +26,7 @@ from relay.network.relay_invitations import RelayInvitations
 from relay.registry.parsing import read_json
 from relay.registry.responses import json_response
 from relay.signin.token import ticket_of
-from relay.start_failed import StartFailed
+from relay.start_failed import NameInUse
 from relay.store.client import Store
 from relay.store.lease import Lease
 from rmb_peer.protocol.directory.entry import Entry
@@ -48,6 +48,11 @@ PASS_ON_S_MAX = 5.0
 
 PASSED_ON = "RMB-Passed-On"
 """The header that marks a write as passed on. Two relays that disagree about the primary thus cannot make a loop."""
+
+NEW_KEY = (
+    ". This relay's key is new to the network: if the former one is lost, then join with a new `rmb-relay invite "
+    "--relay`. If this was the primary, instead run `rmb-relay promote --force` and that `relays remove` here"
+)
 
 _LOG = get_logger("relay.network")
 
@@ -113,7 +118,8 @@ class Peers:
             try:
                 listed_as(self._live.directory, self._running)
             except NameTaken as error:  # this relay would keep the messages for that one's sites
-                raise StartFailed(error.detail) from None
+                is_listed = self._running.key in self._live.directory.relays
+                raise NameInUse(error.detail + ("" if is_listed else NEW_KEY)) from None
         with suppress(TimeoutError):  # `run` tries again
             async with asyncio.timeout(PASS_ON_S_MAX):
                 await self._own.update()

@@ -1,0 +1,88 @@
+"""A relay whose Redis is emptied, that has lost its key, or that loses power."""
+
+import asyncio
+import os
+from pathlib import Path
+
+import pytest
+
+from relay import cli, own_keys
+from relay.start_failed import StartFailed
+from relay.store import keys
+from tests.relay.network.test_relays import Host, host, listing, pair  # noqa: F401
+from tests.support.services import valkey
+from tests.support.waiting import until
+
+# ruff: noqa: F811
+pytestmark = pytest.mark.slow
+OWN = (keys.IDENTITY, keys.TLS_KEY, keys.ABOUT, keys.NETWORK)
+
+
+async def test_an_emptied_redis_gets_all_keys_back_with_the_directory(host, monkeypatch):
+    monkeypatch.setattr(own_keys, "LOOK_S", 3600)
+    first, second = await host("a"), await host("b")
+    await second.join(await first.found(tls="own"), tls="own")
+    for one in (first, second):
+        before = await one.redis.mget(OWN)
+        await one.redis.flushall()
+        await one.relay.live.sync()
+        assert (await one.relay.command("sites"))[0] == 0
+        await one.stop()
+        (one.folder / "tls-key.pem").unlink()
+        await one.start()
+        assert await one.redis.mget(OWN) == before
+
+
+async def test_a_relay_without_a_network_keeps_its_keys_too(host, monkeypatch):
+    monkeypatch.setattr(own_keys, "LOOK_S", 0.01)
+    await (one := await host("a")).start("--tls", "own")
+    before = await one.redis.mget(OWN)
+    await one.redis.flushall()
+    await until(lambda: one.redis.exists(keys.ABOUT))
+    assert await one.redis.mget(OWN) == before
+
+
+@pytest.mark.parametrize("lost", [OWN[:1], OWN[:3]])
+async def test_the_advice_for_a_primary_without_its_key_works_while_all_is_stopped(tmp_path, lost):
+    async with valkey(tmp_path) as store:
+        one = Host(tmp_path, *store)
+        old = await one.start("--network", "acme")
+        await one.stop()
+        await one.redis.hset(keys.REGISTRY_ACCOUNTS, "00" * 32, 1)  # a relay with sites keeps its transport
+        await one.redis.delete(*lost)
+        with pytest.raises(StartFailed, match=f"relays remove {old.name}.*promote --force"):
+            await one.start()
+    for words, code in ((["promote"], 1), (["promote", "--force"], 0), (["relays", "remove", old.name], 0)):
+        assert await asyncio.to_thread(cli.main, [*words, "--data", str(tmp_path)]) == code
+    async with valkey(tmp_path) as (_, one.redis), one.stack:
+        new = await one.start()
+        assert [(row["name"], row["role"]) for row in (await listing(new))["relays"]] == [(old.name, "primary")]
+        assert new.app.tls_pin == old.app.tls_pin
+
+
+async def test_a_second_relay_without_its_key_joins_again(pair):
+    first, second = pair
+    await second.stop()
+    await second.redis.delete(*OWN[:3])
+    with pytest.raises(StartFailed, match="invite --relay"):
+        await second.start()
+    assert (await first.relay.command("relays", "remove", second.relay.name))[0] == 0
+    again = await second.join(first.relay)
+    assert set(again.live.directory.relays) == {first.relay.live.relay_key, again.live.relay_key}
+
+
+async def test_a_change_is_synced_before_it_is_confirmed(host, monkeypatch):
+    relay, synced = await (await host("a")).found(), [b""]
+    monkeypatch.setattr(os, "fsync", lambda file: synced.append(Path(f"/dev/fd/{file}").read_bytes()))
+    porto = await relay.join("porto")
+    assert porto.signer.account.hex().encode() in synced[-1]
+    assert (await relay.command("rename", "porto", "lisbon"))[0] == 0
+    assert b"lisbon" in synced[-1]
+
+    monkeypatch.setattr(os, "fsync", lambda _: os.close(-1))
+    code, _, errors = await relay.command("rename", "lisbon", "faro")
+    assert code == 1 and "may not be on disk" in errors
+
+    monkeypatch.undo()
+    await relay.redis.config_set("appendonly", "no")
+    assert (await relay.command("rename", "faro", "braga"))[0] == 0
