@@ -36,6 +36,7 @@ class Readiness:
         self._last: tuple[float, Answer] | None = None
         self._stopping = False
         self.is_retired: Callable[[], bool] = lambda: False
+        self.is_displaced: Callable[[], bool] = lambda: False
 
     def stopping(self) -> None:
         """Mark the relay as shutting down, so that all later readiness checks fail."""
@@ -47,6 +48,9 @@ class Readiness:
             return _stopping()
         if self.is_retired():
             return 503, {"status": "failing", "step": "sign in", "reason": "this relay was removed from its network"}
+        if self.is_displaced():
+            reason = "sites are sent to another relay with this one's key: see `rmb-relay relays`"
+            return 503, {"status": "failing", "step": "sign in", "reason": reason}
         async with self._one_at_a_time:
             if self._last is None or self._clock() - self._last[0] >= PROBE_EVERY_S:
                 answer = await self._run_probe()

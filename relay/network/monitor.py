@@ -11,6 +11,7 @@ from relay.directory.store import PAGE
 from relay.http.status_view import ROWS_MAX
 from relay.network.listing import HEADS, ListedSite
 from relay.network.partners import status as partners
+from relay.network.peer_state import DISPLACED
 from relay.network.status import RELAY_HEADS, ListedRelay, NetworkStatus, read_status
 from relay.signin.invitations import InvitationUsage
 from relay.store.client import Store
@@ -28,6 +29,7 @@ class NetworkMonitor:
     Attributes:
         contacts: to be told of sign-ins.
         gauges: the name, help text and latest value of each metric.
+        is_displaced: whether sites and partners are sent to a copy of this relay.
     """
 
     def __init__(self, live: LiveDirectory, redis: Store, now_s: Callable[[], float]) -> None:
@@ -35,6 +37,7 @@ class NetworkMonitor:
         self.contacts = ContactBook(redis, now_s)
         self.gauges: list[tuple[str, str, float]] = []
         self._partners: list[partners.PartnerStatus] = []
+        self.is_displaced = False
         self._live = live
         self._redis = redis
         self._now_s = now_s
@@ -45,6 +48,7 @@ class NetworkMonitor:
             with suppress(RegistryUnavailable):
                 status = await self._status(0)
                 self.gauges, self._partners = list(status.gauges()), status.partners
+                self.is_displaced = status.report.problem.startswith(DISPLACED)
             await asyncio.sleep(GAUGES_S)
 
     def partner_families(self, rejected: Mapping[tuple[bytes, str], int]) -> Iterator[Family]:

@@ -16,6 +16,9 @@ CONTACT_S_MAX = 30.0
 DROPPED_MAX = 100
 DROPPED_KEEP_S = 7 * 86_400
 
+DISPLACED = "a relay with this one's key has started at"
+"""The beginning of `PeerReport.problem` while sites and partners are sent to a copy of this relay."""
+
 _OWN = "own"
 
 

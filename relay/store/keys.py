@@ -402,6 +402,9 @@ NETWORK_PEERS = "relay.network-peers"
 PARTNER_LINKS = "relay.partner-links"
 """Key of a Redis hash with the parts of each partner's `LinkState`, as JSON. Fields start with its key, in hex."""
 
+PARTNER_RELAY_ENTRIES = "relay.partner-relay-entries"
+"""Key of a Redis hash with the latest entry that each partner's relay has sent about itself, as JSON."""
+
 NETWORK_DROPPED = "relay.network-dropped"
 """Key of a Redis list with a description of each change to the directory that a promotion has overridden."""
 

@@ -15,6 +15,7 @@ from relay.network.partners.extract import CURSOR_CHARS_MAX, PAGE_BYTES_MAX, WAI
 from relay.network.partners.importer import Importer
 from relay.network.partners.imports import Import
 from relay.network.partners.link_state import LISTED_MAX, LinkState, LinkStates
+from relay.network.partners.returned import take_returned
 from relay.registry.store import RegistryStore
 from rmb_peer.protocol.directory.facts import Relay
 from rmb_peer.protocol.directory.partner_facts import Partner, PartnerRelay
@@ -122,6 +123,7 @@ class PartnerFollower:
         self._state = replace(self._state, relay=relay.name)
         await self._start_again_if_due()
         body = await self._request(relay)
+        await take_returned(self._live, body)
         if not isinstance(cursor := body.get("cursor"), str) or len(cursor) > CURSOR_CHARS_MAX or not cursor.isascii():
             raise BadRequest(f"{relay.name} sent no valid cursor")
         extract = await self._importer.in_thread(lambda: read_extract(body, self._partner.key, self._live.network.key))

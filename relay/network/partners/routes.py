@@ -25,6 +25,7 @@ from relay.network.partners.importer import Importer
 from relay.network.partners.invitations import PartnerInvitations, partnership_of
 from relay.network.partners.link_state import LISTED_MAX, LinkStates
 from relay.network.partners.pages import ExtractPages
+from relay.network.partners.returned import newer_entry
 from relay.registry.access import NotAMember
 from relay.registry.parsing import read_json
 from relay.registry.responses import Rejected, json_response, with_error_responses
@@ -63,6 +64,7 @@ class PartnerRoutes:
         self._partners = importer.live.directory.partners
         self._importer = importer
         self._pages = pages
+        self._redis = redis
         self._names = names
         self._invitations = PartnerInvitations(redis)
         self._states = LinkStates(redis)
@@ -132,11 +134,13 @@ class PartnerRoutes:
                 pass
             case _:
                 raise BadRequest(f"expected `cursor`, `wait`, `entries` and up to {LISTED_MAX} ids in `not_imported`")
+        returned = {}
         if (partner := self._partners.known[relay.partner]).is_active:
             await self._note_not_imported(partner, ids)
             if not await self._importer.take_move(partner, relay, body):
                 wait_s = 0  # so that it tells the next relay, which may be the primary
-        page = await self._next_page(relay, cursor, min(wait_s, WAIT_S))
+            returned = await newer_entry(self._redis, relay, body)
+        page = await self._next_page(relay, cursor, 0 if returned else min(wait_s, WAIT_S)) | returned
         self._caller(request)  # it may have been retired meanwhile
         response = json_response(200, page)
         self._requests.charge(client, cost * (response.content_length or 0) / _BYTES_PER_REQUEST, time.monotonic())

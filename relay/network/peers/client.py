@@ -58,15 +58,20 @@ class PeerClient(JsonClient):
 
 async def responds(relay: Relay) -> bool:
     """Return whether a relay responds at its address, with its key."""
+    return await card_of(relay) is not None
+
+
+async def card_of(relay: Relay) -> dict[str, Any] | None:
+    """Return a relay's `/.well-known/rmb`, if it responds at its address, with its key."""
     with _trust_in(relay).applied():
         client = JsonClient(http_of_relay(relay.url))
     try:
         card = (await client.request("GET", WELL_KNOWN_PATH)).body
     except RegistryUnavailable:
-        return False
+        return None
     finally:
         await client.close()
-    return isinstance(card, dict) and card.get("relay_key") == relay.key.hex()
+    return card if isinstance(card, dict) and card.get("relay_key") == relay.key.hex() else None
 
 
 def _trust_in(relay: Relay) -> RelayTrust:
