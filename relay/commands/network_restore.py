@@ -90,15 +90,25 @@ async def _merge(redis: Any, flags: argparse.Namespace, network: NetworkIdentity
         directory = DirectoryStore(store)
         for page in _pages(redis, keys.DIRECTORY_REPLACED):
             page.pop(_INVITATIONS, None)
-            entries: list[Entry] = []
-            for value in page.values():
-                try:
-                    (entry := Entry.from_json(orjson.loads(value.split(b" ", 2)[-1]))).verify(network.key)
-                    entries.append(entry)
-                except _MALFORMED:
-                    invalid += 1
+            entries = _valid(page, network)
+            invalid += len(page) - len(entries)
             added += len(await directory.merge(entries) or ())
     return added, invalid
+
+
+def count_entries(redis: Any, network: NetworkIdentity) -> tuple[int, int]:
+    """Return the numbers of valid and of invalid entries in the stored directory."""
+    valid = sum(len(_valid(page, network)) for page in _pages(redis, keys.DIRECTORY_ENTRIES))
+    return valid, redis.hlen(keys.DIRECTORY_ENTRIES) - valid
+
+
+def _valid(page: dict[bytes, bytes], network: NetworkIdentity) -> list[Entry]:
+    entries = []
+    for value in page.values():
+        with suppress(*_MALFORMED):
+            (entry := Entry.from_json(orjson.loads(value.split(b" ", 2)[-1]))).verify(network.key)
+            entries.append(entry)
+    return entries
 
 
 def _pages(redis: Any, key: str) -> Iterator[dict[bytes, bytes]]:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from relay.commands.access_review import read_access, review, review_network
 from relay.commands.backup import RELAY
+from relay.commands.backup_check import verify_restored
 from relay.commands.common import make_parser, printable
 from relay.commands.network_restore import keep_directory, kept_invitations, merge_kept, stored_network
 from relay.commands.relay_locator import LOCATOR_HELP, find_relay
@@ -13,7 +14,7 @@ from relay.commands.restored_invitations import drop_invitations
 from relay.commands.store import add_store_flags
 from relay.settings.config import DATA_FOLDER
 from relay.store.keys import DIRECTORY_REPLACED, PROCESSES
-from rmb_peer.embedded.backup_commands import restore_command
+from rmb_peer.embedded.backup_commands import add_check_flag, check_command, restore_command
 from rmb_peer.runtime.settings import path_type
 from rmb_peer.store.backup import BackupFailed, CopyResult, restore
 from rmb_peer.store.data_format import RESTORING
@@ -23,8 +24,11 @@ if TYPE_CHECKING:
 
 NAME = "restore"
 
+_ONLY_ONE = "Start this data only in place of the original relay. To test a backup, use `rmb-relay restore --check`."
+
 _EPILOG = f"""\
 examples:
+  rmb-relay restore --check relay.backup
   rmb-relay restore relay.backup --data /var/lib/rmb-relay
   rmb-relay restore relay.backup --redis redis://10.0.0.5:6379
   rmb-relay restore relay.backup --data /var/lib/rmb-relay --replace
@@ -38,7 +42,7 @@ and revoked invitations stay revoked. Invitations for relays and partners are ne
 {LOCATOR_HELP}
 
 exit codes:
-  0  everything is restored
+  0  everything is restored, or with --check could be
   1  the restore failed; the last line gives the reason
   2  wrong usage
 """
@@ -56,6 +60,7 @@ def build_parser() -> argparse.ArgumentParser:
         action="store_true",
         help="with --replace in a named network, also restore the invitations for sites that were revoked since",
     )
+    add_check_flag(parser)
     add_store_flags(parser)
     return parser
 
@@ -64,6 +69,8 @@ def main(argv: list[str]) -> int:
     """Run `rmb-relay restore` and return its exit code; the help lists the codes."""
     parser = build_parser()
     arguments = parser.parse_args(argv)
+    if arguments.check:
+        return check_command(f"rmb-relay {NAME}", RELAY, arguments.file, verify_restored)
     named = arguments.config or arguments.data or arguments.redis
     find_relay(parser, arguments)
     if arguments.replace and not named and (arguments.config or arguments.redis):
@@ -96,7 +103,12 @@ def main(argv: list[str]) -> int:
         after = read_access(redis, int(time.time()))
         if network is None:
             return done, review(after, before)
-        return done, [*merged, *dropped, *review_network(network.name, after, before, is_merged=bool(merged))]
+        return done, [
+            _ONLY_ONE,
+            *merged,
+            *dropped,
+            *review_network(network.name, after, before, is_merged=bool(merged)),
+        ]
 
     url, data = arguments.redis, arguments.data
     place = "" if url else printable(f"The relay's data directory is {data.absolute()}")

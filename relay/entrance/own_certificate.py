@@ -129,7 +129,7 @@ async def _replace_key(folder: Path, store: Any) -> None:
     """Make the key in `NEW_KEY_FILE`, if there is one, the relay's key."""
     new = folder / NEW_KEY_FILE
     with suppress(FileNotFoundError):  # also if another process of this relay was faster
-        await store.set(TLS_KEY, _pem_of(_parse_key(_read(new), str(new))))
+        await store.set(TLS_KEY, _pem_of(parse_key(_read(new), str(new))))
         with as_owner(folder):
             new.replace(folder / KEY_FILE)
         event(_LOG, logging.WARNING, "the TLS key was replaced: every gateway needs the new pin")
@@ -138,12 +138,12 @@ async def _replace_key(folder: Path, store: Any) -> None:
 async def _agreed_key(file: Path, store: Any) -> ec.EllipticCurvePrivateKey:
     """Return the key that both `file` and Redis hold. Copy it to the one that lacks it; create it if both do."""
     try:
-        in_file = _parse_key(_read(file), str(file))
+        in_file = parse_key(_read(file), str(file))
     except FileNotFoundError:
         in_file = None
     if not await store.exists(TLS_KEY):  # a full Redis would reject even a write that changes nothing
         await store.set(TLS_KEY, _pem_of(in_file or ec.generate_private_key(ec.SECP256R1())), nx=True)
-    key = _parse_key(await store.get(TLS_KEY) or b"", f"{TLS_KEY} in Redis")
+    key = parse_key(await store.get(TLS_KEY) or b"", f"{TLS_KEY} in Redis")
     if in_file is None:
         _write(file, _pem_of(key))
     elif in_file.public_key() != key.public_key():
@@ -154,7 +154,7 @@ async def _agreed_key(file: Path, store: Any) -> ec.EllipticCurvePrivateKey:
     return key
 
 
-def _parse_key(pem: bytes, where: str) -> ec.EllipticCurvePrivateKey:
+def parse_key(pem: bytes, where: str) -> ec.EllipticCurvePrivateKey:
     with suppress(ValueError, TypeError, UnsupportedAlgorithm):
         if isinstance(key := serialization.load_pem_private_key(pem, None), ec.EllipticCurvePrivateKey):
             return key

@@ -92,7 +92,11 @@ async def identity_in_store(store: Store) -> RelayIdentity:
     """
     client: Any = store  # the standalone and cluster clients have incompatible type hints
     await call_despite_full(client.execute_command, "SET", IDENTITY, secrets.token_hex(KEY_BYTES), "NX")
-    held = await client.get(IDENTITY)
+    return parse_identity(await client.get(IDENTITY))
+
+
+def parse_identity(held: object) -> RelayIdentity:
+    """Parse the value of `IDENTITY`, or raise `IdentityFailed`."""
     text = held.decode("ascii", "replace") if isinstance(held, bytes) else str(held)
     if not _HEX_SEED.fullmatch(text):
         raise IdentityFailed(

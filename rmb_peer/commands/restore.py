@@ -9,7 +9,7 @@ from typing import Any
 from rmb_peer.apps.logins import LOGINS, read_logins
 from rmb_peer.commands.backup import GATEWAY, add_place_flags, place_of
 from rmb_peer.commands.shared.command_line import make_parser
-from rmb_peer.embedded.backup_commands import restore_command
+from rmb_peer.embedded.backup_commands import add_check_flag, check_command, restore_command
 from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.settings import path_type
 from rmb_peer.store.backup import CopyResult, restore
@@ -20,6 +20,7 @@ PROG = "rmb-peer restore"
 
 _EPILOG = """\
 examples:
+  rmb-peer restore --check gateway.backup
   rmb-peer restore gateway.backup --config rmb-gateway
   rmb-peer restore gateway.backup --redis redis://10.0.0.5:6379/1
   rmb-peer restore gateway.backup --data /var/lib/rmb-peer
@@ -27,7 +28,7 @@ examples:
 Start the gateway afterwards, with the same mnemonic. A database that is not empty is left unchanged.
 
 exit codes:
-  0  everything is restored
+  0  everything is restored, or with --check could be
   1  the restore failed; the last line gives the reason
   2  wrong usage
 """
@@ -37,6 +38,7 @@ def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer restore`."""
     parser = make_parser(PROG, "Restore a gateway's backup into an empty Redis.", _EPILOG)
     parser.add_argument("file", metavar="FILE", type=path_type, help="a file written by rmb-peer backup")
+    add_check_flag(parser)
     add_place_flags(parser)
     return parser
 
@@ -44,6 +46,8 @@ def build_parser() -> argparse.ArgumentParser:
 def main(argv: list[str]) -> int:
     """Run `rmb-peer restore` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
+    if arguments.check:
+        return check_command(PROG, GATEWAY, arguments.file)
     url, data = place_of(arguments)
     place = f"the data directory {data.absolute()}" if url is None else f"the Redis at {public_url(url)}"
     work = partial(_restore, arguments.file)

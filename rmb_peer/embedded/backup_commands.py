@@ -5,6 +5,7 @@ import asyncio
 import os
 import shutil
 import sys
+import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
@@ -110,9 +111,8 @@ def restore_command(
     """
 
     def copy(redis: "Redis", alone: bool) -> tuple[CopyResult, list[str]]:
-        if url is None:  # embedded server: have it fully validate each value
-            with suppress(ResponseError):  # recent versions of Valkey always do, and have no such setting
-                redis.config_set("sanitize-dump-payload", "yes")
+        if url is None:
+            _validate_in_depth(redis)
         with whole_store(redis) if kept.cluster else nullcontext(redis) as store:
             result = work(store) if work else (restore(store, kept, file), [])
             if url is not None and (replicas := split_replicas(url)[1]) and (why := restore_problem(store, replicas)):
@@ -128,6 +128,36 @@ def restore_command(
         return "\n".join(filter(None, [summary, *map(printable, lines), advice.rstrip(), printable(owner)]))
 
     return _run(prog, copy, summarise, file, url, folder)
+
+
+def add_check_flag(parser: argparse.ArgumentParser) -> None:
+    """Add `--check` to the parser of `restore`."""
+    text = "only test the backup, in a temporary embedded Redis; this uses no other data and contacts nobody"
+    parser.add_argument("--check", action="store_true", help=text)
+
+
+def check_command(
+    prog: str, kept: BackupScope, file: Path, verify: "Callable[[Redis], list[str]]" = lambda _: []
+) -> int:
+    """Run `restore --check` and return its exit code. `verify` examines the restored data, and returns lines."""
+
+    def check(redis: "Redis", alone: bool) -> list[str]:
+        _validate_in_depth(redis)
+        done = restore(redis, kept, file)
+        summary = f"{file} can be restored: {done.keys} keys of a {kept.of} as of {done.header.made_at}"
+        return [printable(line) for line in (summary, *verify(redis))]
+
+    try:
+        with tempfile.TemporaryDirectory(prefix="rmb-") as folder:
+            return _run(prog, check, "\n".join, file, None, Path(folder))
+    except OSError as error:
+        sys.stderr.write(f"{prog}: cannot use a temporary directory ({error.strerror}): set TMPDIR\n")
+        return EXIT_FAILED
+
+
+def _validate_in_depth(redis: "Redis") -> None:
+    with suppress(ResponseError):  # recent versions of Valkey always do, and have no such setting
+        redis.config_set("sanitize-dump-payload", "yes")
 
 
 def _run(

@@ -69,6 +69,25 @@ async def test_a_restore_undoes_no_change_and_destroys_no_network(tmp_path, monk
                 await relay.client(porto)
 
 
+async def test_a_check_opens_the_keys_and_the_directory(tmp_path):
+    backup = str(tmp_path / "backup")
+    async with valkey(tmp_path / "data") as (server, redis):
+        async with relay_on(redis, server.url, tmp_path, "--network", "acme") as relay:
+            await relay.command("backup", backup)
+            code, out, errors = await relay.command("restore", "--check", backup)
+            assert code == 0 and "acme, with its secret key" in out and relay.live.relay_key.hex() in out, errors
+        for damage, reason in (
+            (("HSET", keys.DIRECTORY_ENTRIES, "x"), "1 invalid entries"),
+            (("SET", keys.NETWORK), "network's key"),
+            (("SET", keys.TLS_KEY), "TLS key"),
+            (("SET", keys.IDENTITY), "not a seed"),
+        ):
+            await redis.execute_command(*damage, "damaged")
+            await relay.command("backup", backup)
+            code, _, errors = await relay.command("restore", "--check", backup)
+            assert code == 1 and reason in errors
+
+
 @pytest.mark.parametrize("how", ["replace", "interrupted", "keep", "empty"])
 async def test_a_restore_deletes_and_names_void_and_revoked_invitations(tmp_path, monkeypatch, how):
     backup = str(tmp_path / "backup")
