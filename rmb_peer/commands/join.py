@@ -104,6 +104,12 @@ def build_parser() -> argparse.ArgumentParser:
         action="store_true",
         help="use an embedded Redis without a TCP port, so that other users of this machine cannot reach it",
     )
+    parser.add_argument(
+        "--ca-file", type=path_type, metavar="FILE", help="CAs (PEM) to trust besides the system's; the site keeps them"
+    )
+    parser.add_argument(
+        "--relay-pin", choices=["ca"], help="accept relays through a CA instead of pins, behind a TLS-inspecting proxy"
+    )
     parser.add_argument("--take-over", action="store_true", help="accept a Redis database that another site has used")
     parser.add_argument(
         "--offline",
@@ -137,6 +143,7 @@ def main(argv: list[str]) -> int:
             site = SiteDirectory(
                 folder, invitation, arguments.redis, arguments.mnemonic_file,
                 is_named=named is not None, private_redis=arguments.private_redis,
+                ca_file=arguments.ca_file, by_ca=arguments.relay_pin is not None,
             )  # fmt: skip
             if arguments.offline:
                 site.save_identity()

@@ -27,7 +27,9 @@ async def _stored_relays(network_key: bytes, store: str | Path, policy: RelayPol
     from rmb_peer.transport.relay_choice import NetworkRelays
 
     async with open_known_twins(store) as known:
-        entries, _ = await StoredDirectory(known.directory_table(), network_key).read(COMMON)
+        stored = StoredDirectory(known.directory_table(), network_key)
+        entries, _ = await stored.read(COMMON)
+        current_trust().ended.update(await stored.ended())
     relays = NetworkRelays(Directory(entries))
     current_trust().learn(relays.current)
     urls = relays.present_urls(policy.configured)

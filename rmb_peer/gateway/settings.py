@@ -246,7 +246,7 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
         Setting(
             "relay_pin",
             _NAMES,
-            "accept a relay or registry only by this TLS key, without a CA; repeatable",
+            "accept a relay or registry only by this TLS key, without a CA; repeatable. `ca` ignores a network's pins",
             metavar="HOST:PORT=PIN",
         ),
         Setting("ca_file", _PATH, "CAs (PEM) to trust for relays and registries, besides the system's"),

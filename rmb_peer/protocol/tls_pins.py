@@ -31,3 +31,14 @@ def pin_of_certificate(der: bytes) -> str:
         raise ValueError("unsupported certificate") from error
     digest = hashlib.sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).digest()
     return "sha256/" + base64.b64encode(digest).decode()
+
+
+def issuer_of_certificate(der: bytes) -> str | None:
+    """Return the start of the issuer's name in a DER certificate, unverified; `None` if it names its own subject."""
+    from cryptography import x509
+
+    try:
+        certificate = x509.load_der_x509_certificate(der)
+        return None if certificate.issuer == certificate.subject else certificate.issuer.rfc4514_string()[:80]
+    except (ValueError, TypeError, KeyError, x509.InvalidVersion):
+        return "unreadable"

@@ -7,15 +7,15 @@ The trust belongs to an asyncio task and the tasks that it starts, so clients in
 """
 
 import ssl
-from collections.abc import Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import relay_of_url
-from rmb_peer.protocol.tls_pins import is_pin, pin_of_certificate
+from rmb_peer.protocol.tls_pins import is_pin, issuer_of_certificate, pin_of_certificate
 from rmb_peer.runtime.directory_owner import reading_settings
 from rmb_peer.runtime.proxies import Proxy
 from rmb_peer.runtime.relay_values import relay_name
@@ -23,8 +23,13 @@ from rmb_peer.runtime.relay_values import relay_name
 if TYPE_CHECKING:
     from rmb_peer.protocol.directory.facts import Relay
 
+T = TypeVar("T")
+
 CA_BYTES_MAX = 4 * 1024 * 1024
 """Maximum size of a `ca-file`. The list of all public CAs takes about 250 KiB."""
+
+BY_CA = "ca"
+"""The value of `relay-pin` with which every address that has no configured pin is accepted through a CA."""
 
 
 class PinMismatch(ssl.SSLCertVerificationError):
@@ -32,6 +37,9 @@ class PinMismatch(ssl.SSLCertVerificationError):
 
     found = ""
     """The pin of the key that the server has."""
+
+    issuer: str | None = None
+    """Who has issued its certificate, by that certificate's unverified words; `None` if it is self-signed."""
 
     def __str__(self) -> str:
         return str(self.args[0])
@@ -44,65 +52,99 @@ def mismatch_behind(error: BaseException | None) -> PinMismatch | None:
     return error
 
 
+def is_untrusted(error: BaseException | None) -> bool:
+    """Return whether `error` was caused by the rejection of a server's certificate, so that nothing was sent."""
+    while error is not None and not isinstance(error, ssl.SSLCertVerificationError):
+        error = error.__cause__ or error.__context__
+    return error is not None
+
+
 class RelayTrust:
-    """Pinned keys and additional CAs. A pinned address is accepted by its key alone, any other through a CA."""
+    """Pinned keys and additional CAs. A pinned address is accepted by its key alone, any other through a CA.
+
+    Attributes:
+        ended: the configured pins that their relays have given up for a CA. Copies of this object share the set.
+        recheck: is awaited with the name of a server whose certificate was rejected, and may change its pins.
+    """
 
     def __init__(self, pins: Iterable[str] = (), ca_file: str | Path | None = None) -> None:
         """Parse the pins and read the CA file.
 
         Args:
             pins: entries `HOST[:PORT]=sha256/BASE64`; the default port is 443. An address may have several.
+                One entry may be `BY_CA`.
             ca_file: a PEM file with CAs to trust besides the system's.
 
         Raises:
             BadRequest: a pin is invalid, or the file cannot be used.
         """
         self._configured: dict[str, set[str]] = {}
+        self._is_by_ca = False
         for entry in pins:
-            address, pin = _read_pin(entry)
-            self._configured.setdefault(address, set()).add(pin)
-        self._pins = self._learned = self._configured
-        self._kept: list[str] = []
+            if entry == BY_CA:
+                self._is_by_ca = True
+            else:
+                address, pin = _read_pin(entry)
+                self._configured.setdefault(address, set()).add(pin)
+        self.ended: set[str] = set()
+        self.recheck: Callable[[str], Awaitable[None]] | None = None
+        self._listed: dict[str, str | None] = {}
+        self._kept: set[str] = set()
         self._accepts_any = False
         self._authorities = None if ca_file is None else _read_authorities(Path(ca_file))
 
     def learn(self, relays: "Iterable[Relay]") -> None:
         """Use the pins of a network's relays for new connections, in place of those of the previous call.
 
-        A relay's pin replaces the configured ones, also under its aliases. A relay without a pin changes nothing.
+        A relay's pin replaces the configured ones, also under its aliases, and they end when it gives its pin up. If
+        it was never seen with one, they stay: they may have been set by hand, for a certificate that no CA has signed.
         """
-        of_aliases: dict[str, set[str]] = {}
-        of_names: dict[str, set[str] | None] = {}
-        for relay in relays:
-            if relay.tls_pin is not None:
-                of_aliases |= {alias.removesuffix(":443"): {relay.tls_pin} for alias in relay.aliases}
-            name = relay.name.removesuffix(":443")
-            of_names[name] = self._configured.get(name) if relay.tls_pin is None else {relay.tls_pin}
-        self._learned = {name: pins for name, pins in (self._configured | of_aliases | of_names).items() if pins}
-        self._combine()
+        relays = list(relays)
+        listed = {alias.removesuffix(":443"): relay.tls_pin for relay in relays for alias in relay.aliases}
+        listed |= {relay.name.removesuffix(":443"): relay.tls_pin for relay in relays}
+        for name, pin in listed.items():
+            if pin is None and self._listed.get(name):
+                self.ended.update(set(self.configured(name)) - self._kept)
+        self._listed = {name: pin for name, pin in listed.items() if name in self._configured or not self._is_by_ca}
 
-    def configured(self) -> list[str]:
-        """Return the configured pins, as `HOST[:PORT]=PIN`."""
-        return [f"{name}={pin}" for name, pins in self._configured.items() for pin in pins]
+    def configured(self, name: str | None = None) -> list[str]:
+        """Return the configured pins of one server or of all, as `HOST[:PORT]=PIN`."""
+        return [f"{one}={pin}" for one, pins in self._configured.items() if name in (None, one) for pin in pins]
 
     def keep(self, pins: Iterable[str]) -> None:
         """Ignore `learn` for the servers of these configured pins, in place of those of the previous call."""
-        self._kept = [_read_pin(pin)[0] for pin in pins]
-        self._combine()
+        self._kept = {"=".join(_read_pin(pin)) for pin in pins}
 
     def overridden(self, pin: str) -> frozenset[str]:
         """Return the pins that `learn` has put in the place of a configured one; none if it has confirmed that."""
         name, key = _read_pin(pin)
-        learned = frozenset(self._learned.get(name, ()))
-        return frozenset() if key in learned else learned
+        return frozenset({self._listed.get(name) or key} - {key})
 
-    def _combine(self) -> None:
-        self._pins = self._learned | {name: self._configured[name] for name in self._kept}
+    async def following(self, name: str, connect: Callable[[], Awaitable[T]]) -> T:
+        """Await `connect`; once more if it rejects the certificate of `name`, and `recheck` finds that it changed."""
+        before = self.pins_of(name)
+        try:
+            return await connect()
+        except Exception as error:
+            if self.recheck is None or not is_untrusted(error):
+                raise
+            rejection = error
+        if self.pins_of(name) == before:
+            await self.recheck(name)
+        if self.pins_of(name) == before:
+            raise rejection
+        return await connect()
+
+    def without_pins(self) -> "RelayTrust":
+        """Return a trust that has only the CAs of this one."""
+        trust = RelayTrust()
+        trust._authorities = self._authorities
+        return trust
 
     def unverified(self) -> "RelayTrust":
         """Return a trust that accepts any server, but verifies a proxy. Send no credentials with it."""
-        trust = RelayTrust()
-        trust._authorities, trust._accepts_any = self._authorities, True
+        trust = self.without_pins()
+        trust._accepts_any = True
         return trust
 
     def apply(self) -> None:
@@ -120,11 +162,14 @@ class RelayTrust:
 
     def is_pinned(self, host: str, port: int) -> bool:
         """Return whether a key is pinned for this address."""
-        return _address(host, port) in self._pins
+        return bool(self.pins_of(server_name(host, port)))
 
     def pins_of(self, name: str) -> list[str]:
         """Return the keys that are pinned for the server `HOST[:PORT]`, sorted."""
-        return sorted(self._pins.get(name.removesuffix(":443"), ()))
+        configured = self.configured(name := name.removesuffix(":443"))
+        if (listed := self._listed.get(name)) and (self._kept - self.ended).isdisjoint(configured):
+            return [listed]
+        return sorted(pin.partition("=")[2] for pin in configured if pin not in self.ended)
 
     def tls_for(self, host: str, port: int, *, secure: bool, proxy: Proxy | None = None) -> ssl.SSLContext | None:
         """Return the TLS context for a server; `None` if the system's defaults apply, or if `secure` is false.
@@ -134,12 +179,12 @@ class RelayTrust:
         Raises:
             PinMismatch: the address is pinned, but the connection would not use TLS.
         """
-        address = _address(host, port)
-        if address not in self._pins and not (self._accepts_any and secure):
+        address = server_name(host, port)
+        if not (pins := self.pins_of(address)) and not (self._accepts_any and secure):
             return self._authorities if secure else None
         if not secure:
             raise PinMismatch(f"relay-pin has a key for {address}, but the URL has no TLS: use wss:// or https://")
-        context = pinned_context(address, self._pins.get(address))
+        context = pinned_context(address, None if self._accepts_any else set(pins))
         if proxy is not None and proxy.scheme == "https" and proxy.host != host:
             context.proxy = proxy.host, self._authorities or ssl.create_default_context()
         return context
@@ -196,20 +241,25 @@ class _PinnedSocket(ssl.SSLSocket):
 def _check_pin(connection: ssl.SSLObject | ssl.SSLSocket) -> None:
     context = connection.context
     assert isinstance(context, _PinnedContext)
+    certificate = connection.getpeercert(binary_form=True) or b""
     try:
-        found = pin_of_certificate(connection.getpeercert(binary_form=True) or b"")
+        found = pin_of_certificate(certificate)
     except ValueError:
         found = "an unreadable certificate"
-    if context.pins is not None and found not in context.pins:
-        error = PinMismatch(
-            f"the TLS key of {context.address} is not the pinned one: ask the relay's operator whether it was "
-            f"replaced, and only then change relay-pin (the server has {found})"
-        )
-        error.found = found
-        raise error
+    if context.pins is None or found in context.pins:
+        return
+    if (issuer := issuer_of_certificate(certificate)) is None:
+        advice = "its certificate is self-signed. Ask the relay's operator whether the key was replaced, and only then "
+        advice += "change relay-pin"
+    else:
+        advice = f"its certificate names the issuer {issuer!r}. If that is the CA of your TLS-inspecting proxy, set "
+        advice += f"ca-file, and relay-pin to `{BY_CA}`. Otherwise ask the relay's operator for its CA or pin"
+    error = PinMismatch(f"the TLS key of {context.address} is not the pinned one: {advice} (the server has {found})")
+    error.found, error.issuer = found, issuer
+    raise error
 
 
-def _address(host: str, port: int) -> str:
+def server_name(host: str, port: int) -> str:
     """Return the canonical name of a TLS server, without port 443; empty if `host` is invalid."""
     host = host.rstrip(".")
     try:
@@ -225,7 +275,7 @@ def _read_pin(entry: str) -> tuple[str, str]:
             return relay_name(name).removesuffix(":443"), pin
     except (BadRequest, ValueError):
         pass
-    raise BadRequest(f"relay-pin must be HOST:PORT=sha256/ and 44 characters of base64, not {entry[:120]!r}")
+    raise BadRequest(f"relay-pin must be HOST:PORT=sha256/ and 44 characters of base64, or `ca`, not {entry[:120]!r}")
 
 
 def _read_authorities(path: Path) -> ssl.SSLContext:

@@ -19,11 +19,13 @@ from rmb_peer import __version__
 from rmb_peer.protocol.errors import MessageTooLarge
 from rmb_peer.protocol.heartbeat import IDLE_HEADER, KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, Block, LinkBroken, LinkOutcome, OutcomeCode
+from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.user_agent import user_agent
 from rmb_peer.runtime.failures import unexpected, why_unreachable
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.http_response import HttpResponse
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.relay_trust import current_trust
 from rmb_peer.runtime.tasks import is_set_within
 from rmb_peer.transport.address_change import watch_address
 from rmb_peer.transport.auth import SignIn
@@ -370,7 +372,8 @@ class RelayLink:
             headers = {**headers, TICKET_HEADER: ticket}
         headers = {**headers, IDLE_HEADER: str(METERED_RELAY_IDLE_S if self._metered else RELAY_IDLE_S)}
         headers["User-Agent"] = self._agent
-        async with await dial(url, offered, self._frame_bytes_max, headers=headers) as socket:
+        connect = partial(dial, url, offered, self._frame_bytes_max, headers=headers)
+        async with await current_trust().following(relay_of_url(self.url), connect) as socket:
             limit_unsent(socket.transport)
             self._sign_in.accepted(socket.answer)
             self._compare_clocks(socket.answer)

@@ -9,6 +9,7 @@ import logging
 import random
 import time
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from dataclasses import replace
 from http import HTTPStatus
 from typing import Any
@@ -27,8 +28,10 @@ from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.base import NotAdmitted, RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.network.relay_entries import fetch_relay_entries
 from rmb_peer.registry.read_limits import failing_alone
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.relay_trust import is_untrusted
 
 RETRY_S_MAX = 2.0
 
@@ -107,6 +110,8 @@ class PeerFollower:
                 if isinstance(error, NotAdmitted):
                     with failing_alone(self._peer.relay.name):
                         await self._introduce()
+                elif is_untrusted(error):
+                    await self._ask_for_entry()
             await self._states.save(self._peer.relay.key, self._state)
         except RegistryUnavailable as error:  # this relay's Redis
             self._in_contact, self._state = False, replace(self._state, error=error.detail)
@@ -202,6 +207,12 @@ class PeerFollower:
                     pass
         except RegistryUnavailable as error:
             self._state = replace(self._state, error=f"{self._state.error}; {error.detail}")
+
+    async def _ask_for_entry(self) -> None:
+        """Copy the entry of a relay whose certificate was rejected. If it has changed, this follower is replaced."""
+        with suppress(RegistryUnavailable):  # the rejection is reported
+            told = await fetch_relay_entries(self._peer.relay.url, self._live.network.key)
+            await self._live.store.receive(told.entries)
 
     async def copy_site(self, twin_id: int) -> None:
         """Copy one site's entries and record now."""

@@ -15,7 +15,7 @@ from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.runtime.failures import why_unreachable
 from rmb_peer.runtime.proxies import ProxyFailed, proxy_for
-from rmb_peer.runtime.relay_trust import PinMismatch, current_trust
+from rmb_peer.runtime.relay_trust import PinMismatch, current_trust, is_untrusted, pinned_context, server_name
 from rmb_peer.transport.tcp import connect_tcp
 
 STEP_S_MAX = 10.0
@@ -73,17 +73,16 @@ async def _port(host: str, port: int) -> Finding:
 
 async def _tls(host: str, port: int) -> Finding:
     trust = current_trust()
-    context = trust.tls_for(host, port, secure=True) or ssl.create_default_context()
     try:
-        async with asyncio.timeout(STEP_S_MAX):
-            line = await connect_tcp([host], port)
-            _, writer = await asyncio.open_connection(sock=line, ssl=context, server_hostname=host)
+        writer = await trust.following(
+            server_name(host, port), lambda: _handshake(host, port, trust.tls_for(host, port, secure=True))
+        )
     except PinMismatch as error:
         text, _, advice = str(error).partition(": ")
         return wrong("TLS", text, advice)
     except (OSError, TimeoutError) as error:
         advice = "its operator has to fix it; for a private CA set ca-file (or SSL_CERT_FILE)"
-        return wrong("TLS", why_unreachable(error), advice)
+        return wrong("TLS", why_unreachable(error) + (await _issuer(host, port) if is_untrusted(error) else ""), advice)
     certificate = writer.get_extra_info("peercert") or {}
     writer.close()
     if trust.is_pinned(host, port):
@@ -93,6 +92,22 @@ async def _tls(host: str, port: int) -> Finding:
     if days < CERTIFICATE_DAYS_MIN:
         return doubtful("TLS", f"the certificate expires in {days} days", "tell the relay's operator to renew it")
     return good("TLS", f"the certificate is valid for {days} more days")
+
+
+async def _handshake(host: str, port: int, context: ssl.SSLContext | None) -> asyncio.StreamWriter:
+    async with asyncio.timeout(STEP_S_MAX):
+        line = await connect_tcp([host], port)
+        return (await asyncio.open_connection(sock=line, ssl=context or True, server_hostname=host))[1]
+
+
+async def _issuer(host: str, port: int) -> str:
+    """Return a remark on the issuer of a server's certificate, which OpenSSL's errors leave out."""
+    try:
+        await _handshake(host, port, pinned_context(host, set()))
+    except OSError as error:
+        if isinstance(error, PinMismatch) and error.issuer is not None:
+            return f" (its certificate names the issuer {error.issuer!r})"
+    return ""
 
 
 async def _check_response(url: str) -> AsyncIterator[Finding]:

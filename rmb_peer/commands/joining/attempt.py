@@ -13,13 +13,16 @@ from rmb_peer.commands.joining.network import enrol_in_network
 from rmb_peer.commands.joining.store_check import check_store
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_TIMEOUT, EXIT_USAGE
 from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.commands.shared.relay_facts import ask_relay
 from rmb_peer.protocol.errors import BadRequest, LocalError, OtherError
 from rmb_peer.protocol.invitation import Invitation
+from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.registry.errors import NotAdmitted, RateLimited, RegistryUnavailable
-from rmb_peer.runtime.relay_trust import PinMismatch
+from rmb_peer.registry.network.relay_entries import present_pin
+from rmb_peer.runtime.relay_trust import PinMismatch, is_untrusted
 from rmb_peer.sdk.errors import RelayUnavailable
 
-_CA_ADVICE = "If the relay has a private CA, run join again with SSL_CERT_FILE=ca.pem; the site keeps that CA"
+_CA_ADVICE = "If the relay has a private CA, run join again with --ca-file or SSL_CERT_FILE; the site keeps that CA"
 
 
 class JoinFailed(Exception):
@@ -32,10 +35,34 @@ class JoinFailed(Exception):
 
 def accept(site: SiteDirectory, invitation: Invitation, name: str | None, *, take_over: bool = False) -> Enrolment:
     """Join the relay or network, and save the site's files. Raises the errors of `check_store` and `enrol`."""
-    with site.config.trust().applied():
+    asyncio.run(_settle_pin(site, invitation))
+    with site.trust().applied():
         warnings = asyncio.run(check_store(site, take_over))
         joined = asyncio.run((enrol_in_network if invitation.network_key else enrol)(site, invitation, name))
     return replace(joined, store_warnings=tuple(warnings.items()))
+
+
+async def _settle_pin(site: SiteDirectory, invitation: Invitation) -> None:
+    """Choose the pin of a relay whose certificate does not fit the invitation, which may be older than a change."""
+    if not await _is_rejected(site):
+        return
+    with site.trust().applied():
+        pin = await present_pin(invitation)
+    site.pin_relay([pin] if pin else [])
+    if not pin and site.before is not None and await _is_rejected(site):  # it may have been pinned by hand
+        site.pin_relay(site.before.trust().pins_of(relay_of_url(site.relay)))
+        if await _is_rejected(site):
+            site.pin_relay([])
+
+
+async def _is_rejected(site: SiteDirectory) -> bool:
+    if site.relay.startswith("wss:"):
+        try:
+            with site.trust().applied():
+                await ask_relay(site.relay)
+        except RegistryUnavailable as error:
+            return is_untrusted(error)
+    return False
 
 
 @contextmanager

@@ -22,6 +22,7 @@ from rmb_peer.runtime.copied_text import parse_toml
 from rmb_peer.runtime.directory_owner import as_owner
 from rmb_peer.runtime.output_files import check_output, make_directory, replacing
 from rmb_peer.runtime.ownership import foreign_control
+from rmb_peer.runtime.relay_trust import BY_CA, RelayTrust
 from rmb_peer.runtime.relay_values import relay_url
 from rmb_peer.runtime.settings import CONFIG_BYTES_MAX
 from rmb_peer.runtime.site_files import CONFIG_NAME, DIRECTORY_DEFAULT, foreign_site, read_config_file
@@ -58,13 +59,14 @@ class SiteDirectory:
     def __init__(
         self, folder: Path, invitation: Invitation, redis: str | None, saved: Path | None = None,
         *, is_named: bool = True, private_redis: bool = False, secret: str | None = None,
-        settings: Mapping[str, Value] | None = None,
+        settings: Mapping[str, Value] | None = None, ca_file: Path | None = None, by_ca: bool = False,
     ) -> None:  # fmt: skip
         """Read the directory, if it exists. `redis` is the wanted setting; `saved` is a mnemonic file to adopt.
 
         `is_named` says that the user chose `folder`; otherwise no other user may be able to change it. With
         `private_redis`, the site's Redis is an embedded one without a TCP port. `secret` is a mnemonic to adopt, and
-        `settings` are written to the configuration file.
+        `settings` are written to the configuration file. The site gets a copy of the CAs in `ca_file`, and with `by_ca`
+        it uses CAs in place of pins.
 
         Raises:
             BadRequest: the invitation, the directory or a setting is unusable, or the directory has another identity
@@ -77,7 +79,8 @@ class SiteDirectory:
             raise BadRequest(f"{folder} is a file: give --folder the site's directory, which holds {CONFIG_NAME}")
         self._folder, self._invitation = folder, invitation
         self.file = folder / CONFIG_NAME
-        self._is_named = is_named
+        self._is_named, self._ca_file, self._by_ca = is_named, ca_file, by_ca
+        RelayTrust(ca_file=ca_file)  # rejects an unusable file
         self._check_owner()
         redis = PRIVATE_REDIS if private_redis else redis
         self.relay = relay_url(invitation.relay)
@@ -106,6 +109,16 @@ class SiteDirectory:
         is_invited = relay_of_url(url) == relay_of_url(self.relay)
         return (is_invited and self._invitation.ticket) or self._tickets.get(relay_of_url(url))
 
+    def trust(self) -> RelayTrust:
+        """Return the pins and CAs with which to join."""
+        return RelayTrust(self.config.relay_pin, self._ca_file or self.config.ca_file)
+
+    def pin_relay(self, keys: Collection[str]) -> None:
+        """Accept the invitation's relay by these TLS keys in place of the invitation's; without any, through a CA."""
+        pins = _with_pins(list(self.config.relay_pin), relay_of_url(self.relay), keys)
+        if pins != list(self.config.relay_pin):
+            self._change({"relay-pin": pins})
+
     def drop_relays(self, urls: Collection[str]) -> None:
         """Remove relays from the settings, with their TLS pins. The invitation's relay inherits their ticket."""
         if not urls:
@@ -130,7 +143,7 @@ class SiteDirectory:
 
     def save(self, name: str | None = None) -> None:
         """Write the tickets, the CA certificates and last the configuration, with the site's `name` if it has one."""
-        trusted = _certificates(os.environ.get(CA_VARIABLE))
+        trusted = _certificates(self._ca_file or os.environ.get(CA_VARIABLE))
         with as_owner(self._folder):
             settings = self._save_tickets() | self._save_authorities(trusted) | ({"name": name} if name else {})
             settings |= self._save_status_token()
@@ -139,7 +152,7 @@ class SiteDirectory:
                 _replace(self.file, text)
 
     def replaced_pins(self) -> list[str]:
-        """Return the site's `relay-pin` entries that the invitation replaces with another key."""
+        """Return the site's `relay-pin` entries that the invitation replaces with another key or a CA."""
         gone = [] if self.before is None else [pin for pin in self.before.relay_pin if pin not in self.config.relay_pin]
         return [pin for pin in gone if pin.partition("=")[0] not in self._dropped]
 
@@ -188,9 +201,13 @@ class SiteDirectory:
             if len(relays) > RELAYS_MAX:
                 raise BadRequest(f"a site has at most {RELAYS_MAX} relays: remove one from `relay` in {self.file}")
         before = pins = [] if self.before is None else list(self.before.relay_pin)
+        if self._by_ca and BY_CA not in pins:
+            pins = [BY_CA]
+        if not self._invitation.tls_pin:
+            pins = _with_pins(pins, host, ())
         for address, key in self._invited_pins().items():
-            if (pin := f"{address}={key}") not in pins:
-                pins = [*(other for other in pins if other.partition("=")[0] != address), pin]
+            if f"{address}={key}" not in pins:
+                pins = _with_pins(pins, address, [key])
         return settings if pins == before else settings | {"relay-pin": pins}
 
     def _invited_pins(self) -> dict[str, str]:
@@ -246,9 +263,9 @@ class SiteDirectory:
         invitation = self._invitation
         urls = (
             *(() if invitation.registry_pin else invitation.registry),
-            *(() if invitation.tls_pin else [self.relay]),
+            *(() if RelayTrust(self.config.relay_pin).pins_of(relay_of_url(self.relay)) else [self.relay]),
         )
-        if not any(url.lower().startswith(("wss:", "https:")) for url in urls):
+        if self._ca_file is None and not any(url.lower().startswith(("wss:", "https:")) for url in urls):
             return {}
         known = _certificates(self.config.ca_file)
         new = [one for one in trusted if one not in known]
@@ -295,6 +312,12 @@ def new_config(invitation: Invitation, redis: str) -> str:
         settings |= {"substrate": list(invitation.registry)} if on_chain else {"registry": invitation.registry[0]}
     settings["http"] = f"127.0.0.1:{ports.free_port()}"
     return with_settings("# made by `rmb-peer join`; `rmb-peer --help` lists all settings", settings)
+
+
+def _with_pins(pins: list[str], address: str, keys: Collection[str]) -> list[str]:
+    """Return `relay-pin` with other keys for one address. A site that has chosen CAs gets no pin for a new one."""
+    others = [pin for pin in pins if not RelayTrust([pin]).pins_of(address)]
+    return pins if BY_CA in pins and others == pins else [*others, *(f"{address}={key}" for key in keys)]
 
 
 def _redis_of_neighbours(folder: Path) -> set[str]:

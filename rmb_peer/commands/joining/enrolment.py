@@ -198,7 +198,10 @@ def notes_for(
     if site.before is not None:
         return [
             *unlisted,
-            *(f"the invitation has another TLS key, which replaces the pin {pin}" for pin in site.replaced_pins()),
+            *(
+                f"the relay is accepted by another TLS key or a CA, which replaces the pin {pin}"
+                for pin in site.replaced_pins()
+            ),
             *(["if the gateway is running, restart it"] if site.before != replace(site.config, name=name) else []),
         ]
     if known is None:

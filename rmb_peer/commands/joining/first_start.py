@@ -33,6 +33,7 @@ from rmb_peer.queues import keys
 from rmb_peer.registry.persistent_cache import decode_twin
 from rmb_peer.runtime.directory_owner import as_owner
 from rmb_peer.runtime.logs import event, get_logger, setup_logging
+from rmb_peer.runtime.relay_trust import BY_CA
 from rmb_peer.runtime.setting_values import variable
 from rmb_peer.runtime.settings import CONFIG_BYTES_MAX
 from rmb_peer.runtime.site_files import CONFIG_NAME, DIRECTORY_DEFAULT, foreign_site, named_config, nearby_config
@@ -91,8 +92,9 @@ def joined_site(flags: Mapping[str, Any], environment: Mapping[str, str], mnemon
                     with explained(folder):
                         _discard_empty(folder / MNEMONIC)
                         site = SiteDirectory(
-                            folder, invitation, redis, is_named=named is not None, secret=secret, settings=settings
-                        )
+                            folder, invitation, redis, is_named=named is not None, secret=secret, settings=settings,
+                            by_ca=BY_CA in config.relay_pin,
+                        )  # fmt: skip
                         if secret is None and not config.take_over and not (folder / MNEMONIC).exists():
                             _check_store_is_unused(site.config, config.data if "data" in kept else folder / STORE)
                         _join(site, invitation, config)

@@ -59,6 +59,7 @@ class DirectoryCopy:
             return
         async with self._preparing:
             if not self._is_prepared:
+                self._trust.ended.update(await self.stored.ended())
                 new_pins = await self.stored.unseen(self._trust.configured())
                 self._trust.keep(new_pins)
                 for own in self.view.merge_own((await self.stored.read(f"{OWN}*"))[0]):
@@ -153,6 +154,13 @@ class DirectoryCopy:
                 self.stored.note_loaded(positions)
             await self.stored.save()
 
+    async def end_pins(self, name: str) -> None:
+        """Stop accepting the configured TLS pins of a relay that now has a CA's certificate, also in later runs."""
+        self._trust.ended.update(self._trust.configured(name))
+        if self.stored is not None:
+            self._settle_pins(self.stored)
+            await self.stored.save()
+
     def excluded(self) -> list[Exclusion]:
         """Return the removed and suspended sites."""
         directory = self.view.directory
@@ -160,6 +168,7 @@ class DirectoryCopy:
 
     def _settle_pins(self, stored: StoredDirectory) -> None:
         """Hand a new configured pin over to the directory, unless that still has the pin that it replaces."""
+        stored.note_ended(self._trust.ended)
         if self._new_pins:
             waiting = {pin: old for pin, old in self._new_pins.items() if old and old == self._trust.overridden(pin)}
             stored.note_seen(self._new_pins.keys() - waiting.keys())

@@ -24,11 +24,13 @@ from rmb_peer.registry.network.exchange import Exchange
 from rmb_peer.registry.network.feed import NetworkFeed
 from rmb_peer.registry.network.relays import NetworkHosts
 from rmb_peer.registry.network.stored import StoredDirectory
+from rmb_peer.registry.network.tls_changes import TlsChanges
 from rmb_peer.registry.network_view import NetworkView, name_mismatch
 from rmb_peer.registry.pins import PINS_MAX
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from rmb_peer.registry.urls import network_url
 from rmb_peer.runtime.lru import Lru
+from rmb_peer.runtime.relay_trust import current_trust
 from rmb_peer.runtime.tasks import end_tasks
 
 if TYPE_CHECKING:
@@ -64,7 +66,8 @@ class NetworkRegistry(RelayHostedRegistry):
         self._addresses = [relay_of_url(relay) for relay in relays]
         self._view = view = NetworkView(key)
         view.groups_of = self._groups_of
-        self._relays = hosts = NetworkHosts(relays, view.directory, credentials)
+        with (trust := current_trust()).applied():  # the default is a new object each time
+            self._relays = hosts = NetworkHosts(relays, view.directory, credentials)
         super().__init__(hosts.base, hosts=hosts)
         self._account = None if credentials is None or credentials.signer is None else credentials.signer.account
         self._copy = DirectoryCopy(view, self._account)
@@ -74,6 +77,7 @@ class NetworkRegistry(RelayHostedRegistry):
         self._recent_names: Lru[int, tuple[str, float]] = Lru(10_000)
         hosts.prepare, hosts.introduce = self._copy.prepare, self._exchange.introduce
         hosts.find_more = self._copy.read_from_gateway
+        trust.recheck = TlsChanges(hosts, self._copy, trust).recheck
         self._changes.on_gap = self._on_gap
         view.listeners.append(self._on_facts)
 

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 from rmb_peer.protocol.directory.relay_entries import NONCE_BYTES, RelayEntries
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
+from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.http import JsonClient, Reply
 from rmb_peer.registry.urls import REGISTRY_PATH, http_of_relay
@@ -42,6 +43,16 @@ async def fetch_relay_entries(
         return RelayEntries.read(reply.body, network_key, nonce)
     except (BadRequest, InvalidSignature):
         raise RegistryUnavailable(f"{url} did not prove that it is a relay of this network") from None
+
+
+async def present_pin(invitation: Invitation, get: Callable[[str], Awaitable[Reply]] | None = None) -> str | None:
+    """Return the TLS pin that the relay of an invitation proves to have now; the invitation's if it proves nothing."""
+    if invitation.network_key is not None and invitation.relay.lower().startswith("wss:"):
+        with suppress(RegistryUnavailable):
+            relay = (await fetch_relay_entries(invitation.relay, invitation.network_key, get)).relay
+            if relay.key == invitation.relay_key:
+                return relay.tls_pin
+    return invitation.tls_pin
 
 
 async def _get(url: str, path: str) -> Reply:

@@ -88,7 +88,7 @@ class NetworkHosts(Hosts):
         self.find_more: Callable[[], Awaitable[None]] = _nothing
         self.introduce: Callable[[Address], Awaitable[bool]] = _no_repair
         self._configured, self._directory = tuple(relays), directory
-        self._clients: dict[tuple[str, str | None], Host] = {}
+        self._clients: dict[tuple[str, ...], Host] = {}
         self._failed_at_s: dict[str, float] = {}
         self._budgets = defaultdict[str, PageBudget](PageBudget)
         self._is_closed = False
@@ -141,12 +141,15 @@ class NetworkHosts(Hosts):
         """Send a request to one relay."""
         if path in _PAGED:
             options["budget"] = self._budgets[address.url]
+
+        async def send() -> Reply:
+            return await (await self._client(address)).request(method, path, **options)
+
         try:
             with failing_alone(address.url):
-                host = await self._client(address)
-                reply = await host.request(method, path, **options)
+                reply = await self._trust.following(relay_of_url(address.url), send)
                 if reply.status == STRANGER and method != "POST" and await self.introduce(address):
-                    reply = await host.request(method, path, **options)
+                    reply = await send()
         except RegistryUnavailable:
             self.avoid(address)
             raise
@@ -210,7 +213,7 @@ class NetworkHosts(Hosts):
         return address.is_primary or (record is not None and not await self.is_outdated(record))
 
     async def _client(self, address: Address) -> Host:
-        if (key := (address.url, address.tls_pin)) not in self._clients:
+        if (key := (address.url, *self._trust.pins_of(relay_of_url(address.url)))) not in self._clients:
             with self._trust.applied():
                 try:  # a reverse proxy may serve the relay under the URL's path
                     has_path = bool(urlsplit(address.url).path.strip("/"))

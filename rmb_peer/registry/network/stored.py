@@ -5,6 +5,7 @@ Each field is `NETWORK PART KEY`, where `NETWORK` is the network key in hex:
 - `PART` is a channel, or `own:CHANNEL` for the site's own entries, and `KEY` is an entry's key: the entry as JSON.
 - `PART` is `loaded`, and `KEY` is a channel that is complete: `SECONDS NEXT FEED`, when and where it was last compared.
 - `PART` is `pin`, and `KEY` is a `relay-pin` of the settings with which the copy has been compared: `1`.
+- `PART` is `ended`, and `KEY` is a `relay-pin` that its relay has given up for a CA: `1`.
 
 Only verified entries are stored, so they are trusted as the pins are.
 """
@@ -29,6 +30,7 @@ READ_S_MAX = 30.0
 """Timeout in seconds for reading a channel, which may have 100,000 entries."""
 
 _LOADED, _PIN = "loaded", "pin"
+_ENDED = "ended"
 _BATCH = 500
 _WHAT = "the stored directory"
 _LOG = get_logger("registry")
@@ -49,6 +51,7 @@ class StoredDirectory:
         self._table = table
         self._prefix = network_key.hex()
         self._unsaved: dict[str, str] = {}
+        self._ended: set[str] = set()
 
     async def read(self, part: str) -> tuple[list[Entry], Position | None]:
         """Return the entries of a channel, or of a glob pattern, and the position if the channel is complete."""
@@ -78,6 +81,19 @@ class StoredDirectory:
                 found = await self._table.get([f"{self._prefix} {_PIN} {pin}" for pin in pins]) if pins else []
             return [pin for pin, seen in zip(pins, found, strict=True) if not seen]
         return list(pins)
+
+    async def ended(self) -> set[str]:
+        """Return the configured TLS pins that their relays have given up."""
+        with suppress(RegistryUnavailable):  # `read` logs it
+            async with storage(_WHAT, READ_S_MAX):
+                found = await self._table.matching(f"{self._prefix} {_ENDED} *")
+            self._ended.update(field.rpartition(" ")[2] for field in found)
+        return self._ended
+
+    def note_ended(self, pins: set[str]) -> None:
+        """Make `save` record that relays have given up these configured TLS pins."""
+        self._unsaved |= {f"{self._prefix} {_ENDED} {pin}": "1" for pin in pins - self._ended}
+        self._ended |= pins
 
     def note_seen(self, pins: Iterable[str]) -> None:
         """Make `save` record that the copy is newer than these configured TLS pins."""
