@@ -26,6 +26,10 @@ class PartnerAddresses:
     def __init__(self, is_private: bool) -> None:
         self.is_private = is_private
 
+    def is_trusted(self, name: str) -> bool:
+        """Return false: some addresses are forbidden for every partner."""
+        return False
+
     def check_address(self, name: str, address: IPv4Address | IPv6Address) -> None:
         """See `check_partner_address`."""
         check_partner_address(name, address, is_private=self.is_private)

@@ -109,6 +109,11 @@ class AddressPolicy:
             return True
         return self.network.tls_of(relay) or True
 
+    def is_trusted(self, name: str) -> bool:
+        """Return whether a host, or host and port, may be reached at any address."""
+        is_named = host_of(name) in self._trusted_hosts or _matches(name, self._allow)
+        return is_named or (self.network is not None and self.network.is_at(name))
+
     def check_address(self, name: str, address: IPv4Address | IPv6Address) -> None:
         """Check that a resolved address is public, or explicitly allowed.
 
@@ -119,9 +124,7 @@ class AddressPolicy:
         Raises:
             AddressForbidden: it is loopback, private, link-local, multicast, reserved or unspecified, and not allowed.
         """
-        if host_of(name) in self._trusted_hosts or _matches(name, self._allow):
-            return
-        if self.network is not None and self.network.is_at(name):
+        if self.is_trusted(name):
             return
         if self._at_home and address.is_loopback and _is_loopback(name):
             return

@@ -28,6 +28,9 @@ class AddressCheck(Protocol):
     def check_address(self, name: str, address: IPv4Address | IPv6Address) -> None:
         """Raise `AddressForbidden` unless `name` may be reached at `address`."""
 
+    def is_trusted(self, name: str) -> bool:
+        """Return whether `name` may be reached at any address."""
+
 
 class CheckedResolver(AbstractResolver):
     """A DNS resolver for aiohttp that omits IP addresses that this relay must not connect to, such as internal ones."""
@@ -71,6 +74,10 @@ class CheckedResolver(AbstractResolver):
         if not permitted:
             raise refused or OSError(f"no address for {host}")
         return permitted
+
+    def is_trusted(self, host: str, port: int) -> bool:
+        """Return whether the address policy allows a host at any address, so that a proxy may resolve it."""
+        return self._places.is_trusted(f"{host}:{port}")
 
     async def close(self) -> None:
         """Shut down the resolver threads without waiting for pending lookups."""

@@ -1,6 +1,8 @@
 """Error messages for failed connections."""
 
+import os
 import re
+import socket
 import ssl
 import time
 import traceback
@@ -35,4 +37,18 @@ def why_unreachable(error: BaseException) -> str:
     text = _TLS_CONTEXT.sub("", str(error))
     if isinstance(cause, ssl.SSLCertVerificationError) and cause.verify_code in _UNKNOWN_AUTHORITY:
         return f"{text}; set relay-pin, or ca-file for a private CA"
-    return text or type(error).__name__
+    return _system_reason(error) or text or type(error).__name__
+
+
+def _system_reason(error: BaseException) -> str | None:
+    """Return the system's words for a failed connection, without the addresses and numbers that Python adds."""
+    inner = getattr(error, "os_error", error)  # aiohttp wraps it
+    if not isinstance(inner, OSError) or isinstance(inner, ssl.SSLError):
+        return None
+    if isinstance(inner, socket.gaierror):
+        reasons = [str(inner.strerror)]
+    else:  # the errors of several addresses have no common number
+        numbers = [inner.errno] if inner.errno else map(int, re.findall(r"\[Errno (\d{1,3})]", str(inner)))
+        reasons = sorted(set(map(os.strerror, numbers)))
+    text = ", ".join(reasons) or str(inner)
+    return f"no connection to the proxy: {text}" if type(error).__name__ == "ClientProxyConnectionError" else text

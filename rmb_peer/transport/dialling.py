@@ -2,7 +2,7 @@
 
 import asyncio
 import ssl
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from websockets.client import ClientProtocol
 from websockets.typing import Subprotocol
@@ -17,6 +17,9 @@ from rmb_peer.transport.tcp import connect_tcp
 DIAL_S_MAX = 10.0
 """Connect timeout, including all handshakes. The relay's own timeout is similar."""
 
+Connect = Callable[[Callable[[], ClientSocket], ssl.SSLContext | None], Awaitable[ClientSocket]]
+"""A function that returns a connection, given a factory for it and the TLS context."""
+
 
 async def dial(
     url: str,
@@ -26,6 +29,7 @@ async def dial(
     headers: Mapping[str, str] | None = None,
     dial_s_max: float = DIAL_S_MAX,
     addresses: Sequence[str] = (),
+    connect: Connect | None = None,
 ) -> ClientSocket:
     """Open a WebSocket connection to a relay.
 
@@ -38,6 +42,7 @@ async def dial(
         headers: extra handshake headers.
         dial_s_max: connect timeout, including handshakes.
         addresses: connect to one of these instead of the URL's host, without a proxy.
+        connect: opens the connection, for a caller that chooses the route itself.
 
     Raises:
         OSError: the connection failed; `TimeoutError` if it timed out; `PinMismatch` if the key is not the pinned one.
@@ -45,20 +50,25 @@ async def dial(
     """
     uri = parse_uri(url)
     subprotocols = [Subprotocol(name) for name in offered] or None
-    connection = ClientSocket(ClientProtocol(uri, subprotocols=subprotocols, max_size=frame_bytes_max))
+
+    def new() -> ClientSocket:
+        return ClientSocket(ClientProtocol(uri, subprotocols=subprotocols, max_size=frame_bytes_max))
+
     tls = current_trust().tls_for(uri.host, uri.port, secure=uri.secure)
     if tls is None and uri.secure:
         tls = ssl.create_default_context()
-    proxy = None if addresses else proxy_for(uri.host, uri.port, secure=uri.secure)
+    proxy = None if addresses or connect else proxy_for(uri.host, uri.port, secure=uri.secure)
     try:
         async with asyncio.timeout(dial_s_max):
-            if proxy is None:
+            if connect is not None:
+                connection = await connect(new, tls)
+            elif proxy is None:
                 sock = await connect_tcp(addresses or [uri.host], uri.port)
-                await asyncio.get_running_loop().create_connection(
-                    lambda: connection, sock=sock, ssl=tls, server_hostname=uri.host if tls else None
+                _, connection = await asyncio.get_running_loop().create_connection(
+                    new, sock=sock, ssl=tls, server_hostname=uri.host if tls else None
                 )
             else:
-                await connect_through(proxy, uri.host, uri.port, connection, tls)
+                await connect_through(proxy, uri.host, uri.port, connection := new(), tls)
             await connection.handshake(headers or {})
     except TimeoutError:
         raise TimeoutError(f"no connection within {dial_s_max:g} s") from None

@@ -5,6 +5,7 @@ import re
 import socket
 import ssl
 
+from rmb_peer.runtime.failures import why_unreachable
 from rmb_peer.runtime.proxies import SOCKS_PACKAGE, Proxy, ProxyFailed
 from rmb_peer.transport.tcp import connect_tcp
 
@@ -15,7 +16,7 @@ _CONNECTED = re.compile(rb"HTTP/1\.[01] 2\d\d\b")
 
 
 async def connect_through(
-    proxy: Proxy, host: str, port: int, connection: asyncio.Protocol, tls: ssl.SSLContext | None
+    proxy: Proxy, host: str, port: int, connection: asyncio.Protocol, tls: ssl.SSLContext | None, *, address: str = ""
 ) -> None:
     """Connect to a relay through a proxy.
 
@@ -25,16 +26,17 @@ async def connect_through(
         port: the relay's port.
         connection: the asyncio protocol to attach to the tunnel.
         tls: context for TLS with the relay, or `None` for no TLS.
+        address: what the proxy is asked for, if not `host`.
 
     Raises:
         OSError: the connection failed; `ProxyFailed` if the proxy did not open the tunnel.
     """
     loop, name = asyncio.get_running_loop(), host if tls else None
     if proxy.is_socks:
-        sock = await _socks(proxy, host, port)
+        sock = await _socks(proxy, address or host, port)
         await loop.create_connection(lambda: connection, sock=sock, ssl=tls, server_hostname=name)
         return
-    transport = await _tunnel(proxy, host, port)
+    transport = await _tunnel(proxy, address or host, port)
     transport.set_protocol(connection)
     if tls:
         try:
@@ -62,7 +64,10 @@ async def _socks(proxy: Proxy, host: str, port: int) -> socket.socket:
 
 async def _tunnel(proxy: Proxy, host: str, port: int) -> asyncio.Transport:
     """Open a tunnel to the relay with HTTP CONNECT (RFC 9110, 9.3.6)."""
-    sock = await connect_tcp([proxy.host], proxy.port)
+    try:
+        sock = await connect_tcp([proxy.host], proxy.port)
+    except OSError as error:
+        raise ProxyFailed(f"no connection to the proxy: {why_unreachable(error)}") from error
     secure = proxy.scheme == "https"
     name = proxy.host if secure else None
     transport, response = await asyncio.get_running_loop().create_connection(

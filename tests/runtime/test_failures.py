@@ -53,5 +53,5 @@ def test_errors_without_a_text() -> None:
 async def test_a_refused_connection_shows_no_python_object():
     async with ClientSession() as session:
         with pytest.raises(ClientConnectorError) as refused:
-            await session.get(f"https://127.0.0.1:{(port := server_port())}", ssl=ssl.create_default_context())
-    assert f"host 127.0.0.1:{port} [" in why_unreachable(refused.value)
+            await session.get(f"https://127.0.0.1:{server_port()}", ssl=ssl.create_default_context())
+    assert why_unreachable(refused.value) == "Connection refused"

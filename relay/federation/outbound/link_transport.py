@@ -34,7 +34,7 @@ from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, LinkBroken, LinkOutcome
 from rmb_peer.runtime.http_response import one_line
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.client_socket import ClientSocket, read_response
-from rmb_peer.transport.dialling import dial
+from rmb_peer.transport.dialling import Connect, dial
 from rmb_peer.transport.driver import DriverContext
 from rmb_peer.transport.inbox import Inbox, ReceivedFrame
 from rmb_peer.transport.outgoing_envelope import DeliveryState, OutgoingEnvelope
@@ -97,10 +97,12 @@ class LinkTarget:
     Attributes:
         url: the remote relay's `ws://…` or `wss://…` URL.
         addresses: the first that responds is used; the certificate must match the URL's host.
+        connect: replaces `addresses` where a proxy applies.
     """
 
     url: str
     addresses: Sequence[str]
+    connect: Connect | None = None
 
 
 FindWay = Callable[[], Awaitable[LinkTarget]]
@@ -289,7 +291,7 @@ class _Connection:
 
     async def _connect_and_run(self) -> None:
         way = await self._resolve_target()
-        if not way.addresses:
+        if not (way.addresses or way.connect):
             raise OSError("it has no address")
         socket = self._socket = await dial(
             way.url,
@@ -298,6 +300,7 @@ class _Connection:
             headers=self._make_headers(),
             dial_s_max=DIAL_S_MAX,
             addresses=way.addresses,
+            connect=way.connect,
         )
         try:
             if socket.subprotocol is None:

@@ -18,6 +18,7 @@ from relay.federation.outbound.certificate import certificate_failure
 from relay.federation.outbound.post_responses import REJECTED, outcome_of
 from relay.federation.outbound.transport import PostResult, QueuedEnvelope, Rejected, RelayTransport, TryAgain
 from relay.federation.resolver import CheckedResolver
+from relay.federation.web_proxy import RelayConnector
 from rmb_peer.protocol.envelope import destination_of, parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.runtime.http_response import TEXT_CHARS_MAX, HttpResponse
@@ -47,7 +48,7 @@ Sign = Callable[[str, bytes], Mapping[str, str]]
 
 def open_session(places: AddressPolicy, connect_s_max: float) -> aiohttp.ClientSession:
     """Create the pooled HTTP client for requests to other relays. Its resolver enforces the address policy."""
-    connector = aiohttp.TCPConnector(
+    connector = RelayConnector(
         resolver=CheckedResolver(places),
         use_dns_cache=False,  # so that every connection uses a checked address
         keepalive_timeout=IDLE_S,

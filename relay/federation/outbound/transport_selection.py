@@ -27,6 +27,7 @@ from relay.federation.peers import KeyUnknown
 from relay.federation.resolver import CheckedResolver
 from relay.federation.settings import FederationSettings
 from relay.federation.signature import as_partner, sign_post
+from relay.federation.web_proxy import TwoRoutes, has_proxy
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.relay_trust import RelayTrust
@@ -245,12 +246,11 @@ class RelayTransportFactory:
         )
 
     async def _link_target(self, name: str) -> LinkTarget:
-        return LinkTarget("ws" + self._places.url(name).removeprefix("http"), await self._addresses(name))
-
-    async def _addresses(self, name: str) -> list[str]:
-        parts = urlsplit(self._places.url(name))
-        found = await self._resolver.resolve(parts.hostname or "", parts.port or _PORTS[parts.scheme])
-        return [address["host"] for address in found]
+        parts = urlsplit(url := self._places.url(name))
+        url, host, port = "ws" + url.removeprefix("http"), parts.hostname or "", parts.port or _PORTS[parts.scheme]
+        if has_proxy(host, port, secure=parts.scheme == "https"):
+            return LinkTarget(url, (), TwoRoutes(self._resolver, host, port).connect)
+        return LinkTarget(url, [address["host"] for address in await self._resolver.resolve(host, port)])
 
     async def _fetch_card(self, name: str) -> Card | None:
         try:

@@ -10,6 +10,7 @@ import orjson
 from relay.directory.partner_addresses import PartnerAddress, PartnerAddresses
 from relay.federation.address_policy import AddressForbidden
 from relay.federation.resolver import CheckedResolver
+from relay.federation.web_proxy import RelayConnector
 from relay.network.partners.extract import PAGE_BYTES_MAX, PARTNERS_PATH
 from rmb_peer.protocol.directory.partner_facts import PARTNERS_MAX, PartnerRelay
 from rmb_peer.protocol.signatures import Signer
@@ -79,7 +80,7 @@ class PartnerClient:
         if is_private not in self._sessions:
             self._resolvers.append(resolver := CheckedResolver(PartnerAddresses(is_private)))
             self._sessions[is_private] = aiohttp.ClientSession(
-                connector=aiohttp.TCPConnector(limit=0, resolver=resolver, socket_factory=new_socket),
+                connector=RelayConnector(resolver, limit=0, socket_factory=new_socket),
                 cookie_jar=aiohttp.DummyCookieJar(),
                 headers={"User-Agent": "rmb-relay", "Content-Type": "application/json", "Accept-Encoding": "identity"},
                 auto_decompress=False,
