@@ -58,7 +58,9 @@ def test_systemd_understands_every_line(kind: Kind, user: str | None, tmp_path: 
     """For the machine and for one user; the checker has no complaint."""
     odd = Path("/etc/a b%$\\")
     own = {"directory": odd, "search_path": str(odd), "gateway": "x"} if kind is KINDS["serve"] else {}
-    unit = Unit(kind.name, kind.purpose, ("/bin/true", "a b%$"), user, kind.low_ports, writable=odd, **own)
+    unit = Unit(
+        kind.name, kind.purpose, ("/bin/true", "a b%$"), user, kind.low_ports, writable=odd, mounts=[str(odd)], **own
+    )
     said = analyzed(tmp_path, unit, *(() if user else ("--user",)), "verify")
     assert [line for line in said.splitlines() if unit.name in line] == []
 
@@ -79,7 +81,11 @@ def test_the_unit_runs_the_settings_that_were_checked(settings: Path) -> None:
     kind = KINDS["gateway"]
     text = (settings / "gateway.toml").read_text()
     (settings / "gateway.toml").write_text(text + 'data = "/home/me/data"\n')
-    assert "ProtectHome" not in service.unit_for(kind, "x", settings / "gateway.toml", ME, is_root=True).text()
+    text = service.unit_for(kind, "x", settings / "gateway.toml", ME, is_root=True).text()
+    assert "ProtectHome" not in text
+    [key] = settings.glob("*.mnemonic")
+    for path in ("/home/me/data", settings / "gateway.toml", key):
+        assert f"RequiresMountsFor={path}\n" in text.partition("[Service]")[0]
 
 
 @pytest.mark.slow

@@ -73,6 +73,7 @@ class Unit:
         reloads: whether SIGHUP reloads its settings.
         may_finish: whether it stays stopped after exit code 0.
         data: its data directory, for the user's information.
+        mounts: absolute paths whose file systems must be mounted before it starts.
         secrets: the content of private files that it needs, by path. They are not part of the unit file.
     """
 
@@ -91,6 +92,7 @@ class Unit:
     reloads: bool = True
     may_finish: bool = False
     data: Path | None = None
+    mounts: Sequence[str] = ()
     secrets: Mapping[Path, str] = field(default_factory=dict, repr=False, compare=False)
 
     def text(self) -> str:
@@ -100,6 +102,7 @@ class Unit:
             ValueError: see `check_word`.
         """
         after = "" if self.gateway is None else f"After={self.gateway}.service\n"
+        mounts = "".join(f"RequiresMountsFor={_value(path)}\n" for path in self.mounts)
         reload = "ExecReload=/bin/kill -HUP $MAINPID\n" if self.reloads else ""
         return f"""\
 [Unit]
@@ -107,6 +110,7 @@ Description={self.purpose}
 Wants=network-online.target
 After=network-online.target time-sync.target
 {after}\
+{mounts}\
 StartLimitIntervalSec=0
 
 [Service]

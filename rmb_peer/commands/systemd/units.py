@@ -95,6 +95,7 @@ def unit_for(
             reloads=kind not in GATEWAY_CLIENTS,
             may_finish=kind is PX,  # a member that was removed from its cluster
             data=data,
+            mounts=_mounts(paths_text, [place, *([program.config.parent] if program.config else [])], data),
             secrets=secrets,
         )
         unit.text()
@@ -189,6 +190,14 @@ def _paths(program: Program, home: str, directories: Sequence[Path]) -> list[str
         paths.append(f"{home}/.aws")
     paths = [path.removeprefix("unix://") for path in paths]
     return paths + [os.path.realpath(path) for path in paths if path.startswith("/") and "\0" not in path]
+
+
+def _mounts(texts: Sequence[str], bases: Sequence[Path], data: Path | None) -> list[str]:
+    """Return `data`, and those of `texts` that name a file or directory, perhaps relative to one of `bases`."""
+    named = {base / text for text in texts if text and text != __file__ for base in bases}
+    found = [path for path in named if os.path.isfile(path) or os.path.isdir(path)]  # noqa: PTH112, PTH113
+    paths = {form(path) for path in (*found, *filter(None, [data])) for form in (os.path.normpath, os.path.realpath)}
+    return sorted(filter(str.isprintable, paths))
 
 
 def _strings(value: object) -> Iterator[str]:
