@@ -6,6 +6,7 @@ import time
 from dataclasses import replace
 from typing import Any
 
+from relay.directory.identity import parse_network
 from relay.entrance.certificates import OWN_CERTIFICATE
 from relay.settings.config import REGISTRY_PX, RelayConfig, registry_problem
 from relay.signin.invitations import Invitations
@@ -35,6 +36,8 @@ async def settled(config: RelayConfig, store: Any, *, quiet: bool = False) -> tu
     """
     network = config.network
     try:
+        if network.key is not None:
+            _check_key(config, await store.get(keys.NETWORK))
         if not (network.is_given or await store.exists(keys.NETWORK) or _has_network_journal(config)):
             return config, False
         about = await Invitations(store, time.time).about()
@@ -55,6 +58,16 @@ async def settled(config: RelayConfig, store: Any, *, quiet: bool = False) -> tu
         if network.is_given and not (config.limits.tls_own or quiet):
             event(_LOG, logging.WARNING, STAYS_PLAIN)
     return config, True
+
+
+def _check_key(config: RelayConfig, stored: bytes | None) -> None:
+    """Raise `StartFailed` unless the relay has the network of `--network-key`, or will get its network from others."""
+    advice = "mount its disk, check --data and --redis, or restore a backup"
+    if stored is None:
+        if not (config.network.join or _has_network_journal(config)):
+            raise StartFailed(f"--network-key is set, but this relay's data has no network: {advice}")
+    elif (key := parse_network(stored).key.hex()) != config.network.key:
+        raise StartFailed(f"--network-key differs from the key in this relay's data, {key}: {advice}")
 
 
 def _has_network_journal(config: RelayConfig) -> bool:

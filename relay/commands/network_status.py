@@ -37,6 +37,7 @@ class NetworkPart:
             with suppress(*STORE_ERRORS, RegistryUnavailable, RegistryRefused, ValueError):
                 self._status = asyncio.run(_read(flags, well_known.get("relay_key")))
         self.fields = self._status.fields() if self._status else _from_metrics(samples, well_known)
+        self.fields["key"] = well_known["network"].get("key")
 
     def print(self) -> None:
         """Print the status for a person."""
@@ -45,6 +46,7 @@ class NetworkPart:
         print_fields(
             [
                 ("network", str(fields["name"]), ""),
+                ("network key", str(fields["key"]), ""),
                 ("role", fields["role"], ""),
                 ("sites", str(fields["site_count"]), ""),
             ]

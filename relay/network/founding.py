@@ -48,6 +48,11 @@ ADOPTED = (
     "registry, can read this one only with --registry-read-from or --registry-read all"
 )
 
+NEW_NETWORK = (
+    "this relay had no data, so its network is new, and no existing site can connect. If that is not intended, stop "
+    "it, and mount its disk or restore a backup. To prevent such a start in future, set --network-key"
+)
+
 _SEED_BYTES = 32
 _SUSPENDED = "they were suspended"
 _LOG = get_logger("relay.network")
@@ -137,6 +142,8 @@ async def _found(
     await answer_of(redis.delete(keys.ADOPTION))
     text = "created the network" if shared is None or network == new else "joined the network of the px cluster"
     event(_LOG, logging.INFO, text, network=network.name, key=network.key.hex(), **adoption.counts)
+    if network == new and not any(adoption.counts.values()):
+        event(_LOG, logging.WARNING, NEW_NETWORK, network_key=network.key.hex())
 
 
 async def _former_admission(redis: Any, policy: Admission, invitations: Invitations) -> str:

@@ -2,6 +2,7 @@
 
 import argparse
 import os
+import re
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -25,12 +26,14 @@ class NetworkSettings:
         join: the text of an invitation for a relay.
         is_tls_unset: whether the operator has left it open if the relay serves TLS; its stored data then decides.
         default_ports: the port without and with `--tls own`; `None` if it does not depend on that.
+        key: the public key, in hex, of the only network in which the relay may start.
     """
 
     name: str | None = None
     join: str | None = field(default=None, repr=False)
     is_tls_unset: bool = field(default=False, compare=False)
     default_ports: tuple[int, int] | None = field(default=None, compare=False)
+    key: str | None = None
 
     @property
     def is_given(self) -> bool:
@@ -61,6 +64,19 @@ def add_network_flags(parser: argparse.ArgumentParser) -> None:
         "start (variable: RMB_RELAY_JOIN)",
     )
     add("--join-file", type=path_type, metavar="FILE", help="like --join, but not visible to other users")
+    add(
+        "--network-key",
+        type=flag_type(_read_key),
+        metavar="KEY",
+        help="start only in the network with this public key, which `rmb-relay status` shows; an empty disk is then "
+        "an error, and no new network is created",
+    )
+
+
+def _read_key(text: str) -> str:
+    if not re.fullmatch(r"[0-9a-f]{64}", key := plain(text).lower()):
+        raise ValueError("expected 64 hex digits: the network key that `rmb-relay status` shows")
+    return key
 
 
 def network_variables() -> list[str]:
@@ -94,8 +110,9 @@ def network_of(parser: argparse.ArgumentParser, flags: Any) -> NetworkSettings:
         )
     given = [flag for flag in ("network", "join", "join_file") if getattr(flags, flag)]
     is_tls_unset, ports = getattr(flags, "is_tls_unset", False), getattr(flags, "default_ports", None)
+    key = getattr(flags, "network_key", None)
     if not given:
-        return NetworkSettings(None, None, is_tls_unset, ports)
+        return NetworkSettings(None, None, is_tls_unset, ports, key)
     flag = f"--{given[0].replace('_', '-')}"
     if len(given) > 1:
         parser.error(f"give either {flag} or --{given[1].replace('_', '-')}, not both")
@@ -119,11 +136,11 @@ def network_of(parser: argparse.ArgumentParser, flags: Any) -> NetworkSettings:
         except (NotText, TooLarge) as error:
             parser.error(f"--join-file {flags.join_file} {error}")
     if join is not None:
-        _check_invitation(parser, flag, join)
-    return NetworkSettings(flags.network, join, is_tls_unset, ports)
+        _check_invitation(parser, flag, join, key)
+    return NetworkSettings(flags.network, join, is_tls_unset, ports, key)
 
 
-def _check_invitation(parser: argparse.ArgumentParser, flag: str, text: str) -> None:
+def _check_invitation(parser: argparse.ArgumentParser, flag: str, text: str, key: str | None) -> None:
     from rmb_peer.protocol.invitation import read_invitation
 
     try:
@@ -134,3 +151,5 @@ def _check_invitation(parser: argparse.ArgumentParser, flag: str, text: str) -> 
         parser.error(f"{flag}: this invitation is for a partner network: accept it with `rmb-relay partner join`")
     if invitation.relay_ticket is None or invitation.network_key is None:
         parser.error(f"{flag}: this invitation is for a site: create one for a relay with `rmb-relay invite --relay`")
+    if key not in (None, invitation.network_key.hex()):
+        parser.error(f"{flag}: this invitation is for another network than --network-key")

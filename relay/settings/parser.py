@@ -21,7 +21,7 @@ from rmb_peer.runtime.settings import Settings, merge_layers, path_type, read_fl
 CONFIG_VARIABLE = "RMB_RELAY_CONFIG"
 
 _NOT_SETTINGS = frozenset({"config", "help", "version"})
-_NEVER_BLANK = ("network", "join", "join-file")
+_NEVER_BLANK = ("network", "join", "join-file", "network-key")
 """Settings whose blank value is an error, because ignoring it would start an open relay."""
 _REPEATABLE = ("_AppendAction", "_ExtendAction", "Several")
 

@@ -86,3 +86,19 @@ async def test_a_change_is_synced_before_it_is_confirmed(host, monkeypatch):
     monkeypatch.undo()
     await relay.redis.config_set("appendonly", "no")
     assert (await relay.command("rename", "faro", "braga"))[0] == 0
+
+
+async def test_a_new_network_is_a_warning_and_the_expected_key_prevents_it(host, caplog):
+    one = await host("a")
+    key = (await one.found()).live.network.key.hex()
+    await one.stop()
+    with pytest.raises(StartFailed, match=f"differs .* {key}"):
+        await one.found("--network-key", "0" * 64)
+    await one.found("--network-key", key)
+    await one.stop()
+    await one.redis.flushall()
+    for flags in (("--network", "acme"), ()):
+        with pytest.raises(StartFailed, match="has no network"):
+            await one.start(*flags, "--network-key", key)
+    assert not await one.redis.exists(*OWN)
+    assert [line.levelname for line in caplog.records if "network is new" in line.message] == ["WARNING"]
