@@ -24,7 +24,8 @@ examples:
   rmb-relay sites --group shops --json
   rmb-relay sites 'shop-*' --removed
 
-Version and contact are those that this relay has seen. A site may be connected to another relay.
+Version and contact are those that this relay has seen. For a site that it has not seen, `uses` names the
+relays to ask. `clones at` means that two gateways run with that site's key.
 {EXIT_CODES}
 {LOCATOR_HELP}"""
 

@@ -65,6 +65,7 @@ class Connection:
         heartbeat: tracks pings, and the mailbox entries that a pong acknowledges.
         reading_paused: whether backpressure has paused reading; a missing pong then does not count as a timeout.
         on_pong: also gets the connection and the payload of each pong.
+        on_displaced: called if a newer connection has replaced this one although its client still responded.
     """
 
     def __init__(
@@ -89,6 +90,7 @@ class Connection:
         self.peer = peer
         self.reading_paused = False
         self.on_pong: Callable[[Connection, bytes], None] | None = None
+        self.on_displaced: Callable[[], None] | None = None
         self._loop = asyncio.get_running_loop()
         self.heartbeat: Heartbeat[EntryId] = Heartbeat(self._loop.time(), rhythm)
         self._metrics = metrics
@@ -228,7 +230,9 @@ class Connection:
             self.socket.abort()
         else:
             text = end.reason.encode()[:CLOSE_TEXT_BYTES_MAX].decode(errors="ignore")
-            await self.socket.close(end.code, text, on_frame)
+            is_answered = await self.socket.close(end.code, text, on_frame)
+            if is_answered and end is SUPERSEDED and self.on_displaced is not None:
+                self.on_displaced()
 
     # --- reading ------------------------------------------------------------------------------------------------------
 

@@ -255,22 +255,25 @@ class ClientSocket:
         """
         await self._send_frame(payload, PONG)
 
-    async def close(self, code: int, text: str, on_frame: Callable[[Heard], Awaitable[None]] = _drop) -> None:
-        """Send a Close frame, wait briefly for the client's Close, and close the socket.
+    async def close(self, code: int, text: str, on_frame: Callable[[Heard], Awaitable[None]] = _drop) -> bool:
+        """Send a Close frame, wait briefly for the client's Close, close the socket, and return whether that came.
 
         Args:
             code: the close code (RFC 6455, 7.4).
             text: the human-readable reason, at most 123 bytes.
             on_frame: receives the frames that arrive before the client's Close; by default they are discarded.
         """
+        is_answered = False
         try:
             async with asyncio.timeout(CLOSE_S_MAX):
                 await self._send_close(code, text)
                 while (heard := await self.receive())[0] not in (CLOSE, LOST, BROKEN):
                     await on_frame(heard)
+                is_answered = heard[0] == CLOSE
         except (TimeoutError, ConnectionError):
             abort(self._transport)
         self._finish()
+        return is_answered
 
     async def answer_close(self) -> None:
         """Respond to the client's Close frame and close the socket."""

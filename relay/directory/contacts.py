@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from relay.directory.store import PAGE
+from relay.directory.takeovers import note_takeover
 from relay.store import keys
 from relay.store.answers import answer_of
 from relay.store.client import Store
@@ -61,6 +62,7 @@ class ContactBook:
         self._now_s = now_s
         self._connected: dict[int, str] = {}
         self._unwritten: dict[int, str] = {}
+        self._displaced: dict[int, str] = {}
         self._renewed_s = now_s()
 
     def signed_in(self, twin: int, user_agent: str) -> None:
@@ -72,6 +74,10 @@ class ContactBook:
         """Note that a site's last session with this process has ended."""
         if (version := self._connected.pop(twin, None)) is not None:
             self._note(twin, version)
+
+    def displaced(self, twin: int, address: str) -> None:
+        """Note that a newer connection has replaced that of a running gateway at `address`."""
+        self._displaced[twin] = address
 
     def _note(self, twin: int, version: str) -> None:
         self._unwritten[twin] = f"{int(self._now_s())} {version}"
@@ -96,6 +102,8 @@ class ContactBook:
                 for twin, value in batch.items():
                     if self._unwritten[twin] == value:
                         del self._unwritten[twin]
+            for twin in list(self._displaced):
+                await note_takeover(self._redis, twin, self._displaced.pop(twin), self._now_s())
 
 
 async def read_contacts(store: Store, twins: Sequence[int], now_s: float) -> dict[int, Contact]:

@@ -267,6 +267,7 @@ class Server:
         self._admitted[connection] = owner.twin, admitted
         self._of_twin.setdefault(owner.twin, []).append(connection)
         if self._contacts is not None and not probes:
+            connection.on_displaced = partial(self._contacts.displaced, owner.twin, request.remote or "")
             self._contacts.signed_in(owner.twin, request.headers.get(hdrs.USER_AGENT, ""))
         self._close_unadmitted([connection])  # it may have been suspended during the handshake
         [(twin, key)], latest = proofs, self._admits.peek(owner.twin)  # it may have changed during the handshake

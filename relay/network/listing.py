@@ -6,7 +6,10 @@ from typing import Any, NamedTuple
 
 from relay.directory.contacts import Contact, read_contacts
 from relay.directory.store import PAGE, DirectoryStore
+from relay.directory.takeovers import read_clones
 from relay.registry.store import RegistryStore
+from relay.signin.invitations import Invitations
+from relay.store.answers import answer_of
 from relay.store.client import Store
 from rmb_peer.protocol.directory.facts import (
     COMMON,
@@ -21,7 +24,9 @@ from rmb_peer.protocol.directory.facts import (
     site_place,
 )
 from rmb_peer.protocol.fingerprint import fingerprint
+from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.ss58 import encode_account
+from rmb_peer.runtime.printable import printable
 
 HEADS = ("name", "twin", "groups", "state", "version", "contact with this relay")
 
@@ -34,6 +39,8 @@ class ListedSite(NamedTuple):
         state: `member`, `suspended` or `removed`.
         account: its current account.
         relays: the relays in its record.
+        elsewhere: those of `relays` that are not this one.
+        clones: the addresses of its gateways, if several take turns.
     """
 
     twin: int
@@ -43,10 +50,16 @@ class ListedSite(NamedTuple):
     account: bytes
     relays: list[str]
     contact: Contact | None
+    elsewhere: Sequence[str] = ()
+    clones: Sequence[str] = ()
 
     def cells(self, now_s: float) -> tuple[str, ...]:
         """Return the columns `HEADS`, all of which are safe to print."""
         version, contact = (self.contact.version, self.contact.text(now_s)) if self.contact else (None, "never")
+        if self.clones:
+            contact += printable(f"; clones at {', '.join(self.clones)}")
+        elif self.elsewhere and not self.contact:
+            contact = printable(f"uses {', '.join(self.elsewhere[:2])}")
         return self.name or "-", str(self.twin), ",".join(self.groups) or "-", self.state, version or "-", contact
 
     def fields(self) -> dict[str, Any]:
@@ -54,6 +67,7 @@ class ListedSite(NamedTuple):
         at_s, version, is_connected = self.contact or (None, None, False)
         fields = {"name": self.name, "twin": self.twin, "groups": self.groups, "state": self.state}
         keys = {"account": encode_account(self.account), "fingerprint": fingerprint(self.account)}
+        fields |= {"relays": self.relays, "clones": list(self.clones)}
         return fields | {"version": version, "connected": is_connected, "last_contact": at_s} | keys
 
 
@@ -120,6 +134,9 @@ class SiteListing:
         part = await self._directory.about_site(*twins)
         records = {record.twin.id: record.twin for record in await self._registry.many(twins)}
         contacts = await read_contacts(self._store, twins, self._now_s())
+        clones = await read_clones(self._store, self._now_s())
+        about = await answer_of(Invitations(self._store, self._now_s).about())
+        here = about and relay_of_url(about.url)
         listed = []
         for twin in twins:
             site = fact_of(entry) if (entry := part.get(site_place(twin))) else None
@@ -136,5 +153,6 @@ class SiteListing:
             else:
                 continue
             relays = sorted(record.relays) if record else []
-            listed.append(ListedSite(twin, name, part.groups_of(twin), state, account, relays, contacts.get(twin)))
+            seen = contacts.get(twin), [relay for relay in relays if relay != here], clones.get(twin, ())
+            listed.append(ListedSite(twin, name, part.groups_of(twin), state, account, relays, *seen))
         return listed

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from relay.directory.store import DirectoryStore
+from relay.directory.takeovers import ADVICE, read_clones
 from relay.network.listing import ListedSite, SiteListing
 from relay.network.partners.status import PartnerStatus, read_partners
 from relay.network.peer_state import CONTACT_S_MAX, PeerReport, PeerState, PeerStates
@@ -13,6 +14,9 @@ from rmb_peer.protocol.directory.state import Directory
 
 DROPPED_SHOWN = 3
 """Number of dropped changes that a problem names."""
+
+CLONED_SHOWN = 10
+"""Number of sites with clones that the status has. `rmb-relay sites` shows all."""
 
 PARTNER_PROBLEMS_SHOWN = 10
 """Number of problems of partnerships that the status has. `rmb-relay partner list` has all."""
@@ -52,6 +56,7 @@ class NetworkStatus:
     sites: list[ListedSite]
     now_s: float
     partners: list[PartnerStatus] = field(default_factory=list, kw_only=True)
+    cloned: list[ListedSite] = field(default_factory=list, kw_only=True)
 
     @property
     def role(self) -> str:
@@ -76,6 +81,10 @@ class NetworkStatus:
         if dropped := self.report.dropped:
             named = "; ".join(dropped[:DROPPED_SHOWN])
             found.append(f"A promotion has dropped changes ({len(dropped)}), which `rmb-relay relays` lists: {named}")
+        found += (
+            f"Two gateways take turns as the site {site.name or site.twin}, from {', '.join(site.clones)}: {ADVICE}"
+            for site in self.cloned
+        )
         of_partners = [problem for one in self.partners for problem in one.problems(self.now_s)]
         found += of_partners[:PARTNER_PROBLEMS_SHOWN]
         if (left := len(of_partners) - PARTNER_PROBLEMS_SHOWN) > 0:
@@ -118,11 +127,15 @@ async def read_status(
     ]
     relays.sort(key=lambda relay: (not relay.is_primary, relay.name))
     count, sites = await DirectoryStore(store).count_sites(common.removed), list[ListedSite]()
-    pages = SiteListing(store, lambda: now_s).current(limit=sites_max)
+    listing, flagged = SiteListing(store, lambda: now_s), (await read_clones(store, now_s)).keys() - common.removed
+    cloned = await listing.described(sorted(flagged)[:CLONED_SHOWN]) if flagged else []
+    pages = listing.current(limit=sites_max)
     while len(sites) < min(count, sites_max) and (page := await anext(pages, None)) is not None:
         sites += page
     is_primary, partners = common.is_primary(relay_key), await read_partners(store, common.partners, now_s)
-    return NetworkStatus(name, is_primary, relays, report, count, sites[:sites_max], now_s, partners=partners)
+    return NetworkStatus(
+        name, is_primary, relays, report, count, sites[:sites_max], now_s, partners=partners, cloned=cloned
+    )
 
 
 def _role(is_primary: bool) -> str:
