@@ -33,7 +33,7 @@ from relay.entrance.certificates import Certificates
 from relay.federation.address_policy import AddressPolicy
 from relay.federation.expected_responses import ExpectedResponses
 from relay.federation.identity import RelayIdentity
-from relay.federation.inbound.factory import open_gate
+from relay.federation.inbound.factory import open_gate, open_identity
 from relay.federation.inbound.gate import PostGate
 from relay.federation.outbound.factory import open_federation
 from relay.federation.outbound.federation import Federation
@@ -227,22 +227,24 @@ class RelayApp:
     async def _start_storage(self, stack: AsyncExitStack) -> tuple[Startup, socket.socket, bool]:
         """Open the port and Redis, settle the settings, and also return whether the relay is in a network."""
         config = self._config
-        listener = None if config.network.is_port_undecided else self._listen(stack)
+        if not config.network.is_port_undecided:
+            self._listen(stack).close()  # a taken port is reported before anything starts
         tasks = await stack.enter_async_context(TaskGroup())
         url = next(iter(config.redis_cluster), config.redis_url) or await self._redis.start_embedded(stack, tasks)
         await self._redis.check(url)
         self.mailboxes = await self._open_mailboxes(stack, tasks, url)
         client = self._redis.connect(stack, url)
         self._config, in_network = await settled(config, client)
-        if listener is not None and self._config.listen_port != config.listen_port:
-            listener.close()
-            listener = None
-        listener = listener or self._listen(stack)
+        if in_network:
+            from relay.network.peers.rivals import check_not_a_copy
+
+            await check_not_a_copy(client, (await open_identity(config.inbound.key_file, client)).public_key)
+        listener = self._listen(stack)
         port = listener.getsockname()[1]
         domains = frozenset(normalize_relay(name) for name in config.domains) or default_domains(port)
         own_name = normalize_relay(config.domains[0]) if config.domains else f"localhost:{port}"
         app = web.Application(client_max_size=config.message_bytes_max)
-        return Startup(stack, tasks, app, domains, own_name, url, client), listener, in_network
+        return Startup(stack, tasks, app, domains, own_name, url, client, self.process), listener, in_network
 
     async def _start_delivery(self, up: Startup, sign_in: SignIn) -> Delivering:
         config, stack, url, stored = self._config, up.stack, up.store_url, self.mailboxes
@@ -373,7 +375,7 @@ class RelayApp:
         for name in ("drain_s", "drain_notice_s"):
             self.reloads.on_change(f"operating.{name}", lambda _: None)  # read on demand
         guests = invitations if self._config.limits.admission == "ticket" else None
-        readiness.is_retired = sign_in.is_retired
+        readiness.is_retired, readiness.is_displaced = sign_in.is_retired, sign_in.is_displaced
         source = relay_source(
             up.own_name, self._all_metrics, readiness, self.federation, guests, self._now_s, network=sign_in.status
         )

@@ -48,6 +48,7 @@ class Startup:
     own_name: str
     store_url: str
     client: Store
+    process: str
 
     def run(self, *works: Coroutine[Any, Any, None]) -> None:
         """Start tasks that end at this place in the order of the shutdown."""
@@ -89,6 +90,7 @@ class SignIn:
     on_removal: Callable[[Callable[[int], None]], None] = _never_calls
     on_retirement: Callable[[Callable[[], None]], None] = _never_calls
     is_retired: Callable[[], bool] = lambda: False
+    is_displaced: Callable[[], bool] = lambda: False
     provisional: ProvisionalSignIn | None = None
     expiry: Callable[[int, int], Expiry] = Expiry
     well_known: Mapping[str, Any] | None = None
@@ -153,12 +155,23 @@ class SignInSetup:
 
     async def _network(self) -> SignIn:
         """Start a named network, whose directory lists the members and excludes sites."""
+        from relay.network.peers.rivals import Process
         from relay.network.setup import open_network
 
         up, config, keys, metrics = self.up, self.config, self.keys, self.metrics
         try:
+            process = Process(up.process, int(self.now_s() * 1000))
             network = await open_network(
-                config, up.client, self.rule, self.invitations, keys.about, keys.identity, metrics, up.stack, up.tasks
+                config,
+                up.client,
+                self.rule,
+                self.invitations,
+                keys.about,
+                keys.identity,
+                metrics,
+                up.stack,
+                up.tasks,
+                process,
             )
         except NameInUse:
             await keys.describe_for_repair(self.invitations)
@@ -193,8 +206,9 @@ class SignInSetup:
             on_removal=network.on_removal,
             on_retirement=network.on_retirement,
             is_retired=network.live.is_retired,
+            is_displaced=lambda: network.monitor.is_displaced,
             expiry=network.expiry,
-            well_known=network.well_known(),
+            well_known={**network.well_known(), "process": process._asdict()},
             border=network.border,
             relays=network.peers.relays,
             contacts=network.monitor.contacts,

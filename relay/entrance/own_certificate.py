@@ -155,6 +155,7 @@ async def _agreed_key(file: Path, store: Any) -> ec.EllipticCurvePrivateKey:
 
 
 def parse_key(pem: bytes, where: str) -> ec.EllipticCurvePrivateKey:
+    """Parse the relay's TLS key, or raise `CertificateBad`, which names `where`."""
     with suppress(ValueError, TypeError, UnsupportedAlgorithm):
         if isinstance(key := serialization.load_pem_private_key(pem, None), ec.EllipticCurvePrivateKey):
             return key

@@ -26,6 +26,7 @@ from relay.network.partners.service import PartnerLinks
 from relay.network.peers.client import RelaySigner
 from relay.network.peers.joining import join_network
 from relay.network.peers.own_entry import without_domain
+from relay.network.peers.rivals import Process
 from relay.network.peers.service import Peers
 from relay.network.returns import Returns
 from relay.network.writes import NetworkWrites
@@ -176,6 +177,7 @@ async def open_network(
     metrics: Metrics,
     stack: AsyncExitStack,
     tasks: asyncio.TaskGroup,
+    process: Process,
 ) -> NetworkRelay:
     """Create, adopt or reopen the relay's network, before the registry opens. `stack` and `tasks` own a px member.
 
@@ -212,7 +214,7 @@ async def open_network(
         await live.sync()
         if not config.domains:
             own = without_domain(live, own)
-        await (peers := Peers(redis, live, identity, own)).start()
+        await (peers := Peers(redis, live, identity, own, process)).start()
     except RegistryUnavailable as error:
         raise StartFailed(f"cannot open the network: {error.detail}") from error
     members = Members(rule, invitations, redis, live, may_be_open=config.network.is_given)

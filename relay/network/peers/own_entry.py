@@ -2,6 +2,8 @@
 
 import asyncio
 import logging
+import math
+import time
 from collections.abc import Sequence
 from contextlib import aclosing, suppress
 from http import HTTPStatus
@@ -9,10 +11,14 @@ from http import HTTPStatus
 from relay.directory.application import Application, listed_as
 from relay.directory.live import LiveDirectory
 from relay.federation.identity import RelayIdentity
-from relay.network.peer_state import PeerStates
+from relay.network.peer_state import DISPLACED, PeerStates
 from relay.network.peers.client import PeerClient, RelaySigner
+from relay.network.peers.rivals import IsCopy, Process, rival_at
 from relay.network.peers.routes import RETIRED
 from relay.registry.mirror.pages import list_in
+from relay.signin.invitations import Invitations
+from relay.store.answers import answer_of
+from relay.store.client import Store
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import Fact, Relay
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
@@ -22,6 +28,15 @@ from rmb_peer.runtime.failures import unexpected
 from rmb_peer.runtime.logs import event, get_logger
 
 LOOK_S = 2.0
+
+GONE_S = 15.0
+"""Seconds for which a rival must be silent before this relay takes its entry back. It may only be restarting."""
+
+GONE_S_MAX = 600.0
+"""The wait doubles up to this while the entry keeps being taken: two relays may be unable to reach each other."""
+
+OWN_ADDRESS_S = 60.0
+"""Seconds between two checks of whether this relay's own address leads to a rival."""
 
 _LOG = get_logger("relay.network")
 
@@ -36,51 +51,117 @@ def without_domain(live: LiveDirectory, running: Relay) -> Relay:
 
 
 class OwnEntry:
-    """The updater of this relay's entry."""
+    """The updater of this relay's entry. It takes the entry only from a rival that is gone, or has started later.
 
-    def __init__(self, live: LiveDirectory, identity: RelayIdentity, running: Relay, states: PeerStates) -> None:
+    Attributes:
+        is_displaced: whether a rival had the entry or the address at the last check.
+    """
+
+    def __init__(
+        self, redis: Store, live: LiveDirectory, identity: RelayIdentity, running: Relay, process: Process
+    ) -> None:
+        """`live` must not have caught up from other relays yet: it shows whether this start is a move."""
+        self.is_displaced = False
+        self._redis = redis
         self._live = live
         self._identity = identity
         self._running = running
-        self._states = states
+        self._process = process
+        self._states = PeerStates(redis)
         self._problem: str | None = None
         self._listed_in: int | None = None
+        stored = live.directory.relays.get(running.key, running)
+        self._moved_from = None if stored.name == running.name else stored.name
+        self._is_serving = False
+        self._waiting_since_s: float | None = None
+        self._taken_at_s, self._extra_wait_s = -math.inf, 0.0
+        self._address_checked_s = time.monotonic()
+
+    async def check_at_start(self) -> None:
+        """Look for a rival at an address of which the other relays have told this one.
+
+        Raises:
+            IsCopy: there is one, and this start would be a move.
+            RegistryUnavailable: Redis is unavailable.
+        """
+        listed = self._live.directory.relays.get(self._running.key, self._running)
+        if listed.name not in (self._running.name, self._moved_from):
+            self.is_displaced = await self._must_wait(listed)
+            if self.is_displaced and self._moved_from:
+                raise IsCopy(listed)
 
     async def run(self) -> None:
         """Update the entry whenever it differs, until cancelled."""
         self._problem = None  # the previous holder of the lease may have stored one
+        self._is_serving = True
         while True:
             await self.update()
             await asyncio.sleep(LOOK_S)
 
     async def update(self) -> None:
         """Try once to update the entry, and log and store why that has failed."""
-        problem, live = "", self._live
+        problem = RETIRED if self._live.is_retired() else ""
         try:
-            if live.is_retired():
-                problem = RETIRED
-            elif not await self._changes():
-                self._listed_in = live.directory.latest.epoch
-            elif self._listed_in == live.directory.latest.epoch:  # two relays with one key would take turns for ever
-                name = live.directory.relays[live.relay_key].name
-                problem = f"a relay with this one's key has started at {name}: stop one of them, and restart the other"
-            else:
-                await (live.writer.change(self._changes) if live.is_primary else self._apply())
-                await live.sync()
-                self._listed_in = live.directory.latest.epoch
-                event(_LOG, logging.INFO, "the directory now lists this relay's address", relay=self._running.name)
+            if not problem:
+                await self._update()
         except (RegistryRefused, RegistryUnavailable, BadRequest, InvalidSignature) as error:
             problem = (
                 f"the directory does not list this relay's address or TLS key yet: {without_wire_prefix(str(error))}"
             )
         except Exception as error:  # noqa: BLE001  # the primary's response must not end this relay
             problem = f"this relay's entry in the directory cannot be updated: {unexpected(error)}"
+        if self.is_displaced and not self._live.is_retired():
+            name = self._live.directory.relays.get(self._running.key, self._running).name
+            advice = "restart this one" if name == self._moved_from else "this one takes over by itself"
+            advice = f"Stop the copy. If that is the other relay, then {advice}"
+            problem = f"{DISPLACED} {name}, and sites and partners are sent there. {problem or advice}"
         if problem != self._problem:
             with suppress(RegistryUnavailable):
                 await self._states.set_problem(problem)
                 self._problem = problem
                 if problem:
                     event(_LOG, logging.ERROR, problem)
+
+    async def _update(self) -> None:
+        live, running = self._live, self._running
+        is_due = bool(await self._changes())
+        listed = live.directory.relays.get(running.key, running)
+        if not is_due or (self._listed_in == live.directory.latest.epoch and await self._is_from_here(listed)):
+            self._listed_in, self._waiting_since_s = live.directory.latest.epoch, None
+            if self.is_displaced or time.monotonic() - self._address_checked_s >= OWN_ADDRESS_S:
+                self._address_checked_s = time.monotonic()
+                self.is_displaced = await rival_at(listed, self._redis, self._process) is not None
+        elif await self._must_wait(listed) if self._is_serving else self.is_displaced:
+            self.is_displaced = True
+        else:
+            await (live.writer.change(self._changes) if live.is_primary else self._apply())
+            await live.sync()
+            if self._waiting_since_s is not None:
+                self._taken_at_s = time.monotonic()
+                self._extra_wait_s = min(2 * self._extra_wait_s + GONE_S, GONE_S_MAX - GONE_S)
+            self._listed_in, self._waiting_since_s, self.is_displaced = live.directory.latest.epoch, None, False
+            event(_LOG, logging.INFO, "the directory now lists this relay's address", relay=running.name)
+
+    async def _is_from_here(self, listed: Relay) -> bool:
+        """Return whether the entry is that of the latest process on this Redis, as during a rolling update."""
+        latest = await answer_of(Invitations(self._redis, time.time).about()) or self._running
+        return (listed.url, listed.tls_pin) == (latest.url, latest.tls_pin)
+
+    async def _must_wait(self, listed: Relay) -> bool:
+        """Return whether the entry must stay as it is, because of a rival that runs or has just run."""
+        rival, now_s = await rival_at(listed, self._redis, self._process), time.monotonic()
+        is_original = listed.name == self._moved_from
+        if rival is not None and (is_original or rival.started_ms <= self._process.started_ms):
+            self._waiting_since_s = now_s
+            return True
+        if self._waiting_since_s is None:
+            if self._listed_in is None:
+                return False
+            self._waiting_since_s = now_s
+            if now_s - self._taken_at_s > 2 * GONE_S_MAX:
+                self._extra_wait_s = 0.0
+        wait_s = GONE_S_MAX if is_original else self._extra_wait_s + (GONE_S if rival is None else 0)
+        return now_s - self._waiting_since_s < wait_s
 
     async def _changes(self) -> Sequence[Fact]:
         await self._live.sync()

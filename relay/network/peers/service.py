@@ -21,6 +21,7 @@ from relay.network.peers.client import PeerClient, RelaySigner
 from relay.network.peers.copying import PeerRecords
 from relay.network.peers.follower import PeerFollower
 from relay.network.peers.own_entry import OwnEntry
+from relay.network.peers.rivals import Process
 from relay.network.peers.routes import RETIRED, RelayRoutes
 from relay.network.relay_invitations import RelayInvitations
 from relay.registry.parsing import read_json
@@ -64,7 +65,9 @@ class Peers:
         relays: the network's relays by name.
     """
 
-    def __init__(self, redis: Store, live: LiveDirectory, identity: RelayIdentity, running: Relay) -> None:
+    def __init__(
+        self, redis: Store, live: LiveDirectory, identity: RelayIdentity, running: Relay, process: Process
+    ) -> None:
         """Prepare for a relay that runs with the address and TLS key of `running`."""
         self.relays = NetworkRelays(live)
         self._redis = redis
@@ -73,7 +76,7 @@ class Peers:
         self._running = running
         self._states = PeerStates(redis)
         self._records = PeerRecords(redis, live.store, self._stored)
-        self._own = OwnEntry(live, identity, running, self._states)
+        self._own = OwnEntry(redis, live, identity, running, process)
         self._budgets = defaultdict[bytes, PageBudget](PageBudget)  # by key, so that a move gives no new budget
         self._changed = asyncio.Event()
         live.listeners.append(self._on_entries)
@@ -88,8 +91,9 @@ class Peers:
 
     @property
     def listed(self) -> Relay:
-        """This relay as the other relays know it."""
-        return self._live.directory.relays.get(self._running.key, self._running)
+        """This relay as the other relays know it, or will know it when it has its entry back from a copy."""
+        listed = self._live.directory.relays.get(self._running.key, self._running)
+        return self._running._replace(aliases=names_of(listed)) if self._own.is_displaced else listed
 
     def add_routes(self, app: web.Application) -> None:
         """Serve `/network/relays`."""
@@ -104,7 +108,7 @@ class Peers:
 
         Raises:
             RegistryUnavailable: Redis is unavailable.
-            StartFailed: this relay has the name of another one.
+            StartFailed: this relay has the name of another one, or is a copy of one that runs.
         """
         try:
             async with asyncio.timeout(CATCH_UP_S_MAX), AsyncExitStack() as stack, TaskGroup() as tasks:
@@ -120,6 +124,7 @@ class Peers:
             except NameTaken as error:  # this relay would keep the messages for that one's sites
                 is_listed = self._running.key in self._live.directory.relays
                 raise NameInUse(error.detail + ("" if is_listed else NEW_KEY)) from None
+            await self._own.check_at_start()
         with suppress(TimeoutError):  # `run` tries again
             async with asyncio.timeout(PASS_ON_S_MAX):
                 await self._own.update()
@@ -144,10 +149,13 @@ class Peers:
         following: dict[Relay, asyncio.Task[None]] = {}
         async with TaskGroup() as tasks:
             tasks.create_task(self._own.run())
+            own = None
             while True:
                 self._changed.clear()
                 others = self._others()
-                await end_tasks([following.pop(relay) for relay in following.keys() - others])
+                before, own = own, self._live.directory.relays.get(self._running.key)
+                kept = others if own == before else []  # a new follower sends this relay's new entry at once
+                await end_tasks([following.pop(relay) for relay in following.keys() - kept])
                 for relay in set(others).difference(following):
                     following[relay] = tasks.create_task(self._follow(relay))
                 await self._changed.wait()

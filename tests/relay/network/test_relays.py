@@ -370,7 +370,7 @@ async def test_a_move_waits_for_the_primary_and_cannot_be_replayed(pair):
 
 
 @slow
-async def test_a_start_does_not_move_a_relay_by_mistake(pair, host):
+async def test_a_start_does_not_move_a_relay_by_mistake(pair):
     first, second = pair
     before = dict(first.relay.live.directory.relays)
     await second.stop()
@@ -379,16 +379,6 @@ async def test_a_start_does_not_move_a_relay_by_mistake(pair, host):
         await RelayApp(parse_arguments([*place, "--domain", first.relay.name], raises=True)).__aenter__()
     async with RelayApp(parse_arguments([*place, "--drain-s", "0"], raises=True)):
         assert first.relay.live.directory.relays == before
-
-    twin = await host("twin")
-    await put_back(twin.redis, await snapshot(second.redis))
-    b = await second.start()
-    clone = await twin.start(*second.flags)
-
-    async def problem():
-        return (await listing(b))["problem"]
-
-    assert f"has started at {clone.name}" in await until(problem)
 
 
 def test_a_listed_relay_may_have_a_private_address():

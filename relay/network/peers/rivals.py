@@ -1,0 +1,98 @@
+"""Finds a rival: a running relay with this relay's key and another Redis. One of the two is a copy of the other."""
+
+import asyncio
+import time
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from relay.directory.store import DirectoryStore
+from relay.network.peers.client import card_of
+from relay.start_failed import StartFailed
+from relay.store import keys
+from relay.store.answers import answer_of
+from relay.store.client import Store
+from relay.store.settings import LIFE_S
+from rmb_peer.protocol.directory.facts import Relay
+from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.registry.errors import RegistryUnavailable
+
+ASK_S_MAX = 3.0
+"""Timeout for the listed address. An address that drops packets delays each start by this."""
+
+_POLL_S = 0.1
+
+
+class Process(NamedTuple):
+    """A relay process, as the field `process` of `/.well-known/rmb` describes it. The defaults stand for 0.4.0."""
+
+    name: str = ""
+    started_ms: int = 0
+
+
+class IsCopy(StartFailed):
+    """Error for a start while the original relay runs."""
+
+    def __init__(self, original: Relay) -> None:
+        super().__init__(
+            f"this data is a copy of the relay that is running at {original.name}, so it is not started. To move the "
+            "relay here, stop that one first. To test a backup, run `rmb-relay restore --check FILE`"
+        )
+
+
+async def check_not_a_copy(redis: Store, key: bytes) -> None:
+    """Raise `StartFailed` if a rival responds at the address that the stored directory lists for `key`.
+
+    Call this before the port is open: a request to this process would wait for its timeout.
+    """
+    try:
+        for listed in Directory(await DirectoryStore(redis).get([Relay(key, "").place])).relays.values():
+            if await rival_at(listed, redis) is not None:
+                raise IsCopy(listed)
+    except RegistryUnavailable as error:
+        raise StartFailed(f"cannot open the network: {error.detail}") from error
+
+
+async def rival_at(listed: Relay, redis: Store, own: Process | None = None) -> Process | None:
+    """Return the rival at a listed address, if one responds. `own` is this process, once it has started.
+
+    Raises:
+        RegistryUnavailable: Redis is unavailable.
+    """
+    if (found := await _process_at(listed)) is None or found == own:
+        return None
+    if await _sends_heartbeats(redis, found, own):
+        return None
+    again = await _process_at(listed)  # the first may have been a process of this relay that was stopping
+    if again is None or again == own or (again != found and await _sends_heartbeats(redis, again, own)):
+        return None
+    return again
+
+
+async def _process_at(listed: Relay) -> Process | None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(ASK_S_MAX):
+            match await card_of(listed):
+                case {"process": {"name": str(name), "started_ms": int(started_ms)}}:
+                    return Process(name, started_ms)
+                case dict():
+                    return Process()
+    return None
+
+
+async def _sends_heartbeats(redis: Any, process: Process, own: Process | None) -> bool:
+    """Return whether a process uses this Redis. Only a new heartbeat counts: a copied directory has the old ones.
+
+    A process of 0.4.0 gives no name, so any other process is taken for it.
+    """
+
+    async def heartbeats() -> set[tuple[bytes, float]]:
+        stored = await answer_of(redis.zrange(keys.PROCESSES, 0, -1, withscores=True))
+        others = ((name, until) for name, until in stored if own is None or name.decode() != own.name)
+        return {(name, until) for name, until in others if process.name in ("", name.decode())}
+
+    before, until_s = await heartbeats(), time.monotonic() + LIFE_S
+    while time.monotonic() < until_s:
+        await asyncio.sleep(_POLL_S)
+        if await heartbeats() - before:
+            return True
+    return False
