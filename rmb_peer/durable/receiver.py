@@ -208,7 +208,9 @@ class Receiver:
         elif result not in (wire.STORED, wire.KNOWN_KEY, wire.KNOWN_KEY_OTHER_PAYLOAD):
             self._counts["durable rejected"] += 1
             why = wire.rejection_text(result, message.command)
-            self._journal.note(message.uid, "refused", source=str(source), code=result, why=why)
+            self._journal.note(
+                message.uid, "refused", source=str(source), code=result, why=why, command=message.command
+            )
         elif message.kind == Message.REQUEST:
             self._counts["repeated"] += 1
             self._journal.note(message.uid, "repeated", source=str(source))

@@ -62,7 +62,10 @@ class Replies:
         event(_LOG, logging.DEBUG, "refused", uid=about.uid if about else None, code=error.code, reason=str(error))
         if about is None:
             return
-        self._journal.note(about.uid, "refused", source=str(source_of(about)), code=error.code, why=str(error))
+        called = {"command": about.request.command} if about.request.command else {}
+        self._journal.note(
+            about.uid, "refused", source=str(source_of(about)), code=error.code, why=str(error), **called
+        )
         if about.WhichOneof("message") != "request" or not about.source.twin:
             return
         if not self._format_1.may_reject(about, verified=verified):

@@ -69,7 +69,7 @@ def oldest_cell(queue: Queue) -> Cell:
 def _recent(messages: Sequence[RecentMessage], now_s: float) -> Table:
     rows = tuple(
         (
-            Cell(_short(one.command or one.uid), find=one.uid),
+            Cell(_short(one.command or "(unknown)"), find=one.uid),
             Cell(f"{'to' if one.direction == 'out' else 'from'} {', '.join(one.peers)}" if one.peers else "-"),
             _ago(one.at_s, now_s),
             Cell(

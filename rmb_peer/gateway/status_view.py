@@ -7,6 +7,7 @@ from rmb_peer.gateway.status_tables import ROWS_MAX as ROWS_MAX
 from rmb_peer.gateway.status_tables import STALE_S as STALE_S
 from rmb_peer.gateway.status_tables import Activity, activity_tables, durable_tables, oldest_cell
 from rmb_peer.inspection.health import gateway_problems, stuck_queues
+from rmb_peer.inspection.network_text import age_text
 from rmb_peer.inspection.store_reader import Queue
 from rmb_peer.monitoring.status_page.history import Series
 from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, View, shortened
@@ -75,7 +76,14 @@ def view_of(
         tone=tone,
         state=state,
         problems=tuple(_problems(live, store_problem, queues or ())),
-        tables=(*durable_tables(queues or ()), *more, _relays(live), _waiting(queues), _refusals(live)),
+        tables=(
+            *durable_tables(queues or ()),
+            *more,
+            *_network(live),
+            _relays(live),
+            _waiting(queues),
+            _refusals(live),
+        ),
         can_search=True,
     )
 
@@ -87,6 +95,21 @@ def _problems(live: Mapping[str, Any], store_problem: str | None, queues: Sequen
     if error is not None and live["at_s"] - error["at_s"] < RECENT_S:
         found.append(f"{span_text(live['at_s'] - error['at_s'])} ago a message failed: {error['text']}")
     return found
+
+
+def _network(live: Mapping[str, Any]) -> list[Table]:
+    if not (network := live.get("network")):
+        return []
+    texts = network["name"] or "unknown", network["site"] or "(no name)", ", ".join(network["groups"]) or "none"
+    row = (*map(Cell, texts), Cell(age_text(network), "bad" if network["overdue"] else "good"))
+    tables = [Table("Network", ("network", "this site", "groups", "directory"), (row,), "")]
+    if partners := network.get("partners"):
+        rows = [
+            (Cell(one["name"]), Cell(str(one["sites"])), Cell("yes" if one["shared"] else "no")) for one in partners
+        ]
+        shown, note = shortened(rows, ROWS_MAX)
+        tables.append(Table("Partners", ("partner", "sites shared by it", "this site is shared"), shown, "", note))
+    return tables
 
 
 def _relays(live: Mapping[str, Any]) -> Table:

@@ -12,11 +12,15 @@ PARTNERS_MAX = 5
 def network_text(summary: Mapping[str, Any]) -> str:
     """Return the line for a `NetworkView.summary`."""
     groups = ", ".join(map(str, summary.get("groups") or ())) or "none"
-    age_s = summary.get("confirmed_s_ago")
-    age = "not read yet" if age_s is None else f"confirmed {span_text(age_s)} ago" if age_s else "confirmed just now"
     site = summary.get("site") or "a site without a name"
     partners = _partners_text(summary.get("partners") or ())
-    return f"{summary.get('name') or 'unknown'}, as {site}; groups: {groups}{partners}; directory {age}"
+    return f"{summary.get('name') or 'unknown'}, as {site}; groups: {groups}{partners}; directory {age_text(summary)}"
+
+
+def age_text(summary: Mapping[str, Any]) -> str:
+    """Return when a relay last confirmed the site's copy of the directory."""
+    age_s = summary.get("confirmed_s_ago")
+    return "not read yet" if age_s is None else f"confirmed {span_text(age_s)} ago" if age_s else "confirmed just now"
 
 
 def _partners_text(partners: Sequence[Mapping[str, Any]]) -> str:

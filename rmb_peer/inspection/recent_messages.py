@@ -81,6 +81,7 @@ def _message(trace: Trace, names: dict[int, str], now_s: float) -> RecentMessage
     incoming = first.code == "received" or "source" in first.fields
     if incoming:
         command = next(iter(_lists(trace.events)), "").removeprefix(COMMAND_PREFIX)
+        command = command or next((str(one.fields["command"]) for one in trace.events if "command" in one.fields), "")
         addresses = [str(first.fields.get("source")).partition(":")[0]]
     else:
         command, destinations = str(first.fields.get("cmd", "")), first.fields.get("dst")

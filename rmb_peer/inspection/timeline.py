@@ -104,8 +104,13 @@ def as_json(message: Timeline) -> dict[str, Any]:
 
 def _step(event: Event) -> TimelineStep:
     tone: Literal["good", "bad", ""] = "good" if event.code in _GOOD else "bad" if event.code in _BAD else ""
-    text = CODES.get(event.code, event.code)
-    return TimelineStep(event.at_ms / 1000, event.code, text, event.fields, "journal", tone)
+    return TimelineStep(event.at_ms / 1000, event.code, _label(event), event.fields, "journal", tone)
+
+
+def _label(event: Event) -> str:
+    return (
+        "rejected here" if event.code == "refused" and "source" in event.fields else CODES.get(event.code, event.code)
+    )
 
 
 def _verdict(
@@ -170,7 +175,7 @@ def _why(event: Event) -> str:
     why = event.fields.get("why") or event.fields.get("text")
     twin = event.fields.get("twin") or event.fields.get("source")
     whom = f" (twin {twin})" if twin else ""
-    return f"{CODES[event.code]}{whom}: {why}" if why else f"{CODES[event.code]}{whom}"
+    return f"{_label(event)}{whom}: {why}" if why else f"{_label(event)}{whom}"
 
 
 def _twins(twins: list[int]) -> str:

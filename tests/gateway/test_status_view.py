@@ -51,3 +51,11 @@ def test_numbers() -> None:
     """Every way to fail counts."""
     counts = {"taken": 5, "queued": 2, "expired": 1, "refused": 1, "answered": 3}
     assert numbers_of(live(counts=counts, in_flight=4)) == {"sent": 5, "queued": 2, "failed": 2, "in_flight": 4}
+
+
+def test_a_site_of_a_network_shows_its_groups_and_partners() -> None:
+    network = {"name": "acme", "site": "porto", "groups": ["shops"], "confirmed_s_ago": 0, "overdue": False}
+    network["partners"] = [{"name": "globex", "sites": 2, "shared": False}]
+    view = view_of(live(network=network), 7, (True, {"relay_ms": 1.0}), [], None)
+    rows = {table.title: [cell.text for row in table.rows for cell in row] for table in view.tables}
+    assert (rows["Network"][:3], rows["Partners"]) == (["acme", "porto", "shops"], ["globex", "2", "no"])

@@ -53,3 +53,11 @@ async def test_requests_by_name_show_their_site(store_of_worker: str) -> None:
     rows = {row["uid"]: (row["twins"], row["peers"]) for row in map(json.loads, listed.out.splitlines())}
     assert rows == {"lisbon": ([7], ["lisbon"]), "lisbno": ([], ["lisbno"])}
     assert suggested == {"7": {"greet": None}}
+
+
+async def test_a_rejected_incoming_call_shows_its_command(store_of_worker: str) -> None:
+    async with emptied(store_of_worker) as redis:
+        events = [(1, "u", "refused", {"source": "7", "command": "stock.set", "code": 403, "why": "no rule"})]
+        await redis.xadd(keys.JOURNAL, {"c": pack(events)})
+        row = json.loads((await run_here(main, "where", "--json", "--redis", store_of_worker)).out)
+    assert (row["direction"], row["command"], row["summary"]) == ("in", "stock.set", "rejected here (twin 7): no rule")
