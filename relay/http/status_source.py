@@ -9,7 +9,7 @@ from relay.federation.outbound.outbox import OutboxFailed
 from relay.http.status_view import ROWS_MAX, SERIES, can_retry, numbers_of, view_of
 from relay.monitoring.readiness import Readiness
 from relay.monitoring.totals import read_totals
-from relay.signin.invitations import Invitations, InvitationUsage
+from relay.signin.invitations import Invitations
 from rmb_peer.monitoring.status_page.routes import Source, SourceUnavailable
 from rmb_peer.monitoring.status_page.view import View
 
@@ -17,8 +17,8 @@ from rmb_peer.monitoring.status_page.view import View
 class NetworkStatusSource(Protocol):
     """What a named network adds to the status page; see `network/monitor.py`."""
 
-    async def named(self, guests: list[InvitationUsage]) -> list[InvitationUsage]:
-        """Return invitations with the names of their sites."""
+    def lists(self, outbox: str) -> bool:
+        """Return whether the network's tables cover the relay of an outbox."""
         ...
 
     async def added_to(self, view: View) -> View:
@@ -66,9 +66,8 @@ def relay_source(
     async def view() -> View:
         totals = read_totals((await scrape()).decode())
         guests = None if invitations is None else await invitations.guests(ROWS_MAX)
-        if network is not None and guests:
-            guests = await network.named(guests)
-        shown = view_of(name, await readiness.ask(), totals, remotes(), guests, now_s())
+        listed = None if network is None else network.lists
+        shown = view_of(name, await readiness.ask(), totals, remotes(), guests, now_s(), listed=listed)
         return shown if network is None else await network.added_to(shown)
 
     return Source(view, numbers, SERIES, retry=retry)

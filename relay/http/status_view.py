@@ -1,6 +1,6 @@
 """Contents of the relay's status page, built by pure functions."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from relay.federation.outbound.health import BreakerState
@@ -51,6 +51,8 @@ def view_of(
     remotes: Sequence[RelayStatus],
     guests: Sequence[InvitationUsage] | None,
     now_s: float,
+    *,
+    listed: Callable[[str], bool] | None = None,
 ) -> View:
     """Return the contents of the status page, apart from the charts.
 
@@ -61,6 +63,7 @@ def view_of(
         remotes: other relays that have or had queued messages.
         guests: the invited guests; `None` if no invitation is required or Redis is unavailable.
         now_s: the Unix time in seconds.
+        listed: in a named network, which adds tables of its sites and relays: whether those cover a remote relay.
     """
     status, facts = ready
     good = status == 200 and "unavailable_shards" not in facts
@@ -74,13 +77,16 @@ def view_of(
     age = "" if started_s is None else f", running for {span_text(max(0.0, now_s - started_s))}"
     if copy := copy_status(totals.sums.get):
         age += f"; registry copy: {copy['summary']}"
+    invited = [] if guests is None else [(_guests if listed is None else _open_invitations)(guests, now_s)]
+    others = [one for one in remotes if listed is None or one.count or one.paused or not listed(one.name)]
+    title = "Other relays" if listed is None else "Queues for other relays"
     return View(
         title=f"Relay {name}",
         about=f"rmb-relay {__version__}{age}",
         tone="good" if good else "bad",
         state=state,
         problems=tuple(_problems(totals, remotes, now_s)),
-        tables=(*([] if guests is None else [_guests(guests, now_s)]), _others(remotes, now_s), _refusals(totals)),
+        tables=(*invited, *([_others(title, others, now_s)] if others or listed is None else []), _refusals(totals)),
     )
 
 
@@ -102,10 +108,7 @@ def _guests(guests: Sequence[InvitationUsage], now_s: float) -> Table:
     rows = []
     for guest in guests:
         ticket, twins, connected = guest.ticket, guest.twins, guest.connected
-        left = None if ticket.until_s is None else ticket.until_s - now_s
-        until = "for ever" if left is None else f"for {span_text(left)}" if left > 0 else "no longer"
-        if ticket.once and twins:
-            until = "no longer: used"
+        until = _open_for(guest, now_s) or ("no longer: used" if ticket.once and twins else "no longer")
         if not twins:
             state = Cell("not used yet", "wait")
         elif connected:
@@ -118,7 +121,19 @@ def _guests(guests: Sequence[InvitationUsage], now_s: float) -> Table:
     return Table("Invited sites", ("for", "connected", "offline", "open"), tuple(rows), empty)
 
 
-def _others(remotes: Sequence[RelayStatus], now_s: float) -> Table:
+def _open_invitations(guests: Sequence[InvitationUsage], now_s: float) -> Table:
+    rows = tuple((Cell(one.ticket.name), Cell(until)) for one in guests if (until := _open_for(one, now_s)))
+    return Table("Open invitations", ("for", "open"), rows, "None.")
+
+
+def _open_for(guest: InvitationUsage, now_s: float) -> str | None:
+    until_s = guest.ticket.until_s
+    if guest.ticket.once and guest.twins:
+        return None
+    return "for ever" if until_s is None else f"for {span_text(until_s - now_s)}" if until_s > now_s else None
+
+
+def _others(title: str, remotes: Sequence[RelayStatus], now_s: float) -> Table:
     rows = [
         (
             Cell(remote.name),
@@ -135,7 +150,7 @@ def _others(remotes: Sequence[RelayStatus], now_s: float) -> Table:
     ]
     shown, note = shortened(rows, ROWS_MAX)
     heads = ("relay", "state", "waiting", "oldest", "last failure")
-    return Table("Other relays", heads, shown, "Nothing was sent to other relays yet.", note)
+    return Table(title, heads, shown, "Nothing was sent to other relays yet.", note)
 
 
 def can_retry(remote: RelayStatus) -> bool:

@@ -5,15 +5,15 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
+from relay.directory.application import names_of
+from relay.directory.border import outbox_suffix
 from relay.directory.contacts import ContactBook
 from relay.directory.live import LiveDirectory
-from relay.directory.store import PAGE
 from relay.http.status_view import ROWS_MAX
 from relay.network.listing import HEADS, ListedSite
 from relay.network.partners import status as partners
 from relay.network.peer_state import DISPLACED
 from relay.network.status import RELAY_HEADS, ListedRelay, NetworkStatus, read_status
-from relay.signin.invitations import InvitationUsage
 from relay.store.client import Store
 from rmb_peer.monitoring.prometheus import Family
 from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, View, shortened
@@ -67,14 +67,10 @@ class NetworkMonitor:
             self._redis, live.network.name, live.directory, live.relay_key, self._now_s(), sites_max
         )
 
-    async def named(self, guests: list[InvitationUsage]) -> list[InvitationUsage]:
-        """Return invitations with the names that their sites have in the directory."""
-        twins = [twin for guest in guests for twin in guest.twins[:ROWS_MAX]][:PAGE]
-        with suppress(RegistryUnavailable):
-            part = await self._live.store.about_site(*twins)
-            names = {twin: name for twin in twins if (name := part.name_of(twin))}
-            return [replace(one, names={**one.names, **names}) for one in guests]
-        return guests
+    def lists(self, outbox: str) -> bool:
+        """Return whether an outbox is for a relay of this network or of a partner."""
+        own = self._live.directory.relays.values()
+        return outbox.endswith(outbox_suffix(b"")) or any(outbox in names_of(relay) for relay in own)
 
     async def added_to(self, view: View) -> View:
         """Return the status page with the network's name, problems, sites, relays and partners."""

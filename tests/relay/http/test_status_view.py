@@ -22,6 +22,8 @@ def test_other_relays() -> None:
         remote("b.test", 12, BreakerState.OPEN, failed),
         remote("c.test", 3, BreakerState.CLOSED, RelayHealth(), paused=True),
     ]
+    queues = view_of("me.test", GOOD, Totals(), remotes, None, NOW_S, listed=lambda _: True).tables[0]
+    assert {row[0].text for row in queues.rows} == {one.name for one in remotes if one.count or one.paused}
     view = view_of("me.test", GOOD, Totals(), remotes, [], NOW_S)
     assert view.problems == (
         "b.test accepts no messages, and 12 are queued: answered 503. To retry now: rmb-relay federation retry b.test",
