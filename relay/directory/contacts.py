@@ -111,13 +111,15 @@ async def read_contacts(store: Store, twins: Sequence[int], now_s: float) -> dic
     redis: Any = store
     stored = await answer_of(redis.hmget(keys.CONTACTS, twins)) if twins else []
     contacts = {twin: _parse(value) for twin, value in zip(twins, stored, strict=True) if value}
+    lost = [twin for twin in twins if twin not in contacts]  # an emptied Redis gets sessions back before contacts
     # A process that crashes leaves its sessions in Redis, so only a site with a recent contact can be connected.
-    if recent := [twin for twin, contact in contacts.items() if now_s - contact.at_s < 2 * RENEW_S]:
+    if recent := lost + [twin for twin, contact in contacts.items() if now_s - contact.at_s < 2 * RENEW_S]:
         pipe = redis.pipeline(transaction=False)
         for twin in recent:
             pipe.exists(keys.presence_key(twin))
         for twin, is_present in zip(recent, await answer_of(pipe.execute()), strict=True):
-            contacts[twin] = contacts[twin]._replace(is_connected=bool(is_present))
+            if is_present:
+                contacts[twin] = contacts.get(twin, Contact(int(now_s), None))._replace(is_connected=True)
     return contacts
 
 

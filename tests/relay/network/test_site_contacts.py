@@ -7,6 +7,7 @@ import pytest
 
 from relay.directory.takeovers import QUIET_S, REPEATS, read_clones
 from relay.network.status import read_status
+from relay.store import keys
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import sign_twin
 from tests.support.named_network import named_relay
@@ -38,6 +39,9 @@ async def test_clones_are_flagged_but_not_a_site_whose_line_breaks(tmp_path, cap
         [problem] = status.problems()
         assert "porto, from 127.0.0.1" in problem
         assert not await read_clones(relay.redis, time.time() + QUIET_S)
+
+        await relay.redis.delete(keys.CONTACTS)
+        assert "connected" in (await relay.command("sites", "faro"))[1]
 
 
 async def test_a_site_of_another_relay_is_not_shown_as_never_seen(tmp_path):
