@@ -44,7 +44,7 @@ class OwnKeys:
         certificates: Certificates | None,
         about: RelayDescription,
         store: Store,
-        secrets: dict[str, bytes],
+        secrets: dict[str, bytes | str],
     ) -> None:
         """`secrets` has the private keys that `store` holds, by Redis key."""
         self.identity = identity
