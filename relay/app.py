@@ -374,6 +374,8 @@ class RelayApp:
             self.metrics.shards_unavailable = lambda: len(topology.unavailable())
         for name in ("drain_s", "drain_notice_s"):
             self.reloads.on_change(f"operating.{name}", lambda _: None)  # read on demand
+        if self.network is not None:
+            invitations = self.network.members.invitations
         guests = invitations if self._config.limits.admission == "ticket" else None
         readiness.is_retired, readiness.is_displaced = sign_in.is_retired, sign_in.is_displaced
         source = relay_source(

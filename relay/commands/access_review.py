@@ -115,17 +115,12 @@ def review_network(name: str, restored: Access, replaced: Access | None, *, is_m
         "them. Start the relay, then check `rmb-relay sites` and `rmb-relay partner list`."
     ] * (not is_merged)
     known = None if replaced is None or replaced.unreadable else replaced
-    names = [text for digest, text in restored.invitations.items() if not known or digest not in known.invitations]
     if known is None:
         signers = [signer for signer, is_root in restored.signers.items() if not is_root]
     else:
         signers = [signer for signer in restored.signers.keys() - known.signers.keys() if signer[0] in known.twins]
-    if names or signers:
-        lines += [
-            "These are valid, even if they were revoked after the backup:",
-            *_invitations(names),
-            *_keys("keys", signers),
-        ]
+    if signers:
+        lines += ["These are valid, even if they were revoked after the backup:", *_keys("keys", signers)]
     if restored.unreadable:
         lines.append(f"{restored.unreadable} restored entries could not be read, and are not listed.")
     return lines

@@ -34,10 +34,12 @@ from relay.directory.identity import read_network
 from relay.directory.store import DirectoryStore
 from relay.directory.writer import DirectoryWriter
 from relay.network.changes import check_group_is_no_site, check_name_is_no_group
+from relay.network.invitations import NetworkInvitations, other_relays
 from relay.signin.invitations import UNNAMED, InvitationRecord, Invitations, RelayDescription, TooMany, site_name_for
 from relay.store import keys
 from relay.store.client import STORE_ERRORS, Store
-from rmb_peer.protocol.directory.facts import Retirement
+from rmb_peer.protocol.directory.facts import COMMON, Retirement
+from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.site_names import check_site_name, twin_labels
@@ -160,6 +162,9 @@ def main(argv: list[str]) -> int:
     find_relay(parser, flags)
     try:
         return asyncio.run(_run(flags))
+    except (TooMany, _Unfit, RegistryRefused) as error:
+        complain(NAME, str(error))
+        return EXIT_FAILED
     except (*STORE_ERRORS, RegistryUnavailable, ValueError) as error:
         complain(NAME, no_store(flags, error))
         return EXIT_FAILED
@@ -167,13 +172,15 @@ def main(argv: list[str]) -> int:
 
 async def _run(flags: argparse.Namespace) -> int:
     async with opened_store(flags) as store:
-        invitations = Invitations(store, time.time)
+        network = await network_in(store)
+        invitations = Invitations(store, time.time) if network is None else NetworkInvitations(store, network.writer)
         if flags.list:
+            if network is not None and network.writer.network.seed is None:
+                complain(NAME, "this relay lacks the network's key, so it cannot read invitations: use the primary")
             listed = await invitations.listed()
             _show([_fields(ticket, twins, await invitations.site_names(twins)) for ticket, twins in listed], flags.json)
-            await _warn_unless_primary(store)
             return EXIT_OK
-        if flags.revoke and await read_network(store) is not None:
+        if flags.revoke and network is not None:
             effect = "sites that have joined stay: `rmb-relay remove` removes them"
             return _revoked(flags, await invitations.revoke(flags.revoke), None, effect)
         if flags.revoke:
@@ -181,20 +188,7 @@ async def _run(flags: argparse.Namespace) -> int:
             _, advice = await what_else(store, "suspend", sorted(used))
             effect = "twins that used it are disconnected within seconds"
             return _revoked(flags, await invitations.revoke(flags.revoke), advice if used else None, effect)
-        try:
-            return await _invite(flags, store, invitations)
-        except (TooMany, _Unfit) as error:
-            complain(NAME, str(error))
-            return EXIT_FAILED
-
-
-async def _warn_unless_primary(store: Store) -> None:
-    """Say so if the listed invitations admit nobody, as at a former primary."""
-    try:
-        if (network := await network_in(store)) is not None:
-            await network.writer.check_primary()
-    except RegistryRefused as error:
-        complain(NAME, f"only the primary's invitations admit new sites: {error.detail}")
+        return await _invite(flags, store, invitations)
 
 
 async def _invite(flags: argparse.Namespace, store: Store, invitations: Invitations) -> int:
@@ -221,8 +215,13 @@ async def _invite(flags: argparse.Namespace, store: Store, invitations: Invitati
         await invitations.add(ticket, record)
     url = flags.relay or about.url
     pin, key = about.tls_pin if url.lower().startswith("wss:") else None, network.key if network else None
-    relay_key = bytes.fromhex(about.key)
-    text = Invitation(url, relay_key, about.registry, ticket, site, pin, about.registry_pin, network_key=key).text()
+    relay_key, directory = bytes.fromhex(about.key), Directory()
+    if network and ticket:
+        await DirectoryStore(store).catch_up(directory, COMMON)
+    others = other_relays(directory, relay_key)
+    text = Invitation(
+        url, relay_key, about.registry, ticket, site, pin, about.registry_pin, network_key=key, others=others
+    ).text()
     if ticket and not flags.once:
         until = "until it is revoked" if until_s is None else f"until {_day(until_s)}"
         first = f", and the first is named {site}" if network and site else ""

@@ -7,6 +7,7 @@ import time
 
 from relay.commands.common import EXIT_OK, complain
 from relay.commands.network import network_in
+from relay.network.invitations import other_relays
 from relay.network.relay_invitations import RelayInvitations
 from relay.store.client import Store
 from rmb_peer.protocol.directory.facts import COMMON
@@ -25,8 +26,9 @@ async def invite_relay(flags: argparse.Namespace, store: Store, ticket_bytes: in
     own, ticket, name = directory.relays[writer.relay_key], secrets.token_urlsafe(ticket_bytes), flags.name or UNNAMED
     now_s, with_key = int(time.time()), not flags.without_key
     until_s = None if flags.expires is None else now_s + flags.expires
-    await RelayInvitations(store).add(ticket, name, now_s, until_s, with_key=with_key)
-    text = Invitation(own.url, own.key, tls_pin=own.tls_pin, network_key=writer.network.key, relay_ticket=ticket).text()
+    await RelayInvitations(store, writer).add(ticket, name, now_s, until_s, with_key=with_key)
+    key, others = writer.network.key, other_relays(directory, own.key)
+    text = Invitation(own.url, own.key, tls_pin=own.tls_pin, network_key=key, relay_ticket=ticket, others=others).text()
     fields = {"invitation": text, "for": name, "relay": own.url, "until_s": until_s, "once": True, "with_key": with_key}
     print(json.dumps(fields) if flags.json else text)
     if not flags.json:

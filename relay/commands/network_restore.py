@@ -13,10 +13,12 @@ from typing import Any
 import orjson
 from redis.exceptions import ResponseError
 
+from relay.commands.restored_invitations import settle_invitations
 from relay.commands.store import opened_store
 from relay.directory.identity import NetworkIdentity, parse_network
 from relay.directory.store import PAGE, DirectoryStore
 from relay.store import keys
+from relay.store.answers import answer_of
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.registry.errors import RegistryUnavailable
@@ -59,29 +61,29 @@ def keep_directory(redis: Any, network: NetworkIdentity, file: Path) -> None:
             redis.hset(keys.DIRECTORY_REPLACED, _INVITATIONS, b" ".join(redis.hkeys(keys.INVITATIONS)))
 
 
-def kept_invitations(redis: Any) -> set[bytes] | None:
-    """Return the hashes of the invitations in the replaced data, if known. `merge_kept` deletes them."""
-    kept = redis.hget(keys.DIRECTORY_REPLACED, _INVITATIONS)
-    return None if kept is None else set(kept.split())
-
-
 def merge_kept(redis: Any, flags: argparse.Namespace) -> list[str]:
-    """Merge the entries that were set aside into the restored directory, and return the lines of a report.
+    """Merge the entries that were set aside into the restored directory, settle invitations, and return a report.
 
     Raises:
         BackupFailed: Redis has failed.
     """
-    if (network := stored_network(redis)) is None or not redis.exists(keys.DIRECTORY_REPLACED):
+    if (network := stored_network(redis)) is None:
         return []
     try:
         added, invalid = asyncio.run(_merge(redis, flags, network))
+        invitations = asyncio.run(_settle(flags, network, redis.hget(keys.DIRECTORY_REPLACED, _INVITATIONS)))
     except RegistryUnavailable as error:
         raise BackupFailed(f"{error.detail}: run the restore again") from None
-    redis.unlink(keys.DIRECTORY_REPLACED)
+    if not redis.unlink(keys.DIRECTORY_REPLACED):
+        return invitations
     lines = [f"The network {network.name} keeps its sites, groups and removals: {added} later changes were merged."]
-    return lines + [f"{invalid} entries of the replaced directory were invalid: check `rmb-relay sites`."] * bool(
-        invalid
-    )
+    lines += [f"{invalid} entries of the replaced directory were invalid: check `rmb-relay sites`."] * bool(invalid)
+    return lines + invitations
+
+
+async def _settle(flags: argparse.Namespace, network: NetworkIdentity, kept: bytes | None) -> list[str]:
+    async with opened_store(flags) as store:
+        return await answer_of(settle_invitations(store, network, None if kept is None else set(kept.split())))
 
 
 async def _merge(redis: Any, flags: argparse.Namespace, network: NetworkIdentity) -> tuple[int, int]:

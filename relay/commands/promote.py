@@ -39,7 +39,7 @@ async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
     writer = network.writer
     own, old = await promote_relay(writer, force=flags.force)
     name = own.name if own else "this relay"
-    advice = ["open invitations of the old primary do not work here: create them again with `rmb-relay invite`"]
+    advice = []
     if old is not None and old != own:
         state = (await PeerStates(network.store).read()).peers.get(old.key, PeerState())
         if not state.is_current(time.time()):

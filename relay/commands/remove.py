@@ -9,7 +9,7 @@ from relay.commands.common import EXIT_OK, complain, make_parser
 from relay.commands.network import EXIT_CODES, OpenNetwork, add_network_flags, read_site, report, run_in_network
 from relay.commands.relay_locator import LOCATOR_HELP
 from relay.directory.contacts import earlier_gateways
-from relay.signin.invitations import Invitations
+from relay.network.invitations import NetworkInvitations
 from rmb_peer.runtime.settings import flag_type
 
 NAMED_MAX = 10
@@ -50,7 +50,7 @@ async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
 
 async def after_removal(network: OpenNetwork, twins: list[int]) -> list[str]:
     """Return what the operator may still have to do after removing sites."""
-    invitations, advice = Invitations(network.store, time.time), []
+    invitations, advice = NetworkInvitations(network.store, network.writer), []
     if (about := await invitations.about()) is not None and about.admission == "open":
         advice.append("this relay is open, so anyone can still join with a new key (see --admission)")
     used = (ticket for ticket, guests in await invitations.listed() if not set(guests).isdisjoint(twins))

@@ -8,9 +8,8 @@ from relay.commands.access_review import read_access, review, review_network
 from relay.commands.backup import RELAY
 from relay.commands.backup_check import verify_restored
 from relay.commands.common import make_parser, printable
-from relay.commands.network_restore import keep_directory, kept_invitations, merge_kept, stored_network
+from relay.commands.network_restore import keep_directory, merge_kept, stored_network
 from relay.commands.relay_locator import LOCATOR_HELP, find_relay
-from relay.commands.restored_invitations import drop_invitations
 from relay.commands.store import add_store_flags
 from relay.settings.config import DATA_FOLDER
 from relay.store.keys import DIRECTORY_REPLACED, PROCESSES
@@ -37,7 +36,7 @@ Start the relay afterwards. Without --replace, a Redis that already has relay da
 A backup of a single server also restores into a cluster, and the reverse; give any of its servers with --redis.
 Deletions, suspensions and revocations of keys and invitations after the backup are undone: the output lists what is
 valid again, and how to revoke it. In a named network, --replace keeps all later changes to sites and groups,
-and revoked invitations stay revoked. Invitations for relays and partners are never restored.
+and revoked invitations stay revoked.
 
 {LOCATOR_HELP}
 
@@ -54,11 +53,6 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument("file", metavar="FILE", type=path_type, help="a file written by rmb-relay backup")
     parser.add_argument(
         "--replace", action="store_true", help="delete the data of the stopped relay, if the backup can be restored"
-    )
-    parser.add_argument(
-        "--keep-invitations",
-        action="store_true",
-        help="with --replace in a named network, also restore the invitations for sites that were revoked since",
     )
     add_check_flag(parser)
     add_store_flags(parser)
@@ -79,7 +73,7 @@ def main(argv: list[str]) -> int:
         parser.error(f"--replace deletes data: confirm the directory with --data {printable(str(arguments.data))}")
 
     def work(redis: "Redis") -> tuple[CopyResult, list[str]]:
-        before, merged, dropped = None, [], []
+        before, merged = None, []
         if arguments.replace:
             _check_stopped(redis)
             if any(RELAY.keys(redis)) and not redis.hexists(RELAY.format_key, RESTORING):
@@ -88,26 +82,23 @@ def main(argv: list[str]) -> int:
             keep_directory(redis, network, arguments.file)
 
         def finish() -> None:
-            dropped.extend(drop_invitations(redis, None if arguments.keep_invitations else kept_invitations(redis)))
             merged.extend(merge_kept(redis, arguments))
 
         is_kept = redis.exists(DIRECTORY_REPLACED)
         try:
-            done = restore(redis, RELAY, arguments.file, replace=arguments.replace, finish=finish if is_kept else None)
+            done = restore(redis, RELAY, arguments.file, replace=arguments.replace, finish=finish)
         except BackupFailed:
             if is_kept and not redis.hexists(RELAY.format_key, RESTORING):  # nothing was replaced
                 redis.unlink(DIRECTORY_REPLACED)
             raise
-        if (network := stored_network(redis)) is not None and not is_kept:
-            dropped.extend(drop_invitations(redis, None))
+        network = stored_network(redis)
         after = read_access(redis, int(time.time()))
         if network is None:
             return done, review(after, before)
         return done, [
             _ONLY_ONE,
             *merged,
-            *dropped,
-            *review_network(network.name, after, before, is_merged=bool(merged)),
+            *review_network(network.name, after, before, is_merged=bool(is_kept)),
         ]
 
     url, data = arguments.redis, arguments.data

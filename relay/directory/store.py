@@ -255,6 +255,14 @@ class DirectoryStore:
         found = await answer_of(self._labelled(keys=[keys.DIRECTORY_LABELS], args=labels)) if labels else []
         return [member.decode().partition(" ")[2] for member in found]
 
+    async def invited(self, digests: Sequence[str], limit: int = -1) -> list[set[int]]:
+        """Return the ids of up to `limit` sites that have joined with each invitation, including removed ones."""
+        pipe = self._redis.pipeline(transaction=False)
+        for one in digests:
+            pipe.zrangebylex(keys.DIRECTORY_LABELS, f"[invitation:{one} ", f"(invitation:{one}!", start=0, num=limit)
+        found = await answer_of(pipe.execute())
+        return [{int(member.split()[-1].removeprefix(b"removed/")) for member in members} for members in found]
+
     async def names(self, prefix: str = "", limit: int = PAGE) -> AsyncIterator[list[tuple[str, int]]]:
         """Yield pages of the names that sites have or ever had, each with the site's id, sorted by name."""
         start = f"[name:{prefix}".encode()

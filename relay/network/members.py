@@ -3,18 +3,19 @@
 import asyncio
 import logging
 from collections.abc import Container, Sequence
-from contextlib import suppress
 from typing import Any
 
+from relay.directory.invitation_terms import SITE, Terms
 from relay.directory.live import LiveDirectory
 from relay.network.changes import new_id
+from relay.network.invitations import NetworkInvitations
 from relay.network.listing import has_members
-from relay.registry.access import NotAMember, raise_if_refused
+from relay.registry.access import NotAMember
 from relay.registry.errors import IdNotYours, NameConflict
 from relay.registry.store import Claimed, RegistryStore
 from relay.routing_rules import Refusal
 from relay.signin.admission import AdmissionRule, Admitted, not_admitted
-from relay.signin.invitations import STORE_AWAY, USED, InvitationRecord, Invitations
+from relay.signin.invitations import STORE_AWAY
 from relay.signin.membership import AdmissionControl
 from relay.store.client import Store
 from rmb_peer.protocol.directory.facts import Fact, Membership, Site, removal_place, site_place
@@ -45,10 +46,17 @@ class Members(AdmissionControl):
     """
 
     def __init__(
-        self, rule: AdmissionRule, invitations: Invitations, redis: Store, live: LiveDirectory, *, may_be_open: bool
+        self,
+        rule: AdmissionRule,
+        invitations: NetworkInvitations,
+        redis: Store,
+        live: LiveDirectory,
+        *,
+        may_be_open: bool,
     ) -> None:
         """Make `rule` follow the directory. `may_be_open` is false if `--admission open` may be a mere default."""
         super().__init__(rule, invitations, redis)
+        self.invitations = invitations
         self._live = live
         self._name = live.network.name
         self._may_be_open = may_be_open
@@ -94,8 +102,8 @@ class Members(AdmissionControl):
         if (twin_id := await registry.id_of(account)) is not None and await self._site(twin_id):
             return Claimed(twin_id, False)
         await self._live.writer.check_primary()
-        await registry.check_not_full()  # before it can use up an invitation
-        digest, invitation = await self._invitation(account, ticket)
+        await registry.check_not_full()
+        invitation = await self._invitation(ticket)  # a stranger must not wait for the lock
         claimed: list[Claimed] = []
 
         async def plan() -> Sequence[Fact]:
@@ -103,25 +111,20 @@ class Members(AdmissionControl):
             if (known := await registry.id_of(account)) is not None and await self._site(known):
                 claimed.append(Claimed(known, False))
                 return []
-            used = digest.hex() if invitation.once else ""
-            if used and await self._live.store.labelled(f"invitation:{used}"):
-                raise NotAMember(USED.text)
-            name = await self._name_for(account, digest, invitation)
+            terms = await self._invitation(ticket)
+            name = await self._name_for(terms)
             claimed.append(Claimed(new := known or await new_id(self._live.store), True))
-            return [Site(new, account, name, used), *(Membership(new, group) for group in invitation.groups)]
+            return [Site(new, account, name, terms.digest), *(Membership(new, group) for group in terms.groups)]
 
         async with self._joining:  # concurrent writers would only make each other retry
             await self._live.writer.change(plan)
         if (result := claimed[-1]).new:
             event(_LOG, logging.INFO, "a site has joined", twin=result.id, invitation=invitation.name)
-            if invitation.name:
-                with suppress(RegistryUnavailable):  # only `invite --list` needs it
-                    await self._invitations.note_guest(digest, result.id)
         return result
 
-    async def _invitation(self, account: bytes, ticket: str | None) -> tuple[bytes, InvitationRecord]:
-        """Return the hash and the terms of a valid invitation; empty terms if the account may join without one."""
-        plain = b"", InvitationRecord("", 0, None)
+    async def _invitation(self, ticket: str | None) -> Terms:
+        """Return the terms of a valid invitation; empty terms if a site may join without one."""
+        plain = Terms("", SITE, "", 0, None)
         is_open = self._may_be_open and self.rule.now.mode == "open"
         if ticket is None:
             if is_open:
@@ -132,23 +135,19 @@ class Members(AdmissionControl):
             )
         if self.rule.now.mode == "ticket" and isinstance(self.rule.now.admit(None, ticket), Admitted):
             return plain
-        admitted = await self._invitations.admit(None, ticket, account)
-        if is_open and isinstance(admitted, Refusal) and admitted is not STORE_AWAY:
+        if not isinstance(terms := await self.invitations.for_site(ticket), Refusal):
+            return terms
+        if is_open:
             return plain
-        raise_if_refused(admitted)
-        assert isinstance(admitted, Admitted)
-        assert admitted.ticket is not None
-        if (terms := await self._invitations.terms(admitted.ticket)) is None:
-            raise NotAMember("this invitation has just been revoked: ask the relay's operator for another")
-        return admitted.ticket, terms
+        raise NotAMember(terms.text)
 
-    async def _name_for(self, account: bytes, digest: bytes, invitation: InvitationRecord) -> str | None:
+    async def _name_for(self, invitation: Terms) -> str | None:
         """Return the name of a new site. Of the sites that share an invitation, only the first can get its name."""
         if (name := invitation.site) is None:
             return None
         is_free = await self._live.store.holder(name) is None and not await has_members(self._live.store, name)
         if not invitation.once:
-            return name if await self._invitations.is_first(digest, account) and is_free else None
+            return name if is_free and not await self.invitations.is_used(invitation) else None
         if not is_free:
             raise NameConflict(
                 f"another site or a group has got the name {name}: ask the operator for another invitation"

@@ -1,57 +1,37 @@
-"""Single-use invitations for relays. They are listed and revoked with those for sites, but have other hashes.
-
-The hash includes the name of the registry's change feed, which a backup lacks. So a restore cannot make a used
-invitation valid again.
-"""
+"""Single-use invitations for relays. They are listed and revoked with those for sites, but have other hashes."""
 
 import hashlib
-import secrets
-from typing import Any
 
-import orjson
-
-from relay.store import keys
-from relay.store.answers import answer_of
+from relay.directory.invitation_terms import RELAY, Terms
+from relay.directory.writer import DirectoryWriter
+from relay.network.invitations import NetworkInvitations
 from relay.store.client import Store
 from rmb_peer.protocol.delimited import delimited
+from rmb_peer.protocol.directory.facts import Slot
 from rmb_peer.registry.errors import RegistryRefused
 
 _ADVICE = "create another at the primary with `rmb-relay invite --relay`"
 
 
 class RelayInvitations:
-    """The invitations for relays in a primary's Redis. Any method may raise `RegistryUnavailable`."""
+    """The invitations for relays. Any method may raise `RegistryUnavailable` or `RegistryRefused`."""
 
-    def __init__(self, redis: Store) -> None:
-        self._redis: Any = redis
+    def __init__(self, redis: Store, writer: DirectoryWriter) -> None:
+        self._all = NetworkInvitations(redis, writer)
 
     async def add(self, ticket: str, name: str, now_s: int, until_s: int | None, *, with_key: bool) -> None:
         """Store an invitation; `with_key` gives the relay the network's secret key."""
-        await answer_of(self._redis.set(keys.REGISTRY_FEED, secrets.token_hex(8), nx=True))
-        value = orjson.dumps({"for": name, "made": now_s, "until": until_s, "once": True, "relay": True})
-        await answer_of(self._redis.hset(keys.INVITATIONS, await self._field(ticket, with_key), value))
+        await self._all.put(Terms(_digest("", ticket, with_key), RELAY, name, now_s, until_s))
 
-    async def reserve(self, ticket: str, relay_key: bytes, now_s: float) -> bool:
-        """Give an invitation to one relay, atomically, and return whether it includes the network's key.
+    async def check(self, ticket: str, now_s: float) -> tuple[bool, Slot]:
+        """Return whether a valid invitation includes the network's key, and the fact that uses it up."""
+        found = await self._all.find(lambda salt: (_digest(salt, ticket, with_key) for with_key in (True, False)))
+        if found is None or found.terms.was_used:
+            raise RegistryRefused(f"this invitation is used, revoked or not for a relay: {_ADVICE}")
+        if found.terms.is_over(now_s):
+            raise RegistryRefused(f"this invitation has expired: {_ADVICE}")
+        return found.terms.digest == _digest(found.terms.salt, ticket, True), found.ending
 
-        Raises:
-            RegistryRefused: the invitation does not admit this relay.
-        """
-        for with_key in (True, False):
-            field = await self._field(ticket, with_key)
-            if (stored := await answer_of(self._redis.hget(keys.INVITATIONS, field))) is None:
-                continue
-            if (until_s := orjson.loads(stored)["until"]) is not None and until_s <= now_s:
-                raise RegistryRefused(f"this invitation has expired: {_ADVICE}")
-            await answer_of(self._redis.hsetnx(keys.INVITED_ONCE, field, relay_key.hex()))
-            if await answer_of(self._redis.hget(keys.INVITED_ONCE, field)) == relay_key.hex().encode():
-                return with_key
-        raise RegistryRefused(f"this invitation is used, revoked or not for a relay: {_ADVICE}")
 
-    async def finish(self, ticket: str, *, with_key: bool) -> None:
-        """Remove an invitation whose relay has joined."""
-        await answer_of(self._redis.hdel(keys.INVITATIONS, await self._field(ticket, with_key)))
-
-    async def _field(self, ticket: str, with_key: bool) -> str:
-        feed = await answer_of(self._redis.get(keys.REGISTRY_FEED)) or b""
-        return hashlib.blake2s(delimited(feed, int(with_key), ticket), person=b"relay").hexdigest()
+def _digest(salt: str, ticket: str, with_key: bool) -> str:
+    return hashlib.blake2s(delimited(salt, int(with_key), ticket), person=b"relay").hexdigest()

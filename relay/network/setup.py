@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -19,6 +19,8 @@ from relay.network.announcer import Announcer
 from relay.network.directory_routes import ServedNetwork
 from relay.network.foreign_entries import report_foreign
 from relay.network.founding import found_network
+from relay.network.invitation_migration import migrate_invitations
+from relay.network.invitations import NetworkInvitations
 from relay.network.members import Members
 from relay.network.monitor import NetworkMonitor
 from relay.network.partners.guest_routes import Guests
@@ -217,7 +219,9 @@ async def open_network(
         await (peers := Peers(redis, live, identity, own, process)).start()
     except RegistryUnavailable as error:
         raise StartFailed(f"cannot open the network: {error.detail}") from error
-    members = Members(rule, invitations, redis, live, may_be_open=config.network.is_given)
+    with suppress(RegistryUnavailable):  # the first use of an invitation tries again
+        await migrate_invitations(redis, live.writer)
+    members = Members(rule, NetworkInvitations(redis, live.writer), redis, live, may_be_open=config.network.is_given)
     relay = NetworkRelay(live, members, own, peers, shared, PartnerLinks(redis, live, RelaySigner(identity)))
     relay.border = Border(live, peers.relays, redis, config.inbound.partner_per_s)
     return relay

@@ -19,7 +19,6 @@ import orjson
 
 from relay.routing_rules import Refusal
 from relay.signin.admission import TICKETS_MAX, Admitted, hash_of, not_admitted
-from relay.store.answers import answer_of
 from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import (
     ABOUT,
@@ -33,6 +32,7 @@ from relay.store.keys import (
 )
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.protocol.site_names import SITE_NAME_CHARS_MAX, is_site_name
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime.former_names import keep_former_names
 
 keep_former_names(__name__)
@@ -49,6 +49,10 @@ USED = not_admitted(
     "this invitation is for one twin and has been used: use that twin's mnemonic, or ask the relay's operator for "
     "another invitation"
 )
+
+UNKNOWN = not_admitted("this ticket is not known to the relay: ask its operator for another")
+
+EXPIRED = not_admitted("this invitation has expired: ask the relay's operator for another")
 
 UNNAMED = "guests"
 """The name under which an invitation without `--for` is listed and revoked."""
@@ -129,15 +133,15 @@ class Invitations:
         The twin is recorded as a user of that invitation. `twin` is None for a client that has no id yet.
         `account` is the client's proven account, with which it uses up a single-use invitation before it gets an id.
         """
-        digests = _digest(ticket, once=False), _digest(ticket, once=True)
+        digests = ticket_digest(ticket, once=False), ticket_digest(ticket, once=True)
         try:
             shared, single = await self._store.hmget(INVITATIONS, [digest.hex() for digest in digests])
             found, digest = read_ticket(shared or single), digests[shared is None]
             if found is None:
-                return not_admitted("this ticket is not known to the relay: ask its operator for another")
+                return UNKNOWN
             if twin is None or not await self._store.hexists(INVITED, _guest(digest, twin)):
                 if found.is_over(self._now_s()):
-                    return not_admitted("this invitation has expired: ask the relay's operator for another")
+                    return EXPIRED
                 if found.once and not await self._use_once(digest, twin, account):
                     return USED
                 if twin is not None:
@@ -145,18 +149,6 @@ class Invitations:
         except STORE_ERRORS:
             return STORE_AWAY
         return Admitted(digest, invited=True)
-
-    async def terms(self, digest: bytes) -> InvitationRecord | None:
-        """Return the invitation that is stored under a hash, if any. Raises `RegistryUnavailable`."""
-        return read_ticket(await answer_of(self._store.hget(INVITATIONS, digest.hex())))
-
-    async def is_first(self, digest: bytes, account: bytes) -> bool:
-        """Return whether an account is the first to ask this of a shared invitation. Raises `RegistryUnavailable`."""
-        return bool(await answer_of(self._use_once(digest, None, account)))
-
-    async def note_guest(self, digest: bytes, twin: int) -> None:
-        """Record that a site has joined a network with an invitation. Raises `RegistryUnavailable`."""
-        await answer_of(self._store.hsetnx(INVITED, _guest(digest, twin), int(self._now_s())))
 
     async def give_names(self) -> None:
         """Let the invitations from before a network give the site names that their texts suggest."""
@@ -203,20 +195,24 @@ class Invitations:
         """
         if await self._store.hlen(INVITATIONS) >= TICKETS_MAX:
             raise TooMany(f"there are {TICKETS_MAX} invitations: revoke some with --revoke NAME")
-        await self._store.hset(INVITATIONS, _digest(ticket, once=about.once).hex(), _encode(about))
+        await self._store.hset(INVITATIONS, ticket_digest(ticket, once=about.once).hex(), _encode(about))
 
     async def listed(self) -> list[tuple[InvitationRecord, list[int]]]:
         """Return all invitations, oldest first, each with the twins that have used it."""
-        guests: dict[str, list[int]] = {}
-        for field in await self._store.hkeys(INVITED):
-            digest, _, twin = field.decode().partition(":")
-            guests.setdefault(digest, []).append(int(twin))
+        guests = await self._guests_by_digest()
         found = [
             (ticket, sorted(guests.get(field.decode(), ())))
             for field, value in (await self._store.hgetall(INVITATIONS)).items()
             if (ticket := read_ticket(value)) is not None
         ]
         return sorted(found, key=lambda one: (one[0].made_at_s, one[0].name))
+
+    async def _guests_by_digest(self) -> dict[str, list[int]]:
+        guests: dict[str, list[int]] = {}
+        for field in await self._store.hkeys(INVITED):
+            digest, _, twin = field.decode().partition(":")
+            guests.setdefault(digest, []).append(int(twin))
+        return guests
 
     async def guests(self, most: int) -> list[InvitationUsage] | None:
         """Return up to `most` invitations, newest first, with the twins that used each; `None` if Redis is down."""
@@ -227,7 +223,7 @@ class Invitations:
                 InvitationUsage(ticket, twins, await self._connected(twins[:most]), names=names)
                 for ticket, twins in listed
             ]
-        except STORE_ERRORS:
+        except (*STORE_ERRORS, RegistryUnavailable):
             return None
 
     async def site_names(self, twins: list[int]) -> dict[int, str]:
@@ -302,7 +298,7 @@ def site_name_for(text: str) -> str | None:
     return name if is_site_name(name) else None
 
 
-def _digest(ticket: str, *, once: bool) -> bytes:
+def ticket_digest(ticket: str, *, once: bool) -> bytes:
     """Return the hash under which an invitation is stored.
 
     Single-use invitations have another hash function. So an older relay, which would admit any number of twins with

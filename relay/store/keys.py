@@ -399,6 +399,9 @@ NETWORK = "relay.network"
 NETWORK_PEERS = "relay.network-peers"
 """Key of a Redis hash that maps the key (hex) of each other relay of the network to its `PeerState`, as JSON."""
 
+NETWORK_RESTORED = "relay.network-restored"
+"""Key of a Redis string with the directory's `version` and the keys of its `relays` at the last restore, as JSON."""
+
 PARTNER_LINKS = "relay.partner-links"
 """Key of a Redis hash with the parts of each partner's `LinkState`, as JSON. Fields start with its key, in hex."""
 

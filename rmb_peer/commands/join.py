@@ -6,6 +6,7 @@ The command is idempotent, so running it again resumes a failed attempt. Its ste
 import argparse
 import json
 import sys
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -127,7 +128,7 @@ def main(argv: list[str]) -> int:
     import logging
 
     from rmb_peer.commands.joining import report
-    from rmb_peer.commands.joining.attempt import JoinFailed, accept, explained
+    from rmb_peer.commands.joining.attempt import JoinFailed, accept_at_any, explained
     from rmb_peer.commands.joining.directory import SiteDirectory
     from rmb_peer.gateway.config import load_site
     from rmb_peer.protocol.invitation import read_invitation
@@ -140,18 +141,19 @@ def main(argv: list[str]) -> int:
         with explained(folder):
             text = _read_input() if arguments.invitation == ["-"] else " ".join(arguments.invitation)
             invitation = read_invitation(text)
-            site = SiteDirectory(
-                folder, invitation, arguments.redis, arguments.mnemonic_file,
+            site_for = partial(
+                SiteDirectory, folder, redis=arguments.redis, saved=arguments.mnemonic_file,
                 is_named=named is not None, private_redis=arguments.private_redis,
                 ca_file=arguments.ca_file, by_ca=arguments.relay_pin is not None,
             )  # fmt: skip
             if arguments.offline:
+                site = site_for(invitation)
                 site.save_identity()
                 site.save(arguments.name or (None if site.before or invitation.network_key else invitation.name))
                 print(json.dumps({"config": str(site.file)}) if arguments.json else site.file)
                 return EXIT_OK
-            enrolment = accept(site, invitation, arguments.name, take_over=arguments.take_over)
-            found = report.summary(site.file, load_site(site.file), invitation.relay, enrolment)
+            site, enrolment = accept_at_any(invitation, site_for, arguments.name, take_over=arguments.take_over)
+            found = report.summary(site.file, load_site(site.file), site.relay, enrolment)
     except JoinFailed as error:
         complain(PROG, str(error))
         return error.code

@@ -8,7 +8,8 @@ an invitation is only as trustworthy as the channel that delivered it.
 """
 
 import hashlib
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
 
 from rmb_peer.protocol.base58 import decode, encode
 from rmb_peer.protocol.directory.entry import NETWORK_KEY_BYTES
@@ -25,10 +26,21 @@ CHARS_MAX = 4096
 RELAY_KEY_BYTES = 32
 """Size of a relay's ed25519 public key (RFC 8032)."""
 
+OTHERS_MAX = 3
+"""Maximum number of further relays in an invitation. A reader ignores the rest."""
+
 _CHECKSUM_BYTES = 4
 _RELAY, _RELAY_KEY, _REGISTRY, _TICKET, _NAME, _TLS_PIN, _REGISTRY_PIN, _NETWORK_KEY, _RELAY_TICKET = range(1, 10)
-_PARTNER_TICKET = 10
+_PARTNER_TICKET, _OTHER_RELAY = 10, 11
 _HEAD_BYTES = 3
+
+
+class OtherRelay(NamedTuple):
+    """A further relay of an invitation's network."""
+
+    url: str
+    key: bytes
+    tls_pin: str | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +58,7 @@ class Invitation:
         network_key: the public key of the relay's named network, if it is in one.
         relay_ticket: the secret with which a relay joins that network; such an invitation is not for a site.
         partner_ticket: the secret with which another network becomes its partner; not for a site either.
+        others: the relays of the network to try if `relay` fails.
     """
 
     relay: str
@@ -58,6 +71,12 @@ class Invitation:
     network_key: bytes | None = field(default=None, kw_only=True)
     relay_ticket: str | None = field(default=None, repr=False, kw_only=True)
     partner_ticket: str | None = field(default=None, repr=False, kw_only=True)
+    others: tuple[OtherRelay, ...] = field(default=(), kw_only=True)
+
+    def choices(self) -> list["Invitation"]:
+        """Return one invitation for each of the relays, in the order in which to try them."""
+        relays = (OtherRelay(self.relay, self.relay_key, self.tls_pin), *self.others)
+        return [replace(self, relay=url, relay_key=key, tls_pin=pin, others=()) for url, key, pin in relays]
 
     def text(self) -> str:
         """Encode the invitation as an `rmbjoin…` string."""
@@ -73,6 +92,7 @@ class Invitation:
         )
         fields += [(_NETWORK_KEY, self.network_key)] if self.network_key else []
         fields += [(number, value.encode()) for number, value in optional if value is not None]
+        fields += [(_OTHER_RELAY, key + f"{pin or ''} {url}".encode()) for url, key, pin in self.others]
         body = b"".join(bytes([number]) + len(value).to_bytes(2) + value for number, value in fields)
         return PREFIX + encode(body + _checksum(body))
 
@@ -112,6 +132,7 @@ def read_invitation(text: str) -> Invitation:
             network_key=next(iter(found.get(_NETWORK_KEY, ())), None),
             relay_ticket=_optional(found, _RELAY_TICKET),
             partner_ticket=_optional(found, _PARTNER_TICKET),
+            others=tuple(map(_other_relay, found.get(_OTHER_RELAY, [])[:OTHERS_MAX])),
         )
         relay_of_url(invitation.relay)
     except (KeyError, ValueError, BadRequest):
@@ -123,6 +144,14 @@ def read_invitation(text: str) -> Invitation:
     if invitation.network_key is not None and len(invitation.network_key) != NETWORK_KEY_BYTES:
         raise BadRequest("the invitation contains no usable network key: request a new one")
     return invitation
+
+
+def _other_relay(value: bytes) -> OtherRelay:
+    pin, url = value[RELAY_KEY_BYTES:].decode().split(" ")
+    relay_of_url(url)
+    if pin and not is_pin(pin):
+        raise ValueError("not a pin")
+    return OtherRelay(url, value[:RELAY_KEY_BYTES], pin or None)
 
 
 def _optional(found: dict[int, list[bytes]], number: int) -> str | None:

@@ -11,11 +11,12 @@ from relay.directory.partner_addresses import check_partner_relay, looks_private
 from relay.directory.store import PAGE
 from relay.directory.writer import DirectoryWriter
 from relay.network.changes import SiteChanges, unchanged
+from relay.network.invitations import other_relays
 from relay.network.listing import has_members
 from relay.network.partners.client import PartnerClient
 from relay.network.partners.exports import Coverage, write_all
 from relay.network.partners.handshake import beginning, check_name, ending, has_begun, propose, read_acceptance
-from relay.network.partners.invitations import ASK_AGAIN, PartnerInvitations, Terms, partnership_of
+from relay.network.partners.invitations import ASK_AGAIN, PartnerInvitations, partnership_of
 from relay.registry.store import RegistryStore
 from relay.store.client import Store
 from rmb_peer.protocol.directory.facts import COMMON, Fact
@@ -23,6 +24,7 @@ from rmb_peer.protocol.directory.partner_facts import SHARED_MAX, Partner, Partn
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature, LocalError
 from rmb_peer.protocol.invitation import Invitation
+from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.site_names import is_site_name, twin_label
 from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.runtime.error_text import without_wire_prefix
@@ -51,7 +53,7 @@ class PartnerChanges:
         self._writer = writer
         self._network = writer.network
         self._sites = SiteChanges(writer, RegistryStore(redis))
-        self._invitations = PartnerInvitations(redis)
+        self._invitations = PartnerInvitations(redis, writer)
         self._directory = Directory()
         self._after = 0
 
@@ -66,16 +68,31 @@ class PartnerChanges:
         if (own := directory.relays.get(self._writer.relay_key)) is None:
             raise RegistryRefused("the directory does not list this relay yet: see `rmb-relay relays`")
         ticket, network = secrets.token_urlsafe(_TICKET_BYTES), self._network
-        terms = Terms(name, is_private or looks_private(own.name))
-        await self._invitations.add(ticket, terms, int(time.time()), until_s)
+        is_private = is_private or looks_private(own.name)
+        await self._invitations.add(ticket, name, int(time.time()), until_s, is_private=is_private)
         return Invitation(
-            own.url, own.key, name=network.name, tls_pin=own.tls_pin, network_key=network.key, partner_ticket=ticket
+            own.url,
+            own.key,
+            name=network.name,
+            tls_pin=own.tls_pin,
+            network_key=network.key,
+            partner_ticket=ticket,
+            others=other_relays(directory, own.key),
         )
 
     async def join(
         self, invitation: Invitation, name: str | None = None, *, is_private: bool = False
     ) -> tuple[Partner, bool]:
         """Accept an invitation, and return the partner and whether it is new. A repetition is safe."""
+        is_private, reasons = is_private or looks_private(relay_of_url(invitation.relay)), []
+        for choice in invitation.choices():
+            try:
+                return await self._join_at(choice, name, is_private)
+            except RegistryRefused as error:
+                reasons.append(error.detail)
+        raise RegistryRefused("; ".join(dict.fromkeys(reasons)))
+
+    async def _join_at(self, invitation: Invitation, name: str | None, is_private: bool) -> tuple[Partner, bool]:
         directory, network = await self._read(), self._network
         if (ticket := invitation.partner_ticket) is None or (key := invitation.network_key) is None:
             kind = "site" if invitation.relay_ticket is None else "relay"
@@ -83,7 +100,7 @@ class PartnerChanges:
         if key == network.key:
             raise RegistryRefused("this invitation is from this network: the other network's operator joins with it")
         relay = PartnerRelay(key, invitation.relay_key, invitation.relay, invitation.tls_pin, (0, 0))
-        partner = Partner(key, "", partnership_of(ticket), is_private=is_private or looks_private(relay.name))
+        partner = Partner(key, "", partnership_of(ticket), is_private=is_private)
         if has_begun(directory, partner):
             return directory.partners.known[key], False
         partner = partner._replace(name=self._name_for(key, name, invitation.name))

@@ -66,7 +66,7 @@ class PartnerRoutes:
         self._pages = pages
         self._redis = redis
         self._names = names
-        self._invitations = PartnerInvitations(redis)
+        self._invitations = PartnerInvitations(redis, importer.live.writer)
         self._states = LinkStates(redis)
         self._joins = AddressRates(FAILED_JOINS_PER_MINUTE)
         self._requests = AddressRates(REQUESTS_PER_MINUTE)
@@ -102,7 +102,7 @@ class PartnerRoutes:
 
     async def _begin(self, key: bytes, ticket: str, body: Any) -> None:
         live = self._live
-        terms = await self._invitations.terms(ticket, time.time())
+        terms = (await self._invitations.check(ticket, time.time())).terms
         if key == live.network.key:
             raise RegistryRefused("a network cannot be its own partner")
         partner = Partner(key, terms.name, partnership_of(ticket), is_private=terms.is_private)
@@ -113,11 +113,12 @@ class PartnerRoutes:
             if self._partners.is_active(key) and not has_begun(live.directory, partner):
                 raise RegistryRefused("the two networks are partners already: to begin again, both end that first")
             facts = beginning(live.directory, live.network, partner, extract)
-            await self._invitations.reserve(ticket, key)
-            return facts
+            if has_begun(live.directory, partner):
+                return facts
+            ending = (await self._invitations.check(ticket, time.time())).ending
+            return [*facts[:-1], ending, partner]  # never on a later page than the partner
 
         await write_all(live.writer, plan)
-        await self._invitations.finish(ticket)
         await live.sync()
         event(_LOG, logging.INFO, "a network has become a partner", partner=partner.name, key=key.hex())
 

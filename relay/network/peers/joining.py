@@ -58,28 +58,41 @@ async def _join(redis: Any, invitation: Invitation, identity: RelayIdentity, run
             f"this relay hosts a registry of its own, with {twins} twins: use a new --data or --redis, and invite "
             "those sites to the network"
         )
-    if identity.public_key == invitation.relay_key:
+    if any(identity.public_key == one.relay_key for one in invitation.choices()):
         raise BadRequest("this relay has the key of the relay that invited it: give it another --key-file")
     if not (has_domain or is_at_home("", [relay_of_url(invitation.relay)])):
         raise BadRequest("give --domain HOST:PORT, the address at which sites and the other relays reach this relay")
     body = Application.make(key, running, "", RelaySigner(identity).sign).to_json()
     body["relay_ticket"] = invitation.relay_ticket
-    async with aclosing(
-        PeerClient(Relay(invitation.relay_key, invitation.relay, invitation.tls_pin), identity)
-    ) as peer:
-        reply = await peer.request("POST", "/network/relays", body=body, answer_bytes_max=_RESPONSE_BYTES_MAX)
-    if reply.status != HTTPStatus.OK or not isinstance(reply.body, dict):
-        raise BadRequest(f"{peer.relay.name} answered {reply.status}: {reply.error or 'it is no relay of a network'}")
-    entries = list(map(Entry.from_json, values if isinstance(values := reply.body.get("entries"), list) else ()))
+    name, fields = await _apply(invitation, identity, body)
+    entries = list(map(Entry.from_json, values if isinstance(values := fields.get("entries"), list) else ()))
     for entry in entries:
         entry.verify(key)
     part = Directory(entries)
     if part.primary is None or (listed := part.relays.get(running.key)) is None:
-        raise BadRequest(f"the directory from {peer.relay.name} does not list this relay")
-    seed = _unseal(identity, reply.body.get("sealed_key"), key) if listed.has_key else None
+        raise BadRequest(f"the directory from {name} does not list this relay")
+    seed = _unseal(identity, fields.get("sealed_key"), key) if listed.has_key else None
     await DirectoryStore(redis).receive(entries)
     event(_LOG, logging.INFO, "joined a network", network=part.primary.network, has_key=listed.has_key)
     await keep_network(redis, NetworkIdentity(part.primary.network, key, seed))
+
+
+async def _apply(invitation: Invitation, identity: RelayIdentity, body: dict[str, Any]) -> tuple[str, dict[str, Any]]:
+    """Send the application to the invitation's relays in turn; return the primary's name and its response."""
+    reasons = []
+    for one in invitation.choices():
+        async with aclosing(PeerClient(Relay(one.relay_key, one.relay, one.tls_pin), identity)) as peer:
+            try:
+                reply = await peer.request("POST", "/network/relays", body=body, answer_bytes_max=_RESPONSE_BYTES_MAX)
+            except RegistryUnavailable as error:
+                reasons.append(error.detail)
+                continue
+        if reply.status == HTTPStatus.OK and isinstance(reply.body, dict):
+            return peer.relay.name, reply.body
+        reasons.append(f"{peer.relay.name} answered {reply.status}: {reply.error or 'it is no relay of a network'}")
+        if reply.status == HTTPStatus.FORBIDDEN:
+            break
+    raise BadRequest("; ".join(reasons))
 
 
 def _unseal(identity: RelayIdentity, sealed: Any, network_key: bytes) -> bytes:

@@ -97,16 +97,16 @@ class RelayRoutes:
 
     async def _add(self, relay: Relay, ticket: str) -> None:
         live = self._live
-        with_key = await self._invitations.reserve(ticket, relay.key, self._now_s())
+        with_key, _ = await self._invitations.check(ticket, self._now_s())
 
         async def plan() -> Sequence[Fact]:
             await self._check(relay)
+            _, ending = await self._invitations.check(ticket, self._now_s())
             is_new = relay.key not in live.directory.relays
-            return [listed_as(live.directory, relay._replace(has_key=with_key))] if is_new else []
+            return [listed_as(live.directory, relay._replace(has_key=with_key)), ending] if is_new else []
 
         if await live.writer.change(plan):
             event(_LOG, logging.INFO, "a relay has joined the network", relay=relay.name, has_key=with_key)
-        await self._invitations.finish(ticket, with_key=with_key)
         await self._check(relay)
 
     async def _move(self, request: web.Request) -> web.Response:

@@ -97,7 +97,7 @@ class Peers:
 
     def add_routes(self, app: web.Application) -> None:
         """Serve `/network/relays`."""
-        routes = RelayRoutes(self._live, RelayInvitations(self._redis))
+        routes = RelayRoutes(self._live, RelayInvitations(self._redis, self._live.writer))
         routes.add_to(app)
         routes.add_own_entry_to(app, RelaySigner(self._identity))
 

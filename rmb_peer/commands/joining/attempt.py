@@ -2,7 +2,7 @@
 
 import asyncio
 import ssl
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -17,7 +17,7 @@ from rmb_peer.commands.shared.relay_facts import ask_relay
 from rmb_peer.protocol.errors import BadRequest, LocalError, OtherError
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.protocol.names import relay_of_url
-from rmb_peer.registry.errors import NotAdmitted, RateLimited, RegistryUnavailable
+from rmb_peer.registry.errors import NotAdmitted, RateLimited, RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.network.relay_entries import present_pin
 from rmb_peer.runtime.relay_trust import PinMismatch, is_untrusted
 from rmb_peer.sdk.errors import RelayUnavailable
@@ -31,6 +31,26 @@ class JoinFailed(Exception):
     def __init__(self, text: str, code: int) -> None:
         super().__init__(text)
         self.code = code
+
+
+def accept_at_any(
+    invitation: Invitation, site_for: Callable[[Invitation], SiteDirectory], name: str | None, *, take_over: bool
+) -> tuple[SiteDirectory, Enrolment]:
+    """Like `accept`, at the invitation's relays in turn. Raises the errors of `site_for`, or `JoinFailed`."""
+    failures: list[JoinFailed] = []
+    for choice in invitation.choices():
+        site = site_for(choice)
+        try:
+            with explained(site.file.parent):
+                return site, accept(site, choice, name, take_over=take_over)
+        except JoinFailed as error:
+            if error.code == EXIT_USAGE:
+                raise
+            failures.append(error)
+    is_rejected = any(isinstance(one.__context__, NotAdmitted | RegistryRefused) for one in failures)
+    may_pass = not is_rejected and any(one.code == EXIT_TIMEOUT for one in failures)
+    text = ". At the next relay: ".join(dict.fromkeys(map(str, failures)))
+    raise JoinFailed(text, EXIT_TIMEOUT if may_pass else EXIT_FAILED)
 
 
 def accept(site: SiteDirectory, invitation: Invitation, name: str | None, *, take_over: bool = False) -> Enrolment:

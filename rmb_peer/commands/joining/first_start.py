@@ -11,7 +11,7 @@ import random
 import signal
 import sys
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -19,7 +19,7 @@ from typing import Any
 from redis.exceptions import RedisError
 
 from rmb_peer.commands.joining import INVITATION_VARIABLES, MNEMONIC, STORE
-from rmb_peer.commands.joining.attempt import JoinFailed, accept, explained
+from rmb_peer.commands.joining.attempt import JoinFailed, accept_at_any, explained
 from rmb_peer.commands.joining.directory import SiteDirectory
 from rmb_peer.commands.joining.toml_edit import Value
 from rmb_peer.commands.shared.command_line import EXIT_TIMEOUT
@@ -85,19 +85,28 @@ def joined_site(flags: Mapping[str, Any], environment: Mapping[str, str], mnemon
             for name, value in kept.items()
         }
         redis = config.redis if "redis" in stated else None
+
+        def site_for(choice: Invitation) -> SiteDirectory:
+            site = SiteDirectory(
+                folder,
+                choice,
+                redis,
+                is_named=named is not None,
+                secret=secret,
+                settings=settings,
+                by_ca=BY_CA in config.relay_pin,
+            )
+            if secret is None and not config.take_over and not (folder / MNEMONIC).exists():
+                _check_store_is_unused(site.config, config.data if "data" in kept else folder / STORE)
+            return site
+
         with _ending_on_sigterm(), _locked(folder):
             backoff = Backoff(*RETRY_S, random.random)
             while not (folder / CONFIG_NAME).exists():
                 try:
                     with explained(folder):
                         _discard_empty(folder / MNEMONIC)
-                        site = SiteDirectory(
-                            folder, invitation, redis, is_named=named is not None, secret=secret, settings=settings,
-                            by_ca=BY_CA in config.relay_pin,
-                        )  # fmt: skip
-                        if secret is None and not config.take_over and not (folder / MNEMONIC).exists():
-                            _check_store_is_unused(site.config, config.data if "data" in kept else folder / STORE)
-                        _join(site, invitation, config)
+                        _join(site_for, invitation, config)
                 except JoinFailed as error:
                     if error.code != EXIT_TIMEOUT:
                         raise
@@ -112,8 +121,8 @@ def _check_owner(file: Path, *, is_named: bool) -> None:
         raise BadRequest(f"{reason}: start in a directory of your own, or name the site with --config if you trust it")
 
 
-def _join(site: SiteDirectory, invitation: Invitation, config: GatewayConfig) -> None:
-    joined = accept(site, invitation, config.name, take_over=config.take_over)
+def _join(site_for: Callable[[Invitation], SiteDirectory], invitation: Invitation, config: GatewayConfig) -> None:
+    site, joined = accept_at_any(invitation, site_for, config.name, take_over=config.take_over)
     text = f"joined; keep a copy of {site.file.with_name(MNEMONIC)}, the site's identity"
     event(_LOG, logging.INFO, text, twin=joined.twin, site=joined.name, network=joined.network)
     for note in joined.notes:

@@ -21,6 +21,9 @@ from rmb_peer.protocol.tls_pins import is_pin
 SITES = "sites"
 """The channel of all sites. Only relays follow it; a gateway looks sites up one by one."""
 
+INVITATIONS = "invitations"
+"""The channel of invitations. Only relays that hold the network key can decrypt its entries."""
+
 NEW_ID_MIN, NEW_ID_MAX = 2**24, 2**31 - 1
 """The range of the random ids of new sites. Two networks thus hardly ever use the same id."""
 
@@ -98,7 +101,7 @@ class Site(NamedTuple):
 
     Attributes:
         account: the account with which it joined. Its record must descend from that account.
-        invitation: the hash of the single-use invitation with which it joined, in hex; otherwise empty.
+        invitation: the hash of the invitation with which it joined, in hex, or empty.
     """
 
     twin_id: int
@@ -165,7 +168,19 @@ def removal_place(twin_id: int) -> Place:
     return Place(COMMON, f"removed/{twin_id}")
 
 
-Fact = Primary | Relay | Retirement | Site | Membership | Suspension | Removal | PartnerFact
+class Slot(NamedTuple):
+    """A place for one invitation at a time. `sealed` has its encrypted terms, and is empty once it has ended."""
+
+    name: str
+    sealed: str
+
+    @property
+    def place(self) -> Place:
+        """The place of this fact's entry."""
+        return Place(INVITATIONS, self.name)
+
+
+Fact = Primary | Relay | Retirement | Site | Membership | Suspension | Removal | Slot | PartnerFact
 
 
 def sign_fact(signer: Ed25519Signer, fact: Fact, version: Version) -> Entry:
@@ -244,4 +259,6 @@ def _parse(value: Any) -> Fact | None:
             return Suspension(read_id(twin), is_suspended)
         case {"type": "removal", "twin_id": twin, "keys": list(keys), "invitation": str(used)} if keys:
             return Removal(read_id(twin), tuple(map(read_key, keys)), read_hash(used))
+        case {"type": "slot", "name": str(name), "sealed": str(sealed)}:
+            return Slot(name, sealed)
     return parse_partner_fact(value)

@@ -60,7 +60,7 @@ async def test_a_restore_undoes_no_change_and_destroys_no_network(tmp_path, monk
         assert await redis.hexists(keys.FORMAT, "restoring")
         await redis.hset(keys.DIRECTORY_REPLACED, "damaged", "x")
         code, out, errors = await relay.command("restore", backup, "--replace")
-        assert code == 0 and "3 later changes" in out and "1 entries" in out, errors
+        assert code == 0 and "4 later changes" in out and "1 entries" in out, errors
         with pytest.raises(DataUnfit, match="install a later release"):  # the check of releases without networks
             check_fields(await redis.hgetall(keys.FORMAT), "Redis")
         async with relay_on(redis, server.url, tmp_path, *NETWORK) as relay, relay.client(lisbon):
@@ -88,7 +88,7 @@ async def test_a_check_opens_the_keys_and_the_directory(tmp_path):
             assert code == 1 and reason in errors
 
 
-@pytest.mark.parametrize("how", ["replace", "interrupted", "keep", "empty"])
+@pytest.mark.parametrize("how", ["replace", "interrupted", "empty"])
 async def test_a_restore_deletes_and_names_void_and_revoked_invitations(tmp_path, monkeypatch, how):
     backup = str(tmp_path / "backup")
     async with valkey(tmp_path / "data") as (server, redis):
@@ -105,17 +105,15 @@ async def test_a_restore_deletes_and_names_void_and_revoked_invitations(tmp_path
                 patched.setattr("rmb_peer.store.backup._finish", lambda *_: None)
                 await relay.command("restore", backup, "--replace")
             assert await redis.hexists(keys.FORMAT, "restoring")
-        code, out, errors = await relay.command(
-            "restore", backup, "--replace", *["--keep-invitations"] * (how == "keep")
-        )
+        code, out, errors = await relay.command("restore", backup, "--replace")
         dropped, _, valid = out.partition("These are valid")
-        is_back = how in ("keep", "empty")
+        is_back = how == "empty"
         assert code == 0 and "invalid" not in out, errors
-        assert all(name in dropped and name not in valid for name in ("globex", "relay-of-0.4.0"))
-        assert ("leaked" in dropped, "leaked" in valid) == (not is_back, is_back)
+        assert ("globex" in dropped, "leaked" in valid) == (is_back, is_back)
+        assert "relay-of-0.4.0" not in valid and "globex" not in valid
         async with relay_on(redis, server.url, tmp_path, *NETWORK) as relay:
             listed = {one["for"] for one in json.loads((await relay.command("invite", "--list", "--json"))[1])}
-            assert listed == {"faro", "guests", *["leaked"] * is_back}
+            assert listed == {"faro", "guests", *(["leaked"] if is_back else ["東京", "globex", "relay-of-0.4.0"])}
             assert (await relay.claim(signer("thief"), leaked.ticket))[0] == (201 if is_back else 401)
             assert (await relay.claim(signer("porto"), still_open.ticket))[0] == 201
 

@@ -20,6 +20,7 @@ from relay.federation.outbound import transport_selection
 from relay.network.peer_state import PeerStates
 from relay.network.peers import client
 from relay.network.peers.client import RelaySigner
+from relay.network.relay_invitations import RelayInvitations
 from relay.registry.mirror.pages import PAGE
 from relay.settings.flags import parse_arguments
 from relay.start_failed import StartFailed
@@ -188,11 +189,9 @@ async def test_what_an_invitation_does_not_allow(pair, host):
     a, third = first.relay, await host("c")
     for_site, for_relay = await a.invite("--for", "porto"), await a.invite("--relay")
     assert (await a.claim(signer("porto"), for_relay.relay_ticket))[0] == 401
-    revoked, expired = await a.invite("--relay", "--for", "old"), await a.invite("--relay", "--for", "late")
+    revoked, expired = await a.invite("--relay", "--for", "old"), replace(for_relay, relay_ticket="late")
     assert (await a.command("invite", "--revoke", "old"))[0] == 0
-    for field, value in (await a.redis.hgetall(keys.INVITATIONS)).items():
-        if json.loads(value)["for"] == "late":
-            await a.redis.hset(keys.INVITATIONS, field, json.dumps(json.loads(value) | {"until": 1}))
+    await RelayInvitations(a.redis, a.live.writer).add("late", "late", 1, 2, with_key=True)
     for invitation, reason in (
         (second.invitation, "is used"),
         (revoked, "revoked"),
@@ -247,7 +246,7 @@ async def test_promotion_and_the_return_of_the_old_primary(pair):
     async with b.client(porto):
         pass
     code, _, errors = await b.command("promote")
-    assert code == 0 and "create them again" in errors
+    assert code == 0 and "relays remove" in errors
     assert (await b.publish(porto, 2))[0] == 200
     await b.live.writer.add(Membership(porto.id, "shops", False))
     lagos = await b.join("lagos")

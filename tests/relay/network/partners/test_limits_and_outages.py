@@ -3,12 +3,13 @@
 import os
 import time
 from contextlib import AsyncExitStack
+from dataclasses import replace
 
 import pytest
 
 from relay.app import RelayApp
 from relay.network.partners import changes, exports, imports
-from relay.network.partners.invitations import PartnerInvitations, Terms
+from relay.network.partners.invitations import PartnerInvitations
 from relay.settings.flags import parse_arguments
 from relay.store import keys
 from rmb_peer.endpoint.sealing.own_prekeys import OwnPrekeys
@@ -60,7 +61,8 @@ async def test_a_restore_brings_back_no_share_partnership_or_invitation(tmp_path
 
         async with relay_on(redis, server.url, tmp_path, *ACME, port=port) as acme:
             late = (await partner_command(acme, "invite", "globex"))["invitation"]
-            await PartnerInvitations(redis).add(read_invitation(late).partner_ticket, Terms("globex", True), 1, 2)
+            late = replace(read_invitation(late), partner_ticket="late").text()
+            await PartnerInvitations(redis, acme.live.writer).add("late", "globex", 1, 2, is_private=True)
             await rejects(late, "has expired")
             revoked = (await partner_command(acme, "invite", "initech"))["invitation"]
             await make_partners(acme, globex)

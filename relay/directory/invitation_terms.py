@@ -1,0 +1,64 @@
+"""The terms of a network's invitation, and how they are encrypted in its entry (spec directory 7). No I/O.
+
+Relays serve every channel to every site, so the encryption is what keeps the terms among the relays.
+"""
+
+import base64
+import hashlib
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import orjson
+from nacl.exceptions import CryptoError
+from nacl.secret import SecretBox
+
+SITE, RELAY, PARTNER = "site", "relay", "partner"
+
+
+class Terms(NamedTuple):
+    """What an invitation allows. The other attributes are those of `InvitationRecord`.
+
+    Attributes:
+        digest: the hash of its ticket, in hex. Each kind has its own hash function.
+        kind: `SITE`, `RELAY` or `PARTNER`.
+        is_private: as in `Partner`.
+        salt: what 0.4.0 hashed with the ticket of a relay or partner.
+        was_used: whether someone used it before it was moved into the directory.
+        needs: the further limits that it has. A relay that does not know one of them admits nobody with it.
+    """
+
+    digest: str
+    kind: str
+    name: str
+    made_at_s: int
+    until_s: int | None
+    once: bool = True
+    site: str | None = None
+    groups: tuple[str, ...] = ()
+    is_private: bool = False
+    salt: str = ""
+    was_used: bool = False
+    needs: tuple[str, ...] = ()
+
+    def is_over(self, now_s: float) -> bool:
+        """Return whether the invitation has expired."""
+        return self.until_s is not None and self.until_s <= now_s
+
+
+def seal(terms: Terms, seed: bytes) -> str:
+    """Encrypt terms for the holders of the network's secret key."""
+    return base64.b64encode(_box(seed).encrypt(orjson.dumps(terms._asdict()))).decode()
+
+
+def unseal(sealed: str, seed: bytes) -> Terms | None:
+    """Decrypt terms; return `None` for an invitation that has ended or is malformed."""
+    with suppress(CryptoError, ValueError, TypeError, KeyError):
+        fields: Any = orjson.loads(_box(seed).decrypt(base64.b64decode(sealed)))
+        match terms := Terms(*(fields[name] for name in Terms._fields)):
+            case Terms(str(), str(), str(), int(), int() | None, salt=str()):
+                return terms._replace(groups=tuple(terms.groups), needs=tuple(terms.needs))
+    return None
+
+
+def _box(seed: bytes) -> SecretBox:
+    return SecretBox(hashlib.blake2s(b"rmb-invitations-1", key=seed).digest())

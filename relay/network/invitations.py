@@ -1,0 +1,188 @@
+"""The invitations of a named network, which are entries of its directory (spec directory 7).
+
+An invitation is written once, and ends when any later entry takes its slot. No merge can therefore bring it back, and
+the slot can be used again.
+"""
+
+import asyncio
+import secrets
+import time
+from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
+
+import orjson
+
+from relay.directory.identity import NetworkIdentity
+from relay.directory.invitation_terms import SITE, Terms, seal, unseal
+from relay.directory.store import PAGE, DirectoryStore
+from relay.directory.writer import DirectoryWriter
+from relay.network.invitation_migration import migrate_invitations
+from relay.network.peer_state import PeerState, PeerStates
+from relay.routing_rules import Refusal
+from relay.signin.admission import TICKETS_MAX, Admitted
+from relay.signin.invitations import EXPIRED, UNKNOWN, USED, InvitationRecord, Invitations, ticket_digest
+from relay.store import keys
+from relay.store.answers import answer_of
+from relay.store.client import Store
+from rmb_peer.protocol.directory.entry import Version
+from rmb_peer.protocol.directory.facts import INVITATIONS, Fact, Relay, Retirement, Slot, fact_of
+from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.invitation import OTHERS_MAX, OtherRelay
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
+
+SLOTS_KEPT = 1000
+"""Number of slots from which a new invitation takes that of an ended or expired one."""
+
+
+class Held(NamedTuple):
+    """An invitation in the directory, with the name of its slot and the version of its entry."""
+
+    slot: str
+    version: Version
+    terms: Terms
+
+    @property
+    def ending(self) -> Slot:
+        """The fact that ends this invitation."""
+        return Slot(self.slot, "")
+
+
+class InvitationSlots:
+    """A decrypted copy of the channel, which never goes back. Without the network's secret key it stays empty."""
+
+    def __init__(self, store: DirectoryStore, network: NetworkIdentity) -> None:
+        self.slots: dict[str, Held | None] = {}
+        self._store = store
+        self._seed = network.seed
+        self._directory = Directory()
+        self._by_digest: dict[str, Held] = {}
+        self._after = self._digest = 0
+        self._reading = asyncio.Lock()
+
+    async def read(self) -> dict[str, Held]:
+        """Return the invitations that have not ended, by hash. Raises `RegistryUnavailable`."""
+        async with self._reading:
+            digest = (await self._store.digests([INVITATIONS]))[INVITATIONS]
+            if self._seed is not None and digest != self._digest:
+                await self._read_after(self._after, self._seed)
+                if self._directory.digest(INVITATIONS) != digest:  # change numbers repeat if Redis went back
+                    await self._read_after(0, self._seed)
+                self._by_digest = {one.terms.digest: one for one in self.slots.values() if one}
+                self._digest = digest
+        return self._by_digest
+
+    async def _read_after(self, after: int, seed: bytes) -> None:
+        more = True
+        while more:
+            numbered, after, more = await self._store.page(INVITATIONS, after)
+            for _, entry in numbered:
+                if self._directory.merge(entry):
+                    terms = unseal(fact.sealed, seed) if isinstance(fact := fact_of(entry), Slot) else None
+                    self.slots[entry.place.key] = terms and Held(entry.place.key, entry.version, terms)
+        self._after = after
+
+
+class NetworkInvitations(Invitations):
+    """The invitations of all kinds. Methods may raise `RegistryUnavailable`, and those that write `RegistryRefused`."""
+
+    def __init__(self, redis: Store, writer: DirectoryWriter, now_s: Callable[[], float] = time.time) -> None:
+        super().__init__(redis, now_s)
+        self._writer = writer
+        self._copy = InvitationSlots(writer.store, writer.network)
+
+    async def add(self, ticket: str, about: InvitationRecord) -> None:
+        """Store an invitation for sites."""
+        digest, times = ticket_digest(ticket, once=about.once).hex(), (about.made_at_s, about.until_s)
+        await self.put(Terms(digest, SITE, about.name, *times, about.once, about.site, about.groups))
+
+    async def put(self, terms: Terms) -> None:
+        """Store an invitation of any kind."""
+
+        async def plan() -> Sequence[Fact]:
+            await self._copy.read()
+            slots, now_s = self._copy.slots, self._now_s()
+            free = [slot for slot, held in slots.items() if held is None or held.terms.is_over(now_s)]
+            if len(slots) - len(free) >= TICKETS_MAX:
+                raise RegistryRefused(f"there are {TICKETS_MAX} invitations: use `rmb-relay invite --revoke NAME`")
+            slot = secrets.choice(free) if free and len(slots) >= SLOTS_KEPT else f"slot/{secrets.token_hex(8)}"
+            return [Slot(slot, seal(terms, seed))] if (seed := self._writer.network.seed) else []
+
+        try:
+            await self._writer.change(plan)
+        except BadRequest:
+            raise RegistryRefused("the invitation is too large for the directory: give fewer groups") from None
+
+    async def revoke(self, name: str, kind: str | None = None) -> int:
+        """End the invitations with this name, of one kind or of all, and return their number."""
+
+        async def plan() -> Sequence[Fact]:
+            named = (one for one in (await self._copy.read()).values() if one.terms.name == name)
+            return [one.ending for one in named if kind in (None, one.terms.kind)][:PAGE]
+
+        await migrate_invitations(self._store, self._writer)
+        count = 0
+        while ended := await self._writer.change(plan):
+            count += len(ended)
+        return count
+
+    async def find(self, digests_of: Callable[[str], Iterable[str]]) -> Held | None:
+        """Return a ticket's invitation, even if it has expired. `digests_of` gives its possible hashes for a salt."""
+        await migrate_invitations(self._store, self._writer)  # a command of 0.4.0 may just have stored it
+        restored, awaited = await self._awaited()  # first, so that what those relays have sent is read below
+        held = await self._copy.read()
+        salts = {one.terms.salt for one in held.values()}
+        found = next((held[digest] for salt in salts for digest in digests_of(salt) if digest in held), None)
+        if found and found.terms.needs:
+            raise RegistryUnavailable("this invitation has limits that the relay does not know: upgrade the relay")
+        if found and awaited and found.version <= restored:
+            raise RegistryUnavailable(
+                f"this relay was restored, and has not yet heard from {', '.join(awaited)} whether the invitation is "
+                "revoked. Its operator can create a new one, or remove a lost relay with `rmb-relay relays remove`"
+            )
+        return found
+
+    async def _awaited(self) -> tuple[Version, list[str]]:
+        """Return the latest version at the last restore, and the relays that have not been copied since."""
+        if (stored := await answer_of(self._store.get(keys.NETWORK_RESTORED))) is None:
+            return Version(0, 0), []
+        fields, states = orjson.loads(stored), (await PeerStates(self._store).read()).peers
+        others = set(map(bytes.fromhex, fields["relays"])) - {self._writer.relay_key}
+        unheard = [key for key in others if not states.get(key, PeerState()).current_s]
+        places = (fact.place for key in unheard for fact in (Relay(key, ""), Retirement(key)))
+        relays = Directory(await self._writer.store.get(places)).relays
+        return Version(*fields["version"]), sorted(relay.name for relay in relays.values())
+
+    async def for_site(self, ticket: str) -> Terms | Refusal:
+        """Return the terms with which a ticket admits a new site now."""
+        if (
+            found := await self.find(lambda _: (ticket_digest(ticket, once=one).hex() for one in (False, True)))
+        ) is None:
+            return UNKNOWN
+        if found.terms.is_over(self._now_s()):
+            return EXPIRED
+        return USED if found.terms.once and await self.is_used(found.terms) else found.terms
+
+    async def admit(self, twin: int | None, ticket: str, account: bytes | None = None) -> Admitted | Refusal:
+        """Admit the holder of an invitation that a site can still use. Only joining uses it up."""
+        terms = await self.for_site(ticket)
+        return terms if isinstance(terms, Refusal) else Admitted(bytes.fromhex(terms.digest), invited=True)
+
+    async def is_used(self, terms: Terms) -> bool:
+        """Return whether a site has joined with an invitation."""
+        return terms.was_used or any(await self._writer.store.invited([terms.digest], 1))
+
+    async def listed(self) -> list[tuple[InvitationRecord, list[int]]]:
+        """Return all invitations, oldest first, each with the sites that have joined with it."""
+        found, earlier = await super().listed(), await self._guests_by_digest()  # as 0.4.0 stored them
+        held = await self._copy.read()
+        for (_, _, one), twins in zip(held.values(), await self._writer.store.invited(list(held)), strict=True):
+            record = InvitationRecord(one.name, one.made_at_s, one.until_s, one.once, site=one.site, groups=one.groups)
+            found.append((record, sorted({*twins, *earlier.get(one.digest, ())})))
+        return sorted(found, key=lambda one: (one[0].made_at_s, one[0].name))
+
+
+def other_relays(directory: Directory, own_key: bytes) -> tuple[OtherRelay, ...]:
+    """Return the further relays for an invitation. One without the network's key must not see a relay's ticket."""
+    relays = (one for one in directory.relays.values() if one.has_key and one.key != own_key)
+    return tuple(OtherRelay(one.url, one.key, one.tls_pin) for one in relays)[:OTHERS_MAX]
