@@ -14,6 +14,8 @@ from relay.commands.network import (
     run_in_network,
 )
 from relay.commands.relay_locator import LOCATOR_HELP
+from rmb_peer.protocol.directory.facts import COMMON
+from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.site_names import twin_labels
 from rmb_peer.runtime.settings import flag_type
 
@@ -43,11 +45,24 @@ def build_parser() -> argparse.ArgumentParser:
 async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
     changes = network.changes
     outcome = await changes.rename(flags.site, flags.name)
-    report("rename", flags, [outcome], (f"is now {flags.name}", "has that name already"), name=flags.name)
+    await network.writer.store.catch_up(directory := Directory(), COMMON)
+    known = directory.partners.known
+    partners = sorted(known[key].name for key in known if directory.partners.is_exported(outcome.twin, key))
+    report(
+        "rename",
+        flags,
+        [outcome],
+        (f"is now {flags.name}", "has that name already"),
+        name=flags.name,
+        **({"partners": partners} if partners else {}),
+    )
     if outcome.is_changed and outcome.name:
         complain("rename", f"change the rules and programs that use the name {outcome.name}")
+        if partners:
+            effect = "until another shared site gets that name; with 0.4.0 they stop at once"
+            complain("rename", f"tell {', '.join(partners)}: their rules for {outcome.name} apply {effect}")
     remaining, removed = await changes.former_holders(flags.name, outcome.twin)
     if outcome.is_changed and (former := remaining + removed):
-        accept = f"sites that knew it under that name need `rmb-peer twin accept {flags.name}`"
+        accept = f"sites that knew it under that name need `rmb-peer twin accept {flags.name}`, or `follow-names`"
         complain("rename", f"{twin_labels(former, {})} had the name {flags.name} before: {accept}")
     return EXIT_OK

@@ -16,6 +16,7 @@ from rmb_peer.protocol.directory.facts import (
     NEW_ID_MIN,
     Fact,
     Membership,
+    Naming,
     Removal,
     Site,
     Suspension,
@@ -73,6 +74,15 @@ async def check_group_is_no_site(directory: DirectoryStore, group: str) -> None:
         raise unchanged(f"{group} is the name of a site, and a rule could confuse it with a group", advice)
 
 
+async def succession(directory: DirectoryStore, registry: RegistryStore, name: str | None, twin: int) -> list[Fact]:
+    """Return the fact that announces a new site's name, if another site had that name before."""
+    if name is None:
+        return []
+    fact = Naming(name, twin)
+    earlier = await directory.get([fact.place]) or await directory.labelled(f"name:{name}")
+    return [fact] if earlier or await registry.former_holders(name) else []
+
+
 async def new_id(directory: DirectoryStore, planned: Container[int] = ()) -> int:
     """Return a random twin id that the directory has never had, and that is not among `planned`."""
     while True:
@@ -119,7 +129,8 @@ class SiteChanges:
             if holder is not None:
                 raise unchanged(f"twin {holder} has the name {name}", "Rename or remove that site first")
             await check_name_is_no_group(self._directory, name)
-            return [site._replace(name=name)]
+            freed = [Naming(former)] if (former := part.name_of(twin)) else []
+            return [site._replace(name=name), *freed, Naming(name, twin)]
 
         return (await self._change([word], facts))[0]
 

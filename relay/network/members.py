@@ -7,7 +7,7 @@ from typing import Any
 
 from relay.directory.invitation_terms import SITE, Terms
 from relay.directory.live import LiveDirectory
-from relay.network.changes import new_id
+from relay.network.changes import new_id, succession
 from relay.network.invitations import NetworkInvitations
 from relay.network.listing import has_members
 from relay.registry.access import NotAMember
@@ -114,7 +114,8 @@ class Members(AdmissionControl):
             terms = await self._invitation(ticket)
             name = await self._name_for(terms)
             claimed.append(Claimed(new := known or await new_id(self._live.store), True))
-            return [Site(new, account, name, terms.digest), *(Membership(new, group) for group in terms.groups)]
+            named = await succession(self._live.store, registry, name, new)
+            return [Site(new, account, name, terms.digest), *named, *(Membership(new, group) for group in terms.groups)]
 
         async with self._joining:  # concurrent writers would only make each other retry
             await self._live.writer.change(plan)

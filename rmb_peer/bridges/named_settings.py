@@ -117,6 +117,12 @@ class NamedSettings:
         self._configured = ConfiguredNames()
         self._earlier_ids: dict[str, int] = {}
         self._metered = False
+        self._moved_lookups = 0
+
+    def name_changed(self, name: str) -> None:
+        """Make `resolve` due if the settings use a name whose holder the directory has announced."""
+        if name in self._configured.ids or name in self._configured.failures:
+            self._moved_lookups = 3  # a site that is joining may not have its record at the first
 
     @property
     def is_incomplete(self) -> bool:
@@ -126,6 +132,8 @@ class NamedSettings:
     @property
     def recheck_s(self) -> float:
         """The seconds after which `resolve` should be called again."""
+        if self._moved_lookups:
+            return 0
         if self.is_incomplete:
             return RETRY_S
         return METERED_RECHECK_S if self._metered else RECHECK_S
@@ -153,6 +161,7 @@ class NamedSettings:
         Raises:
             BadSetting, LocalError: the settings are invalid, or the registry cannot be opened.
         """
+        self._moved_lookups = max(0, self._moved_lookups - 1)
         settings, wanted = self.outline()
         if not wanted:
             self._configured = ConfiguredNames()
@@ -183,6 +192,6 @@ class NamedSettings:
         async with AsyncExitStack() as stack:
             ticket_of = Tickets(settings.relay_ticket_file, settings.relays).of
             registry = await open_bridge_registry(stack, settings, self._identity(), ticket_of, quiet=True)
-            names = SiteNames(registry, self._local_names(), quiet=True)
+            names = SiteNames(registry, self._local_names(), quiet=True, follow=settings.follow_names)
             stack.push_async_callback(names.close)
             yield names

@@ -105,6 +105,7 @@ class BridgeSettings:
         relay_pin, ca_file: the TLS keys and CAs by which relays are accepted, as for a gateway.
         metered: send less to relays and the registry while idle, as for a gateway.
         standby: run only while holding a lease, so that several processes can share the identity.
+        follow_names: accept the new holder of a name, as for a gateway.
         configured_relays_only: add no relays of a named network, as for a gateway.
     """
 
@@ -131,6 +132,7 @@ class BridgeSettings:
     ca_file: Path | None = None
     standby: bool = False
     configured_relays_only: bool = False
+    follow_names: bool = False
 
     @property
     def needs_nats(self) -> bool:

@@ -45,6 +45,7 @@ class BridgeFile:
         self._flags = {name: value for name, value in (flags or {}).items() if value is not None and value is not False}
         self._live = LiveGroups()
         self.named = NamedSettings(self._parse, self.local_names, self.identity, groups=self._groups)
+        self._live.on_name = self.named.name_changed
 
     def local_names(self) -> dict[str, int]:
         """Return the table `[names]`."""

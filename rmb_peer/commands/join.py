@@ -111,6 +111,11 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--relay-pin", choices=["ca"], help="accept relays through a CA instead of pins, behind a TLS-inspecting proxy"
     )
+    parser.add_argument(
+        "--follow-names",
+        action="store_true",
+        help="in a named network: accept the new holder of a name without `twin accept`",
+    )
     parser.add_argument("--take-over", action="store_true", help="accept a Redis database that another site has used")
     parser.add_argument(
         "--offline",
@@ -144,6 +149,7 @@ def main(argv: list[str]) -> int:
             site_for = partial(
                 SiteDirectory, folder, redis=arguments.redis, saved=arguments.mnemonic_file,
                 is_named=named is not None, private_redis=arguments.private_redis,
+                settings={"follow-names": True} if arguments.follow_names else None,
                 ca_file=arguments.ca_file, by_ca=arguments.relay_pin is not None,
             )  # fmt: skip
             if arguments.offline:

@@ -37,6 +37,19 @@ function actions.hold(value) held = value end
 
 function actions.add(id, rest, deadline_s) durable_add(id, held .. rest, deadline_s) end
 
+function actions.is_unsent(id)
+  local queue = durable_destination(id)
+  local order = redis.call("ZSCORE", DURABLE .. "queue:" .. queue, id)
+  return order and tonumber(order) > tonumber(redis.call("HGET", DURABLE .. "state:" .. queue, "sent") or 0)
+end
+
+function actions.move(id, new_id, rest)
+  local record = redis.call("GET", DURABLE .. "message:" .. id) or ""
+  local deadline_s = redis.call("ZSCORE", DURABLE .. "deadlines", id) or 0
+  durable_remove(id)
+  durable_add(new_id, record .. rest, deadline_s)
+end
+
 function actions.recall_order(name)
   local tail = redis.call("GETRANGE", SPARE .. name, -#ORDER_FIELD - ORDER_DIGITS, -1)
   recalled = string.match(tail, "^" .. ORDER_FIELD .. "(%d+)$")

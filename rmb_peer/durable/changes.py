@@ -8,8 +8,9 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
+from rmb_peer.durable.keys import STATE_PREFIX
 from rmb_peer.durable.queue import lua_source, queue_script
-from rmb_peer.durable.quota import Quota
+from rmb_peer.durable.quota import Allowance, Quota
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter
 from rmb_peer.queues.journal import Journal
@@ -34,6 +35,14 @@ class Change:
     def do(self, *action: Word) -> None:
         """Add an action, given as its name and arguments."""
         self.actions.append(action)
+
+    def open_lane(self, allowance: Allowance, destination: str, ordering_key: str) -> str:
+        """Return a message's queue. That of an ordering key always gets its state, since it may have emptied."""
+        if not ordering_key:
+            return destination
+        queue, lane = allowance.queue_for(destination, ordering_key)
+        self.do("call", "HSET", STATE_PREFIX + queue, "key", lane.ordering_key, "shared", "1" * lane.is_shared)
+        return queue
 
     def tell(self, list_name: str, value: bytes) -> None:
         """Push an entry to a program's `ret` list, if it has one. A push that fails becomes a dead letter."""

@@ -12,6 +12,7 @@ from rmb_peer.durable.base import LocalSide, Outcome
 from rmb_peer.durable.fetching import Abandon, Fetcher, waiting_reports
 from rmb_peer.durable.link import EndpointLink
 from rmb_peer.durable.queue import DurableQueue
+from rmb_peer.durable.readdressing import Readdressing
 from rmb_peer.durable.receiver import Receiver, Rules
 from rmb_peer.durable.sender import Sender
 from rmb_peer.durable.signers import Signers
@@ -51,6 +52,7 @@ class Durable:
         accounts: Accounts | None = None,
         is_removed: Callable[[int], bool] = lambda twin: False,
         abandon: Abandon | None = None,
+        readdressing: Readdressing | None = None,
     ) -> None:
         """Register the command `rmb.durable` with `endpoint`; `run` starts the sender.
 
@@ -66,7 +68,7 @@ class Durable:
             is_cancelled: returns whether a twin has cancelled its request with this uid.
             give_up, abandon: see `Fetcher`.
             accounts: see `Shared`.
-            is_removed: see `Sender`.
+            is_removed, readdressing: see `Sender`.
         """
         self._queue = queue
         self._link = EndpointLink(endpoint)
@@ -76,7 +78,7 @@ class Durable:
             queue, local, self._link, METERED if metered else Timing(), batch_bytes, accounts=accounts
         )
         shared.guests = endpoint.gate.guests.ids
-        self._sender = Sender(shared, resolve, is_removed=is_removed, guests=endpoint.guests)
+        self._sender = Sender(shared, resolve, is_removed=is_removed, guests=endpoint.guests, readdressing=readdressing)
         on_fetch = partial(waiting_reports, shared)
         self.receiver = Receiver(
             queue.store,

@@ -6,7 +6,6 @@ import time
 from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple
 
-from rmb_peer.durable import keys
 from rmb_peer.durable.accounts import LOOKUP_S_MAX as LOOKUP_S_MAX
 from rmb_peer.durable.accounts import LOOKUPS_MAX as LOOKUPS_MAX
 from rmb_peer.durable.accounts import Accounts
@@ -15,6 +14,7 @@ from rmb_peer.durable.changes import Change, ChangeWriter
 from rmb_peer.durable.local_messages import reply_entry, request_entry, request_record, wants
 from rmb_peer.durable.queue import DurableQueue
 from rmb_peer.durable.quota import Allowance, Quota
+from rmb_peer.durable.readdressing import Readdressing
 from rmb_peer.durable.wire import FRAME_BYTES as FRAME_BYTES
 from rmb_peer.protocol.errors import BadRequest, DestinationDeleted, MessageTooLarge, RmbError, UnknownDestination
 from rmb_peer.protocol.names import check_command
@@ -76,11 +76,20 @@ class Intake:
         self._registry = registry
         self._message_bytes_max = message_bytes_max
         self._known_twins: set[int] = set()
+        self._accepting = asyncio.Lock()
+        self._view = view = registry.network() if hasattr(registry, "network") else None
+        self.readdressing = None if view is None else Readdressing(queue, quota, writer, names, view, self._accepting)
 
     async def accept(self, offers: Sequence[Offer]) -> None:
         """Replace the outbox entries of `offers`, in order, by queued messages, receipts, errors and dead letters."""
-        routes = await self._routes({site for offer in offers if not offer.problem for site in _sites(offer)})
-        routes |= self._removed(routes)
+        sites = {site for offer in offers if not offer.problem for site in _sites(offer)}
+        async with self._accepting:
+            routes = await self._routes(sites)
+            while self.readdressing and await self.readdressing.settle(one for one in sites if isinstance(one, str)):
+                routes = await self._routes(sites)
+            await self._append(offers, routes | self._removed(routes))
+
+    async def _append(self, offers: Sequence[Offer], routes: dict[int | str, str | RmbError]) -> None:
         queues = [route for route in routes.values() if isinstance(route, str)]
         accounts = await self._accounts_of(queues)
         async with self._queue.appending() as new_id:
@@ -96,10 +105,10 @@ class Intake:
 
     def _removed(self, routes: dict[int | str, str | RmbError]) -> dict[int | str, str | RmbError]:
         """Return an error for each destination that was removed from a named network, or is a former partner's."""
-        if not hasattr(self._registry, "network") or (network := self._registry.network()) is None:
+        if (network := self._view) is None:
             return {}
         removed = network.directory.removed
-        twins = {site: site if isinstance(site, int) else self._names.peek_id(site) for site in routes}
+        twins = {site: site if isinstance(site, int) else self._resolved(site) for site in routes}
         errors: dict[int | str, str | RmbError] = {}
         for site, twin in twins.items():
             if twin and twin in removed:
@@ -111,9 +120,13 @@ class Intake:
                     errors[site] = str(site)
         return errors
 
+    def _resolved(self, name: str) -> int | None:
+        return self._names.peek_id(name) and self._names.current_id(name)
+
     async def _accounts_of(self, queues: Sequence[str]) -> dict[str, bytes]:
-        """Return the account that each destination stands for, unless it is a name that was never resolved here."""
-        twins = {name: int(name) if name.isdecimal() else self._names.pinned_id(name) for name in queues}
+        """Return the account that each destination stands for, unless it is a name whose holder is still open."""
+        queues = [name for name in queues if name.isdecimal() or self.readdressing is None]
+        twins = {name: int(name) if name.isdecimal() else self._names.current_id(name) for name in queues}
         found = await self._accounts.of({twin for twin in twins.values() if twin})
         return {name: found[twin] for name, twin in twins.items() if twin}
 
@@ -163,7 +176,7 @@ class Intake:
                 rest = Record(
                     destination=str(site), member=record.member, account=accounts.get(route, b"")
                 ).SerializeToString()
-                queue = _open_lane(change, allowance, route, record.ordering_key) if record.ordering_key else route
+                queue = change.open_lane(allowance, route, record.ordering_key)
                 change.do("add", str(new_id(offer.uid, queue)), rest, now_s + 1 + record.keep_s)
                 change.note("accepted", twin=site, keep_s=record.keep_s)
                 if wants(record, "accepted"):
@@ -186,7 +199,7 @@ class Intake:
         """Return each destination's queue, or an error if the registry says that it does not exist.
 
         A name keeps its own queue while that has messages, so that later ones cannot overtake them. For the same
-        reason, a pinned name that cannot be looked up uses its twin's queue.
+        reason, a pinned name that cannot be looked up uses its twin's queue, unless that twin has lost the name.
         """
         routes: dict[int | str, str | RmbError] = {site: str(site) for site in sites}
         doubtful = [site for site in sites if site not in self._known_twins]
@@ -197,8 +210,8 @@ class Intake:
         for site in doubtful:
             if queued.has_queue(str(site)):
                 continue
-            if isinstance(site, str) and (twin := self._names.peek_id(site)) is not None:
-                routes[site] = str(twin)
+            if isinstance(site, str) and (self._names.peek_id(site) or site in self._names.changes.conflicts):
+                routes[site] = str(self._names.current_id(site) or site)
             else:
                 new.append(site)
 
@@ -207,7 +220,7 @@ class Intake:
 
         await asyncio.gather(*map(look_up, new[:LOOKUPS_MAX]))
         for site in new:
-            if isinstance(site, str) and routes[site] == site and (twin := self._names.pinned_id(site)) is not None:
+            if isinstance(site, str) and routes[site] == site and (twin := self._names.current_id(site)) is not None:
                 routes[site] = str(twin)
         return routes
 
@@ -215,8 +228,8 @@ class Intake:
         try:
             async with asyncio.timeout(LOOKUP_S_MAX):
                 if isinstance(site, str):
-                    return str(await self._names.resolve(site))
-                if await self._registry.get(site) is None:
+                    await self._names.resolve(site)
+                elif await self._registry.get(site) is None:
                     return UnknownDestination(site)
         except UnknownName as error:
             return UnknownSite(str(error))
@@ -229,13 +242,6 @@ class Intake:
 
 def _sites(offer: Offer) -> list[int | str]:
     return list(offer.members or dict.fromkeys(offer.request.sites))
-
-
-def _open_lane(change: Change, allowance: Allowance, destination: str, ordering_key: str) -> str:
-    """Return the queue for an ordering key. Its state is always written, since it may have emptied meanwhile."""
-    queue, lane = allowance.queue_for(destination, ordering_key)
-    change.do("call", "HSET", keys.STATE_PREFIX + queue, "key", lane.ordering_key, "shared", "1" * lane.is_shared)
-    return queue
 
 
 def _reject(change: Change, record: Record, code: int, text: str) -> None:

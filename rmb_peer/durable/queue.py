@@ -147,6 +147,18 @@ class DurableQueue:
         found = await self.store.call(("ZRANGE", keys.QUEUE_PREFIX + destination, 0, STOP_MESSAGES_MAX - 1))
         return list(map(MessageId.parse, found))
 
+    async def sent(self, destination: str) -> list[MessageId]:
+        """Return the oldest of a queue's messages that may have arrived."""
+        span = 0, await self.state(destination, "sent") or 0, "BYSCORE", "LIMIT", 0, STOP_MESSAGES_MAX
+        return list(map(MessageId.parse, await self.store.call(("ZRANGE", keys.QUEUE_PREFIX + destination, *span))))
+
+    async def unsent(self, destination: str) -> AsyncIterator[Sequence[MessageId]]:
+        """Yield the messages of a queue that were never sent, in pages, oldest first."""
+        after = 0
+        while found := await self.store.run(self._steps, ("unsent", destination, after, STOP_MESSAGES_MAX)):
+            after = int(found[-1])
+            yield list(map(MessageId.parse, found[::2]))
+
     async def expired(self, now_s: float) -> list[MessageId]:
         """Return some of the messages whose `keep` has ended."""
         return await self._due(f"({keys.WITHDRAWN_SCORE}", repr(now_s))

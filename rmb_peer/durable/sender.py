@@ -13,13 +13,14 @@ from rmb_peer.durable.base import MessageId, Outcome
 from rmb_peer.durable.departures import Departures
 from rmb_peer.durable.lanes import site_of
 from rmb_peer.durable.link import Format2Response, Response
+from rmb_peer.durable.readdressing import Readdressing
 from rmb_peer.durable.transfer import PROBE, TRANSIENT_CODES, Interruption, Limits, Shared, Transfer
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
 from rmb_peer.protocol.discovery import one_line
 from rmb_peer.protocol.errors import MessageTooLarge, NotShared, RequestExpired, RmbError
-from rmb_peer.registry.errors import FormerPartner
+from rmb_peer.registry.errors import AnotherAccount, FormerPartner
 from rmb_peer.registry.guests import KnownGuests
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskGroup, is_set_within
@@ -78,6 +79,7 @@ class _Destination:
         unsupported: the number of probes in a row that it did not understand.
         heard_s: the monotonic time at which its last request arrived.
         reasons: by queue, the last reason to wait, which was logged.
+        version: `Readdressing.version` when its names were last checked.
     """
 
     name: str
@@ -96,6 +98,7 @@ class _Destination:
     unsupported: int = 0
     heard_s: float = -math.inf
     reasons: dict[str, str] = field(default_factory=dict)
+    version: tuple[int, int] | None = None
 
 
 class Sender:
@@ -108,6 +111,7 @@ class Sender:
         *,
         is_removed: Callable[[int], bool] = lambda twin: False,
         guests: KnownGuests | None = None,
+        readdressing: Readdressing | None = None,
     ) -> None:
         """Create the sender; `run` starts it.
 
@@ -123,6 +127,9 @@ class Sender:
         self._sending: set[asyncio.Event] = set()
         self._probe_gap = asyncio.Lock()
         shared.queue.on_added = self._wake
+        self._readdressing = readdressing
+        if readdressing is not None:
+            readdressing.names.changes.listeners.append(self._name_changed)
 
     async def run(self) -> None:
         """Deliver and expire messages until cancelled."""
@@ -144,7 +151,8 @@ class Sender:
 
     def heard_from(self, twin: int) -> None:
         """Probe a twin without further delay, if messages wait for it."""
-        if (destination := self._destinations.get(str(twin))) is not None:
+        names = self._readdressing.names.changes.names_of.get(twin, ()) if self._readdressing else ()
+        for destination in filter(None, map(self._destinations.get, (str(twin), *names))):
             destination.heard_s = time.monotonic()
             destination.heard.set()
 
@@ -152,6 +160,7 @@ class Sender:
         """Probe a twin without further delay, because it was removed, suspended, resumed, shared or unshared."""
         for destination in self._destinations.values():
             if destination.twin == twin:
+                destination.version = None
                 destination.heard.set()
 
     async def fail(self, ids: Sequence[MessageId], code: int, text: str, explain: bool = False) -> list[Outcome]:
@@ -201,6 +210,37 @@ class Sender:
             self._tasks.create_task(self._serve(self._tasks, destination, name))
         destination.queues[name].set()
 
+    def _name_changed(self, name: str) -> None:
+        assert self._readdressing is not None
+        for site in (name, *self._readdressing.names.holders(name)):
+            if (destination := self._destinations.get(str(site))) is not None:
+                destination.heard.set()
+
+    def _is_current(self, version: tuple[int, int] | None) -> bool:
+        """Return whether a check of names at this version still holds."""
+        if self._readdressing is None:
+            return True
+        return version == self._readdressing.version() and self._shared.link.connected.is_set()
+
+    async def _address(self, destination: _Destination) -> None:
+        """Find a destination's twin, and take the messages for names that it has lost out of its queues."""
+        name, version = destination.name, destination.version
+        if (names := self._readdressing) is not None:
+            is_removed = self.departures.may_have_left(destination.twin)
+            if version != names.version() or is_removed or not name.isdecimal():
+                version = names.version()
+                await names.prepare(name)
+        destination.twin = int(name) if name.isdecimal() else await self._resolve(name)
+        destination.version = version
+
+    async def _fail_sent_elsewhere(self, name: str, twin: int) -> None:
+        """Fail the messages in a site name's queue that its former holder may have, so that no two sites get them."""
+        queue = self._shared.queue
+        if (former := await queue.state(name, "twin")) not in ("", str(twin)):
+            text = f"{site_of(name)} has a new holder, and the message was sent to the former one, twin {former}"
+            while ids := await queue.sent(name):
+                await self.fail(ids, AnotherAccount.code, text)
+
     def _backoff(self) -> Backoff:
         return Backoff(self._shared.timing.retry_first_s, self._shared.timing.retry_max_s, random.random)
 
@@ -216,6 +256,7 @@ class Sender:
                 if not destination.queues:
                     del self._destinations[destination.name]
                 return
+            was_full = was_full and self._is_current(destination.version)
             interruption, concluded = None if was_full else await self._reach(tasks, destination, name), 0
             if interruption is None:
                 interruption, concluded = await self._transfer(destination, name, was_full)
@@ -245,7 +286,8 @@ class Sender:
 
     async def _reach(self, tasks: asyncio.TaskGroup, destination: _Destination, name: str) -> Interruption | None:
         """Return why the queue `name` cannot be transferred now. Another queue's probe may have the result."""
-        if time.monotonic() - destination.reached_s < self._shared.timing.linger_s:
+        is_recent = time.monotonic() - destination.reached_s < self._shared.timing.linger_s
+        if is_recent and self._is_current(destination.version):
             return None
         if not self._shared.link.connected.is_set():
             await self._show(destination, name, Interruption("no relay is connected"))
@@ -272,14 +314,18 @@ class Sender:
         shared.waiting += 1
         async with destination.turns, self._turns:
             shared.waiting -= 1
+            twin, version = destination.twin, destination.version
+            if not destination.name.isdecimal():
+                await self._fail_sent_elsewhere(name, twin)
             transfer = Transfer(
                 shared,
                 name,
-                destination.twin,
+                twin,
                 added,
                 was_full,
                 parallel=lambda: destination.sending,
                 limits=destination.limits,
+                is_current=lambda: self._is_current(version),
             )
             destination.sending += 1
             self._sending.add(added)
@@ -299,11 +345,11 @@ class Sender:
     async def _probe(self, destination: _Destination) -> Interruption | None:
         """Check that a destination is online and supports durable messages. Its queues fail if it never will."""
         destination.heard.clear()
+        destination.reached_s = -math.inf
         await self.pace()
         destination.probed_s = time.monotonic()
         try:
-            name = destination.name
-            destination.twin = int(name) if name.isdecimal() else await self._resolve(name)
+            await self._address(destination)
         except FormerPartner as error:
             return await self._fail_all(destination, NotShared.code, str(error))
         except RmbError as error:

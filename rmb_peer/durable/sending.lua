@@ -65,6 +65,13 @@ function steps.reports(destination, count_max, bytes_max, now_s)
   return only_skipped and {} or batch_of(destination, found, bytes_max, now_s)
 end
 
+-- Returns the ids and scores of the next messages above the score `after` that were never sent.
+function steps.unsent(destination, after, count_max)
+  local queue, sent = DURABLE .. "queue:" .. destination, redis.call("HGET", DURABLE .. "state:" .. destination, "sent")
+  local start = sent and tonumber(sent) > tonumber(after) and sent or after
+  return redis.call("ZRANGE", queue, "(" .. start, "+inf", "BYSCORE", "LIMIT", 0, count_max, "WITHSCORES")
+end
+
 -- Sets a field of a queue's state, unless the queue is gone.
 function steps.note(destination, field, value)
   local state = DURABLE .. "state:" .. destination

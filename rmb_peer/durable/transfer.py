@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from rmb_peer.durable import wire
 from rmb_peer.durable.accounts import Accounts, account_of, another_account_text, is_for_another
 from rmb_peer.durable.base import LocalSide, MessageId, Outcome
+from rmb_peer.durable.lanes import site_of
 from rmb_peer.durable.link import Link, Response
 from rmb_peer.durable.queue import DurableQueue, Selection, placeholder
 from rmb_peer.endpoint.answers import ErrorAnswer
@@ -176,11 +177,14 @@ class Transfer:
         *,
         parallel: Callable[[], int] = lambda: 1,
         limits: Limits | None = None,
+        is_current: Callable[[], bool] = lambda: True,
     ) -> None:
         """Prepare the transfer. `added` is set for new messages. After `was_full`, the first batch is small.
 
-        `parallel` returns the number of transfers to this twin, which share one window and one link.
+        `parallel` returns the number of transfers to this twin, which share one window and one link. No batch begins
+        once `is_current` is false: the twin may have lost a name.
         """
+        self._is_current = is_current
         self._parallel = parallel
         self._limits = limits or Limits()
         self._was_overtaken = False
@@ -206,7 +210,9 @@ class Transfer:
             while True:
                 await self._fill_window()
                 if not self._window:
-                    if self._shared.waiting or not await is_set_within(self._added, self._shared.timing.linger_s):
+                    if self._shared.waiting or not self._is_current():
+                        return None
+                    if not await is_set_within(self._added, self._shared.timing.linger_s):
                         return None
                 elif (interruption := await self._next_response()) is not None:
                     return interruption
@@ -218,7 +224,7 @@ class Transfer:
     async def _fill_window(self) -> None:
         shared, window = self._shared, self._window
         while len(window) < self._batches_max and self._window_bytes() * self._parallel() < WINDOW_BYTES:
-            if shared.waiting and self._batches >= TURN_BATCHES:
+            if (shared.waiting and self._batches >= TURN_BATCHES) or not self._is_current():
                 return
             self._added.clear()
             after, count = window[-1].selection.ids[-1] if window else None, self._messages_max
@@ -229,6 +235,8 @@ class Transfer:
             )
             if not selection.ids:
                 return
+            if not site_of(self._destination).isdecimal():
+                await shared.queue.note(self._destination, "twin", self._twin)
             if limit and selection.size_bytes > limit:
                 if window:
                     return

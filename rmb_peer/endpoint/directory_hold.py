@@ -43,6 +43,7 @@ class DirectoryHold:
         if not is_connected:
             self._source.doubt(url)
         elif not self._pool.anyone_connected.is_set():
+            self._view.returns += 1
             is_first, self._is_first = self._is_first, False
             if not (is_first and 0 <= time.time() - (self._view.confirmed_at_s or 0) <= JUST_READ_S):
                 self._pool.inbox.hold()

@@ -28,6 +28,7 @@ from rmb_peer.gateway.known_commands import KnownCommands
 from rmb_peer.gateway.live_rules import LiveRules
 from rmb_peer.gateway.message_path import MessagePath
 from rmb_peer.gateway.name_mirror import NameMirror
+from rmb_peer.gateway.name_refresher import site_names
 from rmb_peer.gateway.offered_commands import OfferedCommands
 from rmb_peer.gateway.own_name import OwnName
 from rmb_peer.gateway.own_record import NewTwinId, OwnRecord, OwnStanding
@@ -234,9 +235,7 @@ class Gateway:
             kept = PersistentTwinCache(queues.call, twin_key, self._registry_label, keep_s=STALE_S)
             cache = CachedRegistry(registry, kept=kept)
             stack.push_async_callback(cache.close)
-            self.names = SiteNames(
-                cache, self._config.local_names, metered=self._config.metered, excluded=cache.exclusions.current
-            )
+            self.names = site_names(self._config, cache)
             stack.push_async_callback(self.names.close)
             collector.name = self._own_name(cache)
             self._relays = OwnRelays(self._config, cache, self._identity)

@@ -152,6 +152,7 @@ class GatewayConfig:
     durable_share: int = 50
     standby: bool = False
     redis_replicas: int | None = None
+    follow_names: bool = field(default=False, kw_only=True)
     configured_relays_only: bool = field(default=False, kw_only=True)
     own_sites: str | None = field(default=None, kw_only=True)
     take_over: bool = field(default=False, kw_only=True)

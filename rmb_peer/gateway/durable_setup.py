@@ -122,6 +122,7 @@ class DurableMessages(Durable):
             give_up=local.outcomes.give_up,
             abandon=local.outcomes.abandon,
             accounts=local.accounts,
+            readdressing=local.intake.readdressing,
             is_removed=lambda twin: network is not None and twin in network.directory.removed,
         )
         queues.rollbacks.listeners.append(self.note_rollback)

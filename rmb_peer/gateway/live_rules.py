@@ -129,6 +129,7 @@ class LiveRules:
         """Return a text and advice for each setting that does not work as it suggests, and for partners' calls."""
         rejected = [] if self._enforced_at is None else self._enforced_at[0].problems()
         own = reload_problems(self._reloads.failure) + ([(_HELD, OWN_SITES_ADVICE)] if self._closed.held else [])
+        own += [] if (names := self._names()) is None else names.changes.problems()
         return own + self.groups.problems() + rejected + ([] if self.topics is None else self.topics.problems())
 
     def permits(self, twin: int, command: str) -> bool:
@@ -159,12 +160,20 @@ class LiveRules:
 
         if passes(self.access.lenient()):
             return True
-        if not passes(self.access.joined(twin)):
+        if not (passes(self.access.joined(twin)) or passes(self._with_new_holders())):
             return False
         now_s, since_s = time.monotonic(), self._denied_at_s.get(twin)
         if since_s is None or now_s - since_s > _WAIT_AGAIN_S:
             self._denied_at_s.put(twin, since_s := now_s)
         return now_s - since_s < JOINING_S
+
+    def _with_new_holders(self) -> Access:
+        """Return the rules as they will be once this gateway has followed the names that have moved."""
+        if (names := self._names()) is None or not names.changes.follows:
+            return self.access
+        return self.access.resolved_by(
+            lambda name: names.peek_id(name) or names.changes.announced(name), holders_of=self._holders_of
+        )
 
     def _regrouped(self, twins: AbstractSet[int]) -> None:
         """Apply that `twins` have joined or left a group, or that a group has been loaded."""

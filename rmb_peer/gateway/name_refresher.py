@@ -1,12 +1,23 @@
 """The background task that keeps the site names in a gateway's access rules and topic settings resolved."""
 
 import asyncio
+import time
 from collections.abc import Callable, Collection
 
 from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.configured_names import RETRY_S, ConfiguredNames, name_warnings
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.tasks import is_set_within
+
+REVIEW_S = 1.0
+"""Seconds between the checks of whether a name's new holder has been accepted. They read only the pins."""
+
+
+def site_names(config: GatewayConfig, cache: CachedRegistry) -> SiteNames:
+    """Return the one resolver for a gateway's calls, durable messages, rules and topics."""
+    excluded = cache.exclusions.current
+    return SiteNames(cache, config.local_names, metered=config.metered, excluded=excluded, follow=config.follow_names)
 
 
 class NameRefresher:
@@ -41,8 +52,16 @@ class NameRefresher:
         `on_current` is called whenever all names in the current settings have been looked up.
         """
         names.on_guest = self.wake
+        names.changes.listeners.append(lambda _: self.wake())
         while True:
-            await is_set_within(self._reloaded, RETRY_S if self._configured.ids or self._configured.failures else None)
+            await self._until_due(names)
             await self.refresh(names)
             if not self._reloaded.is_set():
                 on_current()
+
+    async def _until_due(self, names: SiteNames) -> None:
+        due_s = time.monotonic() + RETRY_S
+        while await names.review():
+            if await is_set_within(self._reloaded, REVIEW_S) or time.monotonic() >= due_s:
+                return
+        await is_set_within(self._reloaded, RETRY_S if self._configured.ids or self._configured.failures else None)

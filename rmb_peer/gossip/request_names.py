@@ -1,9 +1,11 @@
 """The resolution of the site names in `via` and `from` of programs' publications and subscriptions.
 
-Only twin ids are stored, so a restart needs no lookup.
+Their twin ids are stored too, so a restart needs no lookup.
 """
 
 import asyncio
+from collections.abc import Container, Sequence
+from typing import NamedTuple
 
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.queues.topic_messages import InvalidTopicRequest, NewPublication, Subscription
@@ -11,6 +13,22 @@ from rmb_peer.registry.site_names import SiteNames
 
 WAIT_S_MAX = 3.0
 """Seconds for which a request waits for its names. Later requests wait behind it, so the limit is short."""
+
+
+class NamedAuthors(NamedTuple):
+    """A subscription's `from` as the program wrote it. Each name stands for the site that has it now."""
+
+    sites: Sequence[int | str]
+    names: SiteNames
+
+    def include(self, author: int, resolved: Container[int]) -> bool:
+        """Return whether they include a publisher. The stored ids, `resolved`, apply if a name is not pinned."""
+        names = self.names
+        return author in self.sites or any(
+            author == names.current_id(name) if names.peek_id(name) or names.pinned_id(name) else author in resolved
+            for name in self.sites
+            if isinstance(name, str)
+        )
 
 
 async def resolved_publication(new: NewPublication, names: SiteNames | None) -> NewPublication:

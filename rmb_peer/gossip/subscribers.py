@@ -14,6 +14,7 @@ from typing import NamedTuple
 from rmb_peer.gossip.core.messages import PeerId
 from rmb_peer.gossip.core.publication import Publication
 from rmb_peer.gossip.quota import Quota
+from rmb_peer.gossip.request_names import NamedAuthors
 from rmb_peer.gossip.store import FULL, NO_LIST, PUSHED, TOO_OLD, Push, TopicStore
 from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.queues.plain_json import PAYLOAD_BYTES_MAX, may_be_json
@@ -52,6 +53,7 @@ class Subscriber:
         full_since_s: monotonic time since which the list has been full.
         given: by publisher, the last message pushed to the list, without its content.
         known_since_s: monotonic time at which the subscription started or was loaded from Redis.
+        named: the subscription's `from`, if that has site names.
     """
 
     wants: Subscription
@@ -63,6 +65,13 @@ class Subscriber:
     full_since_s: float | None = None
     given: dict[PeerId, Push] = field(default_factory=dict)
     known_since_s: float = field(default_factory=time.monotonic)
+    named: NamedAuthors | None = None
+
+    def accepts(self, author: PeerId) -> bool:
+        """Return whether the subscription's `from` includes a publisher."""
+        if self.named is not None:
+            return self.named.include(author, self.wants.authors)
+        return not self.wants.authors or author in self.wants.authors
 
     @property
     def key(self) -> tuple[str, str]:
@@ -167,7 +176,7 @@ class Subscribers:
             earlier: whether the publication is one of the past messages that the subscriber requested. These are
                 delivered first, while new messages are held back.
         """
-        if subscriber.wants.authors and author not in subscriber.wants.authors:
+        if not subscriber.accepts(author):
             return
         if not self._quota.has_capacity(subscriber.wants.topic, author):
             self.missed(subscriber, author, publication)
@@ -196,7 +205,7 @@ class Subscribers:
         """Record that a publication was dropped instead of pushed to a subscriber's list, so that the subscriber is
         told later.
         """
-        if not subscriber.wants.authors or author in subscriber.wants.authors:
+        if subscriber.accepts(author):
             self._miss(subscriber, author, _push(subscriber, author, publication, "n", b""))
 
     def name_missed(self, subscriber: Subscriber) -> None:

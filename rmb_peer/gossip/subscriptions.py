@@ -15,7 +15,7 @@ from rmb_peer.gossip.core.publication import Publication, decode_batch
 from rmb_peer.gossip.large_data import LargeData
 from rmb_peer.gossip.membership import TOO_MANY_TOPICS, JoinedTopic, JoinedTopics
 from rmb_peer.gossip.rejections import Refusals
-from rmb_peer.gossip.request_names import resolved_subscription
+from rmb_peer.gossip.request_names import NamedAuthors, resolved_subscription
 from rmb_peer.gossip.store import TopicStore
 from rmb_peer.gossip.subscribers import Subscriber, Subscribers, message_of
 from rmb_peer.gossip.swarm import Swarm
@@ -87,7 +87,9 @@ class Subscriptions:
         for value in (await self._store.subscribers()).values():
             fields = orjson.loads(value)
             wants = read_subscription(orjson.dumps(fields["wants"]))
-            subscribers.append(Subscriber(wants, fields["since_s"], _deadline(wants)))
+            subscribers.append(
+                Subscriber(wants, fields["since_s"], _deadline(wants), named=self._named(fields.get("from", [])))
+            )
             if wants.durable:
                 self._membership.resume(wants.topic)
         for subscriber in subscribers:
@@ -171,14 +173,15 @@ class Subscriptions:
             lists: set[str] = set()
             for raw in await self._store.subscriptions.take():
                 try:
-                    wants = await resolved_subscription(read_subscription(raw), self._names)
+                    wants = await resolved_subscription(asked := read_subscription(raw), self._names)
                     if self._membership.is_full(wants.topic) and wants.lives_s != 0:
                         raise InvalidTopicRequest(TOO_MANY_TOPICS, wants.topic, wants.list_name, wants.reference)
                     self._check_guests(wants)
                 except RmbError as error:
                     await self._refusals.refuse(raw, error)
                     continue
-                subscriber = self._change(wants)
+                if (subscriber := self._change(wants)) is not None:
+                    subscriber.named = self._named([*asked.authors, *asked.author_names])
                 changes[_field(wants.list_name, wants.topic)] = self._stored(subscriber) if subscriber else None
                 if subscriber is not None:
                     lists.add(wants.list_name)
@@ -188,6 +191,10 @@ class Subscriptions:
             await self._store.subscribed(changes, lists)
             if begun:
                 await self._queues.conclude(begun, (), ())
+
+    def _named(self, sites: list[int | str]) -> NamedAuthors | None:
+        has_names = any(isinstance(site, str) for site in sites)
+        return NamedAuthors(sites, self._names) if has_names and self._names is not None else None
 
     def _check_guests(self, wants: Subscription) -> None:
         """Reject a new subscription that names a partner's site which cannot take part. A renewal always passes."""
@@ -225,7 +232,8 @@ class Subscriptions:
         wants, ends_at_s = orjson.loads(write_subscription(subscriber.wants)), subscriber.ends_at_s
         if ends_at_s is not None:
             ends_at_s += self._wall_clock() - time.monotonic()
-        return orjson.dumps({"wants": wants, "since_s": subscriber.since_s, "ends_at_s": ends_at_s})
+        named = {} if subscriber.named is None else {"from": subscriber.named.sites}
+        return orjson.dumps({"wants": wants, "since_s": subscriber.since_s, "ends_at_s": ends_at_s, **named})
 
     def _confirmation(self, wants: Subscription) -> Delivery:
         now_s = int(self._wall_clock())
@@ -269,12 +277,11 @@ class Subscriptions:
         Messages that have arrived since it subscribed are left out: they are held back and delivered after the past
         messages.
         """
-        authors = subscriber.wants.authors
         before = {author: publication.order for author, publication in reversed(subscriber.held or ())}
         for message in reversed(self._swarm.node.latest(topic.id)):
             assert isinstance(message.id, Stamp)
             author = message.id.author
-            if (authors and author not in authors) or self._denies(author):
+            if not subscriber.accepts(author) or self._denies(author):
                 continue
             with suppress(InvalidPayloadData):  # already counted on arrival
                 for publication in reversed(decode_batch(topic.open(message.content))):

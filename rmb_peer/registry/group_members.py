@@ -50,7 +50,7 @@ class GroupMembers:
             else:
                 sites += [one.word] if is_full_name(one.word) else await self._live.destinations(one, wait=wait)
         await self._look_up(group, sites, wait)
-        by_twin = {site if isinstance(site, int) else self._names.pinned_id(site) or site: site for site in sites}
+        by_twin = {site if isinstance(site, int) else self._names.current_id(site) or site: site for site in sites}
         if not by_twin:
             raise UnknownSite(f"the group {group} is unknown or has no members: `rmb-peer peers` shows the groups")
         if len(by_twin) > MEMBERS_MAX:

@@ -38,10 +38,12 @@ class LiveGroups:
     Attributes:
         on_change: called with the twins that have joined or left a group, also when a group has been loaded, and
             with the guests that have been renamed, or with which messages may now or no longer be exchanged.
+        on_name: called with each site name or full name that may have a new holder.
     """
 
     def __init__(self) -> None:
         self.on_change: Callable[[AbstractSet[int]], None] = lambda twins: None
+        self.on_name: Callable[[str], None] = lambda name: None
         self._view: NetworkView | None = None
         self._used: frozenset[str] = frozenset()
         self._hidden: frozenset[str] = frozenset()
@@ -144,7 +146,7 @@ class LiveGroups:
         partners = self._view.directory.partners
         if word.startswith("*"):
             return None if (partner := partners.named(word[2:])) is None else partners.shared_by(partner.key)
-        if (guest := partners.holder(word)) is None:
+        if (guest := partners.renamed_from(word) or partners.holder(word)) is None:
             return None
         return {guest.twin_id} if guest.twin_id in partners.shared_by(guest.partner) else set()
 
@@ -160,6 +162,9 @@ class LiveGroups:
             return f"The settings name {named}, but that partnership has ended", "delete it from the settings"
         if not (members := self._guests(named.word)):
             return f"The settings name {named}, but {named.partner} shares no such site", advice
+        if (renamed := partners.renamed_from(named.word)) is not None:
+            advice = "use the new name: the former one works only until another site gets it"
+            return f"The settings name {named}, which is now {partners.label(renamed.twin_id)}", advice
         own = self._view.twin_id
         reason = own and partners.why_not(own, next(iter(members)))
         return (f"The settings name {named}, which cannot reach this site", reason) if reason else None
@@ -192,12 +197,15 @@ class LiveGroups:
         self._review()
 
     def _changed(self, facts: Sequence["Fact"]) -> None:
-        from rmb_peer.protocol.directory.facts import Membership
+        from rmb_peer.protocol.directory.facts import Membership, Naming
 
         known = self._known
         self._review()
         twins = {fact.twin_id for fact in facts if isinstance(fact, Membership) and fact.group in self._used}
-        twins |= self._changed_guests(facts)
+        twins |= (guests := self._changed_guests(facts))
+        labels = () if self._view is None else map(self._view.directory.partners.label, guests)
+        for name in (*labels, *(fact.name for fact in facts if isinstance(fact, Naming))):
+            self.on_name(name)
         if twins or known != self._known:
             self.on_change(twins)
 

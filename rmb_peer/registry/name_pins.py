@@ -173,6 +173,13 @@ class NamePins:
             if current and before.conflict is not None:  # the conflict is gone
                 await self._changed.delete(field)
 
+    async def replace(self, name: str, twin: Twin) -> None:
+        """Pin a name to its new holder. Deny rules with it go on applying to the former ones."""
+        holders, field = (await self.stored(name)).holders | {twin.id}, self._field(name)
+        async with self._storage():
+            await self._pins.put(_HOLDERS + field, _encode_ids(holders))
+            await self._pins.put(field, _encode(NamePin(twin.id, twin.account)))
+
     async def note_holder(self, name: str, twin_id: int) -> None:
         """Store the only twin that is known to have had a name. This does not pin the name."""
         async with self._storage():

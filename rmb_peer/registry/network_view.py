@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from rmb_peer.protocol.directory.entry import Entry, Place
-from rmb_peer.protocol.directory.facts import COMMON, Fact, Site, fact_of, group_channel
+from rmb_peer.protocol.directory.facts import COMMON, Fact, Naming, Site, fact_of, group_channel
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.registry.guests import KnownGuests
 
@@ -54,6 +54,8 @@ class NetworkView:
         configured_only: set before the first request, if only the configured relays may be asked.
         twin_id: this site's id, once it is known.
         confirmed_at_s: the Unix time at which a relay last confirmed the copy; `None` if none ever has.
+        returns: how often the program has connected to a relay while it had no other.
+        name_listeners: called with each name whose holder the directory announces.
         overdue_s: the age at which the copy is a problem.
         source: the registry client that fills this copy.
         groups_of: asks a relay for the groups of any site.
@@ -76,6 +78,8 @@ class NetworkView:
         self.configured_only = False
         self.twin_id: int | None = None
         self.confirmed_at_s: int | None = None
+        self.returns = 0
+        self.name_listeners: list[Callable[[str], None]] = []
         self.overdue_s = OVERDUE_S
         self.source: DirectorySource | None = None
         self.groups_of: Callable[[int], Awaitable[Sequence[str]]] | None = None
@@ -145,6 +149,9 @@ class NetworkView:
             for listener in tuple(self.listeners):
                 listener(facts)
             self.guests.note(facts)
+            for name in (fact.name for fact in facts if isinstance(fact, Naming)):
+                for tell in self.name_listeners:
+                    tell(name)
         return added
 
     async def _catch_up(self) -> None:

@@ -12,6 +12,7 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import Registry, RegistryUnavailable, TwinChanged
 from rmb_peer.registry.cached import ENTRIES_MAX, FAILURE_S, HURRY_S, LOOKUPS_MAX
 from rmb_peer.registry.errors import NameOfGroup, UnknownGuest, UnknownName
+from rmb_peer.registry.name_changes import NameChanges
 from rmb_peer.registry.name_labels import NameLabels
 from rmb_peer.registry.name_pins import NamePins, StoredName
 from rmb_peer.runtime.logs import event, get_logger
@@ -45,6 +46,7 @@ class SiteNames:
     has no other name: the local table does not apply to it.
 
     Attributes:
+        changes: the names that have got another holder.
         on_change: called when the result of `table` has changed.
         on_guest: called when a full name may have begun to stand for another twin.
     """
@@ -58,11 +60,12 @@ class SiteNames:
         metered: bool = False,
         quiet: bool = False,
         excluded: Collection[int] = (),
+        follow: bool = False,
     ) -> None:
         """Create the translator; `local_table` maps names to twin ids, and `metered` makes rechecks rarer.
 
         With `quiet`, failed lookups are not logged, because the caller reports them. `excluded` is a live view of the
-        deleted and suspended twins.
+        deleted and suspended twins. `follow` is the setting `follow-names`.
         """
         self._excluded = excluded
         self._quiet = quiet
@@ -74,6 +77,8 @@ class SiteNames:
         self._guests: Collection[int] = () if view is None else view.guests.known
         if view is not None:
             view.guests.listeners.append(self._guest_changed)
+            view.name_listeners.append(self._name_changed)
+        self.changes = NameChanges(view, follow, excluded)
         self._clock = clock
         self._local_ids = dict(local_table)
         self._local_names = {twin_id: name for name, twin_id in reversed(self._local_ids.items())}
@@ -115,6 +120,7 @@ class SiteNames:
             self._ids.pop(name, None)
             self._fresh_until.drop(name)
             self._labels.drop_name(name)
+            self.changes.conflicts.pop(name, None)
 
     def table(self) -> dict[int, str]:
         """Return the name of each twin that is known without a lookup."""
@@ -153,6 +159,28 @@ class SiteNames:
     def pinned_id(self, name: str) -> int | None:
         """Return the twin to which earlier messages for a name went. Unlike `peek_id`, it may be out of date."""
         return self._local_ids.get(name) or self._ids.get(name) or self._pinned.get(name)
+
+    def current_id(self, name: str) -> int | None:
+        """Like `pinned_id`, but `None` if new durable messages must wait, because that twin has lost the name."""
+        twin_id = self.pinned_id(name)
+        is_lost = self._is_disputed(name) or self.changes.awaits_successor(twin_id)
+        return None if is_lost and name not in self._local_ids else twin_id
+
+    async def review(self) -> bool:
+        """Look up the names whose new holder was announced or accepted; return whether any were in dispute."""
+        pins, conflicts = self._registry.name_pins(), self.changes.conflicts
+        disputed = list(filter(self._is_disputed, self._pinned | conflicts))
+        for name in disputed:
+            with suppress(RegistryUnavailable):  # the next call tries again
+                is_known = name in conflicts and self._fresh_until.get(name)
+                if not (is_known and pins and (await pins.stored(name)).conflict):
+                    self._lookup_if_due(name)
+        return bool(disputed)
+
+    def _is_disputed(self, name: str) -> bool:
+        if name in self._ids or name in self._local_ids or name in self._groups:
+            return False
+        return name in self.changes.conflicts or self.changes.announced(name) not in (None, self._pinned.get(name))
 
     def holders(self, name: str) -> Collection[int]:
         """Return the twins that a deny rule with this name applies to. Never blocks.
@@ -219,10 +247,16 @@ class SiteNames:
         """Make the next use of a twin's name ask the registry again."""
         self._fresh_until.drop(twin_id)
 
+    def expire_names(self) -> None:
+        """Make the next use of each name ask the registry again."""
+        for name in self._ids:
+            self._fresh_until.drop(name)
+
     async def close(self) -> None:
         """Cancel the lookups in progress. The registry stays open."""
         if self._view is not None and self._guest_changed in self._view.guests.listeners:
             self._view.guests.listeners.remove(self._guest_changed)
+            self._view.name_listeners.remove(self._name_changed)
         await end_tasks([*self._name_lookups.values(), *self._label_lookups.values()])
 
     async def _confirm_directory(self, full_name: str) -> str | None:
@@ -248,10 +282,19 @@ class SiteNames:
             self._labels.put(twin_id, name, pinned=pinned == twin_id)
         return name
 
+    def _name_changed(self, name: str) -> None:
+        holder = self.changes.announced(name)
+        self._fresh_until.drop(name)
+        self.expire(holder or 0)
+        if holder not in (None, self._ids.get(name)):
+            self._ids.pop(name, None)
+            if name in self._pinned:
+                self.changes.tell(name)
+
     def _guest_changed(self, twin_id: int) -> None:
         assert self._view is not None
         if (name := self._view.directory.partners.full_name(twin_id)) is not None:
-            self._fresh_until.drop(name)
+            self._name_changed(name)
             if self._ids.get(name) != twin_id:
                 self._ids.pop(name, None)
                 self.on_guest()
@@ -275,6 +318,7 @@ class SiteNames:
 
     async def _look_up(self, key: str | int) -> None:
         fresh_s = self._recheck_s
+        announced = isinstance(key, str) and self.changes.announced(key)
         try:
             await (self._find_twin(key) if isinstance(key, str) else self._find_name(key))
             self._failures.drop(key)
@@ -289,11 +333,13 @@ class SiteNames:
             del self._running(key)[key]
         if isinstance(key, str) and key not in self._ids:
             fresh_s = FAILURE_S  # the site may be about to register
-        if isinstance(key, str) and "@" in key and self._holder_of(key) not in (None, self._ids.get(key)):
-            fresh_s = 0 if self._failures.get(key) is None else fresh_s  # the directory changed during the lookup
+        if isinstance(key, str) and announced != self.changes.announced(key):
+            fresh_s = 0  # the directory changed during the lookup
         self._fresh_until.put(key, self._clock() + fresh_s)
 
     async def _find_twin(self, name: str) -> None:
+        announced, was_disputed = self.changes.announced(name), name in self._pinned and self._is_disputed(name)
+        before = self.pinned_id(name)
         if (pins := self._registry.name_pins()) is None:
             twin = await self._registry.get_by_name(name)
             twin_id, is_listed = (None, False) if twin is None else (twin.id, True)
@@ -306,6 +352,12 @@ class SiteNames:
                 self._note(name, await pins.stored(name))
                 raise
             self._note(name, await pins.stored(name))
+        if (holder := self.changes.announced(name)) != announced:
+            await self._find_twin(name)
+            return
+        if twin_id is not None and not is_listed and holder not in (None, twin_id):
+            self._ids.pop(name, None)
+            raise RegistryUnavailable(f"{name} has moved to twin {holder}, whose record is not available yet")
         self._labels.drop_name(name, unless_of=twin_id)
         if twin_id is None or name in self._groups:
             self._ids.pop(name, None)
@@ -313,10 +365,8 @@ class SiteNames:
         self._ids[name] = twin_id
         if is_listed:
             self._label(twin_id, name)
-
-    def _holder_of(self, full_name: str) -> int | None:
-        guest = None if self._view is None else self._view.directory.partners.holder(full_name)
-        return None if guest is None else guest.twin_id
+        if was_disputed or before not in (None, twin_id):
+            self.changes.tell(name)
 
     async def _find_guest(self, name: str, pins: NamePins) -> tuple[int | None, bool]:
         """Like `_find_pinned`, for a full name. It needs no record, so it works while the partner is offline."""
@@ -327,7 +377,7 @@ class SiteNames:
             former = pin or guest
             return None if former is None else former.twin_id, False
         account = pin.account if pin is not None and pin.twin_id == guest.twin_id else guest.account
-        await pins.check(name, Twin(guest.twin_id, account, frozenset(), None))
+        await self.changes.check(pins, name, pin, Twin(guest.twin_id, account, frozenset(), None))
         return guest.twin_id, True
 
     async def _find_pinned(self, name: str, pins: NamePins) -> tuple[int | None, bool]:
@@ -335,10 +385,10 @@ class SiteNames:
         stored = await pins.stored(name)
         self._note(name, stored)
         pin, asking = stored.pin, self._registry.get_by_name(name)
-        wait_s = HURRY_S if stored.is_confirmed else CONFIRM_S
+        wait_s = HURRY_S if stored.is_confirmed and not self._is_disputed(name) else CONFIRM_S
         answered, twin = (True, await asking) if pin is None else await _try(asking, wait_s)
         if twin is not None:
-            await pins.check(name, twin)
+            await self.changes.check(pins, name, pin, twin)
             self._claimants.pop(name, None)
             return twin.id, True
         if pin is None:
@@ -382,6 +432,8 @@ class SiteNames:
             self._label(twin_id, name)
 
     def _note(self, name: str, stored: StoredName) -> None:
+        if name not in self._local_ids:
+            self.changes.note(name, stored)
         if stored.holders:
             claimant = self._claimants.get(name)
             self._holders[name] = stored.holders if claimant is None else stored.holders | {claimant}

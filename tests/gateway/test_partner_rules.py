@@ -78,6 +78,14 @@ def test_a_rule_follows_the_name_that_the_partner_gives():
     assert site.allowed() == [SHOP, DEPOT]
 
 
+def test_a_renamed_guest_keeps_its_rule_until_another_has_the_name():
+    site = Site(allow=["warehouse@acme:*"])
+    site.view.tell(guest(WAREHOUSE, "store")._replace(former=("warehouse",)))
+    assert (site.allowed(), "which is now store@acme" in site.problems()[0]) == ([SHOP, WAREHOUSE], True)
+    site.view.tell(guest(DEPOT, "warehouse"))
+    assert (site.allowed(), site.problems()) == ([SHOP, DEPOT], [])
+
+
 def test_rules_follow_the_directory_and_reloads_and_warn_of_what_is_missing():
     site = Site(allow=["warehouse@acme,*@acne,shop@acme:*"])
     digest = site.rules.digest()

@@ -143,10 +143,10 @@ class Network:
             await relay.start("--join", (await self.primary.now.invite("--relay")).text())
         return relay
 
-    async def site(self, name, **settings):
-        server, redis = await self._store(name)
+    async def site(self, name, folder=None, **settings):
+        server, redis = await self._store(folder := folder or name)
         invitation = await self.primary.now.invite("--for", name, "--once")
-        (ticket := self._folder / name / "ticket").write_text(invitation.ticket)
+        (ticket := self._folder / folder / "ticket").write_text(invitation.ticket)
         config = GatewayConfig(
             key_type="ed25519",
             redis=server.url,

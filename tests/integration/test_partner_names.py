@@ -217,7 +217,7 @@ async def test_peers_follows_a_rename_and_a_removal(net):
     await until(names, equals={"purchasing", "faro"})
     await run(net.ours, "remove", "faro")
     await until(names, equals={"purchasing"})
-    await run(net.ours, "rename", "purchasing", "buying")
+    assert "tell acme" in (await net.ours.relay.command("rename", "purchasing", "buying"))[2]
 
     async def own():
         return next((one.name, one.detail) for one in (await net.client.peers()).peers if one.own)

@@ -1,6 +1,6 @@
 """Decides what a network accepts of a partner's extract, and restates it as facts. No I/O."""
 
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 
@@ -11,6 +11,8 @@ from rmb_peer.protocol.directory.partner_facts import PARTNER_RELAYS_MAX, SHARED
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.runtime.error_text import without_wire_prefix
+
+FORMER_NAMES_MAX = 4
 
 
 @dataclass(slots=True)
@@ -85,12 +87,28 @@ def import_page(
             stated = Guest(partner.key, twin_id, export.account, export.name, (*version,), 0, is_shared)
             stated = stated._replace(is_suspended=export.is_suspended and version > extract.about_us[0])
             _restate(result, before, stated, records.get(twin_id, 0))
+    if extract.exports:
+        _end_former_names(result, (one for one in guests.values() if one.partner == partner.key))
     return result
+
+
+def _end_former_names(result: Import, known: Iterable[Guest]) -> None:
+    """Take each name that a shared site has from the former names of the others, so that they never regain it."""
+    latest = {one.twin_id: one for one in (*known, *result.withdrawals, *result.additions) if isinstance(one, Guest)}
+    held = {one.name for one in latest.values() if one.is_shared}
+    for guest in latest.values():
+        if not held.isdisjoint(guest.former):
+            facts = result.withdrawals if guest in result.withdrawals else result.additions
+            ended = guest._replace(former=tuple(name for name in guest.former if name not in held))
+            facts[:] = [ended, *(one for one in facts if one != guest)]
 
 
 def _restate(result: Import, before: Guest | None, stated: Guest, record: int) -> None:
     guest = stated if before is None or stated.stated > before.stated else before
     guest = guest._replace(record=max(record, before.record if before else 0))
+    if before is not None and (before.is_shared or before.is_suspended):
+        former = [name for name in (*before.former, before.name) if name and name != guest.name]
+        guest = guest._replace(former=tuple(former[-FORMER_NAMES_MAX:]))
     if guest.is_shared:
         result.accounts[guest.twin_id] = guest.account
     if guest != before:

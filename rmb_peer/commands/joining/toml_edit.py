@@ -7,7 +7,7 @@ from typing import Any
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.copied_text import parse_toml
 
-Value = str | list[str]
+Value = str | bool | list[str]
 
 
 def with_settings(text: str, settings: Mapping[str, Value]) -> str:

@@ -90,7 +90,9 @@ async def resolve_name(registry: Registry, name: str, site: GatewayConfig | None
         UnknownName: no site has the name, or it is that of a group.
         RegistryUnavailable: the registry is offline, or contradicts the pin.
     """
-    names = SiteNames(registry, {} if site is None else site.local_names, quiet=True)
+    names = SiteNames(
+        registry, {} if site is None else site.local_names, quiet=True, follow=bool(site and site.follow_names)
+    )
     names.hide(() if site is None else site.groups.names)
     try:
         return await names.resolve(name)

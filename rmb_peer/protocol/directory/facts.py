@@ -120,6 +120,22 @@ def site_place(twin_id: int) -> Place:
     return Place(SITES, str(twin_id))
 
 
+class Naming(NamedTuple):
+    """A name has changed its holder. Gateways learn that from this fact, since they do not follow `SITES`.
+
+    Attributes:
+        twin_id: the site that has the name now; `None` if it is free.
+    """
+
+    name: str
+    twin_id: int | None = None
+
+    @property
+    def place(self) -> Place:
+        """The place of this fact's entry."""
+        return Place(COMMON, f"name/{self.name}")
+
+
 class Membership(NamedTuple):
     """A site is, or is no longer, in a group."""
 
@@ -180,7 +196,7 @@ class Slot(NamedTuple):
         return Place(INVITATIONS, self.name)
 
 
-Fact = Primary | Relay | Retirement | Site | Membership | Suspension | Removal | Slot | PartnerFact
+Fact = Primary | Relay | Retirement | Site | Naming | Membership | Suspension | Removal | Slot | PartnerFact
 
 
 def sign_fact(signer: Ed25519Signer, fact: Fact, version: Version) -> Entry:
@@ -253,6 +269,8 @@ def _parse(value: Any) -> Fact | None:
             return Site(
                 read_id(twin), read_key(account), None if name is None else check_site_name(name), read_hash(used)
             )
+        case {"type": "naming", "name": name, "twin_id": twin}:
+            return Naming(check_site_name(name), None if twin is None else read_id(twin))
         case {"type": "membership", "twin_id": twin, "group": group, "is_member": bool(is_member)}:
             return Membership(read_id(twin), check_site_name(group), is_member)
         case {"type": "suspension", "twin_id": twin, "is_suspended": bool(is_suspended)}:

@@ -111,6 +111,7 @@ class Guest(NamedTuple):
         stated: as in `PartnerRelay`.
         record: the version of its twin record. A site that has cached an earlier one looks it up again.
         is_suspended: as in `Export`.
+        former: its latest earlier names that no other shared site has had since.
     """
 
     partner: bytes
@@ -121,6 +122,7 @@ class Guest(NamedTuple):
     record: int = 0
     is_shared: bool = True
     is_suspended: bool = False
+    former: tuple[str, ...] = ()
 
     @property
     def place(self) -> Place:
@@ -157,7 +159,8 @@ def parse_partner_fact(value: Any) -> PartnerFact | None:
         case {"type": "export", "is_shared": bool(is_shared)}:
             return Export(*_site(value), is_shared, value.get("is_suspended") is True)
         case {"type": "guest", "record": int(record), "is_shared": bool(is_shared)}:
-            return Guest(*_site(value), _stated(value), record, is_shared, value.get("is_suspended") is True)
+            former = tuple(map(check_site_name, value.get("former", ())))
+            return Guest(*_site(value), _stated(value), record, is_shared, value.get("is_suspended") is True, former)
     return None
 
 

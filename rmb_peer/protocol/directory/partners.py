@@ -26,6 +26,7 @@ class Partners:
         self._is_excluded = is_excluded
         self._shared_by: defaultdict[bytes, set[int]] = defaultdict(set)
         self._named: defaultdict[tuple[bytes, str | None], set[int]] = defaultdict(set)
+        self._formerly: dict[tuple[bytes, str], int] = {}
         self._by_name: dict[str, Partner] = {}
 
     def index(self, fact: PartnerFact) -> None:
@@ -48,6 +49,10 @@ class Partners:
         if (before := self.guests.get(guest.twin_id)) is not None:
             self._shared_by[before.partner].discard(before.twin_id)
             self._named[before.partner, before.name].discard(before.twin_id)
+            for name in before.former:
+                if self._formerly.get((before.partner, name)) == before.twin_id:
+                    del self._formerly[before.partner, name]
+        self._formerly |= {(guest.partner, name): guest.twin_id for name in guest.former}
         self.guests[guest.twin_id] = guest
         self._named[guest.partner, guest.name].add(guest.twin_id)
         if guest.is_shared:
@@ -93,6 +98,13 @@ class Partners:
         ids = self._named.get((partner.key, name), ()) if (partner := self.named(network)) else ()
         claims = (self.guests[twin_id] for twin_id in ids)
         return max(claims, key=lambda one: (one.is_shared, one.stated, one.twin_id), default=None)
+
+    def renamed_from(self, full_name: str) -> Guest | None:
+        """Return the site that had a full name before it was renamed, unless a shared site has that name now."""
+        name, _, network = full_name.partition("@")
+        if (partner := self.named(network)) is None or (twin_id := self._formerly.get((partner.key, name))) is None:
+            return None
+        return None if (holder := self.holder(full_name)) and holder.is_shared else self.guests.get(twin_id)
 
     def full_name(self, twin_id: int) -> str | None:
         """Return a name such as `warehouse@acme`; `None` unless this is a partner's site that holds a name."""

@@ -12,6 +12,7 @@ from rmb_peer.protocol.directory.facts import (
     EVERY_RELAY,
     Fact,
     Membership,
+    Naming,
     Primary,
     Relay,
     Removal,
@@ -35,6 +36,7 @@ class Directory:
         relays: the relays that have not been retired, by key.
         removed: the removed sites, by twin id.
         suspended: the ids of the suspended sites.
+        namings: the holder of each name that has changed.
         partners: the other networks, and the sites that are shared with and by them.
     """
 
@@ -46,6 +48,7 @@ class Directory:
         self.retired: set[bytes] = set()
         self.removed: dict[int, Removal] = {}
         self.suspended: set[int] = set()
+        self.namings: dict[str, int | None] = {}
         self.partners = Partners(self.is_excluded)
         self._channels: defaultdict[str, dict[str, Entry]] = defaultdict(dict)
         self._digests: defaultdict[str, int] = defaultdict(int)
@@ -80,6 +83,8 @@ class Directory:
                 self.relays.pop(key, None)
             case Site(twin_id, _, str(name)):
                 self._named[name].add(twin_id)
+            case Naming(name, holder):
+                self.namings[name] = holder
             case Membership(twin_id, group, is_member):
                 (self._groups[group].add if is_member else self._groups[group].discard)(twin_id)
             case Suspension(twin_id, is_suspended):

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.directory.entry import Entry
-from rmb_peer.protocol.directory.facts import Fact, Membership, Primary, Relay, Retirement, Site, fact_of
+from rmb_peer.protocol.directory.facts import Fact, Membership, Naming, Primary, Relay, Retirement, Site, fact_of
 from rmb_peer.protocol.directory.partner_facts import Guest
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import relay_of_url
@@ -245,8 +245,16 @@ class NetworkRegistry(RelayHostedRegistry):
                 listed = (one for one in map(fact_of, entries) if isinstance(one, Membership) and one.is_member)
                 groups = tuple(one.group for one in listed if one.twin_id == site.twin_id)
                 name = site.name if reply.body.get("named") is True else None
+                if name is not None and self._has_lost(site.twin_id, name):
+                    name = None
                 return _Found(site, name, reply.body.get("twin"), groups)
         raise self._dishonest("it served a site without the entry that the network has signed")
+
+    def _has_lost(self, twin_id: int, name: str) -> bool:
+        """Return whether the directory has taken a name from a site after the entry that a relay has served."""
+        directory, served = self._view.directory, self._sites.get(twin_id)
+        naming = directory.get(Naming(name).place)
+        return naming is not None and directory.namings.get(name, twin_id) != twin_id and naming.replaces(served)
 
     async def _found_guest(self, guest: Guest, record: Any, reason: str | None) -> _Found | None:
         """Return a guest with the record that a relay has served. Where the relay and this copy disagree, one lags."""

@@ -48,3 +48,10 @@ def test_a_retired_relay_is_withdrawn_and_does_not_return():
     page = [((1, 12), Relay(RELAY.key, RELAY.url))]
     assert imported(RELAY, relays=page).usable == {RELAY.key}
     assert imported(retired, relays=page) == imports.Import()
+
+
+def test_a_former_name_is_kept_until_another_site_has_it():
+    (renamed,) = imported(GUEST, exports={7: (LATER, EXPORT._replace(name="oporto"))}).additions
+    assert renamed.former == ("porto",)
+    taken = imported(renamed, exports={8: ((1, 12), Export(NETWORK.account, 8, key_of(8), "porto"))}).additions
+    assert [(one.name, one.former) for one in taken] == [("oporto", ()), ("porto", ())]

@@ -1,0 +1,85 @@
+"""Which pinned site names have got another holder, and whether that one is accepted."""
+
+import logging
+from collections.abc import Callable, Container
+from typing import TYPE_CHECKING
+
+from rmb_peer.protocol.twin import Twin
+from rmb_peer.registry.name_pins import NamePin, NamePins, StoredName
+from rmb_peer.runtime.logs import event, get_logger
+
+if TYPE_CHECKING:
+    from rmb_peer.registry.network_view import NetworkView
+
+_LOG = get_logger("registry")
+
+
+class NameChanges:
+    """What the directory and the pins say about new holders of names.
+
+    Attributes:
+        follows: whether a holder that the directory announces is pinned without `twin accept`.
+        conflicts: by name, the twin that waits to be accepted.
+        names_of: by twin, the names that have stood for it here.
+        count: grows whenever a pinned name may have begun or ceased to stand for a twin.
+        listeners: called with each such name.
+    """
+
+    def __init__(self, view: "NetworkView | None", follows: bool, excluded: Container[int]) -> None:
+        self._view, self._excluded = view, excluded
+        self.follows = follows and view is not None
+        self.conflicts: dict[str, int] = {}
+        self.names_of: dict[int, set[str]] = {}
+        self.count = 0
+        self.listeners: list[Callable[[str], None]] = []
+
+    def announced(self, name: str) -> int | None:
+        """Return the site to which the copy of the directory gives a name. It omits an own name that never changed."""
+        if self._view is None:
+            return None
+        directory = self._view.directory
+        if (guest := directory.partners.holder(name)) is not None:
+            return guest.twin_id if guest.twin_id in directory.partners.shared_by(guest.partner) else None
+        twin_id = directory.namings.get(name)
+        return None if twin_id in directory.removed else twin_id
+
+    async def check(self, pins: NamePins, name: str, pin: NamePin | None, twin: Twin) -> None:
+        """Like `NamePins.check`, but follow an announced holder. A relay's word is not enough: it may be outdated."""
+        if self.follows and self._view is not None and pin is not None and pin.twin_id != twin.id:
+            if self.announced(name) != twin.id:
+                await self._view.guests.confirm()
+            if self.announced(name) == twin.id:
+                await pins.replace(name, twin)
+                event(_LOG, logging.WARNING, "a name has a new holder", site=name, twin=twin.id, former=pin.twin_id)
+        await pins.check(name, twin)
+
+    def awaits_successor(self, twin_id: int | None) -> bool:
+        """Return whether durable messages for a twin's names wait for their next holder, because it was removed."""
+        return self.follows and self._view is not None and twin_id in self._view.directory.removed
+
+    def note(self, name: str, stored: StoredName) -> None:
+        """Take note of a name's holders, and of whether it is in conflict."""
+        for twin_id in stored.used_for:
+            self.names_of.setdefault(twin_id, set()).add(name)
+        before = self.conflicts.pop(name, None)
+        if stored.conflict is not None:
+            self.conflicts[name] = stored.conflict.twin_id
+        if before != self.conflicts.get(name):
+            self.tell(name)
+
+    def tell(self, name: str) -> None:
+        """Count a change of a name, and call the listeners."""
+        self.count += 1
+        for listener in self.listeners:
+            listener(name)
+
+    def problems(self) -> list[tuple[str, str]]:
+        """Return a text and advice for each conflict that can be accepted."""
+        return [
+            (
+                f"The name {name} is in conflict: calls to it fail, durable messages wait, and it allows nobody",
+                f"if twin {twin_id} is the right site, run `rmb-peer twin accept {name}`",
+            )
+            for name, twin_id in sorted(self.conflicts.items())
+            if twin_id not in self._excluded and ("@" not in name or twin_id == self.announced(name))
+        ]

@@ -1,0 +1,141 @@
+"""The name `hq` moves to another site of a named network."""
+
+import base64
+import json
+
+import pytest
+
+from rmb_peer.durable import keys
+from rmb_peer.inspection.health import gateway_problems
+from rmb_peer.protocol.directory.facts import Site
+from rmb_peer.queues.keys import LOCAL_REQUESTS, PUBLICATIONS, SUBSCRIPTIONS
+from rmb_peer.queues.topic_messages import NewPublication, Subscription, write_publication, write_subscription
+from rmb_peer.registry.errors import TwinChanged
+from rmb_peer.registry.known_twins import open_known_twins
+from rmb_peer.registry.network import feed
+from tests.integration import test_following_relays
+from tests.support.gateways import request_json
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+network, short_times = test_following_relays.network, test_following_relays.short_times
+
+
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch):
+    monkeypatch.setattr(feed, "PAUSE_S", 0.1)
+
+
+async def run(net, *words):
+    code, _, errors = await net.primary.now.command(*words)
+    assert code == 0, errors
+
+
+async def send(site, to, *texts, **fields):
+    for text in texts:
+        payload = base64.b64encode(text.encode()).decode()
+        request = request_json(to, cmd="order", dat=payload, keep=600, receipt="accepted", ret=text, **fields)
+        await site.redis.lpush(LOCAL_REQUESTS, request)
+        assert not (await reply(site, text)).get("err")
+
+
+async def reply(site, text):
+    return json.loads(await until(lambda: site.redis.rpop(text)))
+
+
+async def has(site, *texts):
+    async def orders():
+        found = await site.redis.lrange("msgbus.order", 0, -1)
+        return tuple(base64.b64decode(json.loads(one)["dat"]).decode() for one in reversed(found))
+
+    await until(orders, equals=texts)
+
+
+async def shows_conflict(site, is_shown):
+    async def shown():
+        return "twin accept hq" in str(list(gateway_problems(await site.live(), None)))
+
+    await until(shown, equals=is_shown)
+
+
+async def test_in_a_conflict_only_that_names_messages_wait(network):
+    old, shop = await network.site("hq"), await network.site("shop")
+    await send(shop, "hq", "1")
+    await has(old, "1")
+    await shop.redis.lpush(SUBSCRIPTIONS, write_subscription(Subscription("1", "news", "news", author_names=("hq",))))
+    await reply(shop, "news")
+    await run(network, "rename", "hq", "hq-old")
+    new = await network.site("hq", folder="new")
+    await shows_conflict(shop, True)
+    await send(shop, "hq", "2")
+    await shop.stop()
+    await shop.start()
+    await send(shop, "hq", "3")
+    await send(shop, "hq-old", "4")
+    await has(old, "1", "4")
+    await has(new)
+    async with open_known_twins(shop.config.redis) as known:
+        await known.name_pins().accept("hq")
+    await has(new, "2", "3")
+    await shows_conflict(shop, False)
+    for site in old, new:
+        await site.redis.lpush(
+            PUBLICATIONS, write_publication(NewPublication(None, "news", b"1", None, None, (shop.id,)))
+        )
+    assert (await reply(shop, "news"))["src"] == str(new.id)
+
+
+async def test_messages_accepted_offline_go_to_the_new_holder_in_order(network):
+    old, new = await network.site("hq"), await network.site("next")
+    shop = await network.site("shop", follow_names=True, metered=True, allow=("hq:order",))
+    await send(shop, "hq", "1")
+    await has(old, "1")
+    await network.primary.stop()
+    await until(lambda: is_offline(shop))
+    await run(network, "rename", "hq", "hq-old")
+    await run(network, "rename", "next", "hq")
+    await send(shop, "hq", "2", "3", ordering_key="till")
+    await send(shop, old.id, "by-id", ordering_key="till")
+    await send(new, shop.id, "from-new")
+    await network.primary.start()
+    await has(old, "1", "by-id")
+    await send(shop, "hq", "4", ordering_key="till")
+    await has(new, "2", "3", "4")
+    await has(shop, "from-new")
+    await send(old, shop.id, "from-old")
+    assert (await reply(old, "from-old"))["err"]["code"] == 403
+
+
+async def is_offline(site):
+    return [link["connected"] for link in (await site.live()).get("relays", ())] == [False]
+
+
+async def mark_as_sent(site, queue, **state):
+    """Leave the state of a batch whose acknowledgement was lost."""
+    order = await site.redis.hget(keys.TOTALS, "order")
+    await site.redis.hset(f"{keys.STATE_PREFIX}{queue}", mapping={"sent": order, **state})
+
+
+async def test_what_a_removed_holder_may_have_fails_and_the_rest_waits_for_the_next(network):
+    old, shop = await network.site("hq"), await network.site("shop", follow_names=True)
+    await old.stop()
+    await send(shop, "hq", "1")
+    await mark_as_sent(shop, old.id)
+    await send(shop, "hq", "2")
+    await run(network, "remove", "hq")
+    assert "may have been delivered" in (await reply(shop, "1"))["err"]["message"]
+    await mark_as_sent(shop, "hq", twin=old.id)
+    await send(shop, "hq", "3")
+    await has(await network.site("hq", folder="new"), "3")
+    assert "may have been delivered" in (await reply(shop, "2"))["err"]["message"]
+
+
+async def test_a_holder_that_the_directory_has_not_announced_is_not_followed(network):
+    old, other = await network.site("hq"), await network.site("other")
+    shop = await network.site("shop", follow_names=True)
+    assert await shop.gateway.names.resolve("hq") == old.id
+    await network.primary.now.live.writer.add(Site(other.id, other.identity.account, "hq"))
+    shop.gateway.names.expire_names()
+    with pytest.raises(TwinChanged, match="twin accept hq"):
+        await shop.gateway.names.resolve("hq")
