@@ -6,9 +6,8 @@ from typing import Any
 import orjson
 
 from relay.store.answers import answer_of
+from relay.store.keys import TAKEOVERS
 from rmb_peer.runtime.logs import event, get_logger
-
-TAKEOVERS = "relay.takeovers"
 
 REPEATS = 3
 WITHIN_S = 3600

@@ -413,6 +413,8 @@ NETWORK_DROPPED = "relay.network-dropped"
 
 CONTACTS = "relay.contacts"
 """Key of a Redis hash that maps each site of a named network to `<Unix second of its last contact> <its release>`."""
+TAKEOVERS = "relay.takeovers"
+"""Key of a Redis hash that maps a site to the times and addresses of its last displaced connections, as JSON."""
 ADOPTION = "relay.network-adoption"
 """Key of a Redis string that exists while a network is being created. It holds the relay's former `--admission`."""
 
