@@ -238,7 +238,9 @@ class RelayApp:
         if in_network:
             from relay.network.peers.rivals import check_not_a_copy
 
-            await check_not_a_copy(client, (await open_identity(config.inbound.key_file, client)).public_key)
+            await check_not_a_copy(
+                client, (await open_identity(config.inbound.key_file, client)).public_key, config.domains
+            )
         listener = self._listen(stack)
         port = listener.getsockname()[1]
         domains = frozenset(normalize_relay(name) for name in config.domains) or default_domains(port)

@@ -13,7 +13,7 @@ from relay.directory.live import LiveDirectory
 from relay.federation.identity import RelayIdentity
 from relay.network.peer_state import DISPLACED, PeerStates
 from relay.network.peers.client import PeerClient, RelaySigner
-from relay.network.peers.rivals import IsCopy, Process, rival_at
+from relay.network.peers.rivals import IsCopy, Process, last_name, rival_at
 from relay.network.peers.routes import RETIRED
 from relay.registry.mirror.pages import list_in
 from relay.signin.invitations import Invitations
@@ -84,6 +84,8 @@ class OwnEntry:
             IsCopy: there is one, and this start would be a move.
             RegistryUnavailable: Redis is unavailable.
         """
+        if await last_name(self._redis) == self._running.name:
+            self._moved_from = None
         listed = self._live.directory.relays.get(self._running.key, self._running)
         if listed.name not in (self._running.name, self._moved_from):
             self.is_displaced = await self._must_wait(listed)

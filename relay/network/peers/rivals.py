@@ -2,11 +2,13 @@
 
 import asyncio
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
 from relay.directory.store import DirectoryStore
 from relay.network.peers.client import card_of
+from relay.signin.invitations import Invitations
 from relay.start_failed import StartFailed
 from relay.store import keys
 from relay.store.answers import answer_of
@@ -14,6 +16,7 @@ from relay.store.client import Store
 from relay.store.settings import LIFE_S
 from rmb_peer.protocol.directory.facts import Relay
 from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.protocol.names import normalize_relay, relay_of_url
 from rmb_peer.registry.errors import RegistryUnavailable
 
 ASK_S_MAX = 3.0
@@ -39,13 +42,21 @@ class IsCopy(StartFailed):
         )
 
 
-async def check_not_a_copy(redis: Store, key: bytes) -> None:
+async def last_name(redis: Store) -> str | None:
+    """Return the name under which a relay last ran on this data, or raise `RegistryUnavailable`."""
+    about = await answer_of(Invitations(redis, time.time).about())
+    return None if about is None else relay_of_url(about.url)
+
+
+async def check_not_a_copy(redis: Store, key: bytes, domains: Sequence[str]) -> None:
     """Raise `StartFailed` if a rival responds at the address that the stored directory lists for `key`.
 
     Call this before the port is open: a request to this process would wait for its timeout.
     """
     try:
         for listed in Directory(await DirectoryStore(redis).get([Relay(key, "").place])).relays.values():
+            if domains and listed.name != normalize_relay(domains[0]) == await last_name(redis):
+                return  # a displaced relay starts again, to wait for its entry
             if await rival_at(listed, redis) is not None:
                 raise IsCopy(listed)
     except RegistryUnavailable as error:

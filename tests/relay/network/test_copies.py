@@ -89,7 +89,9 @@ async def test_an_original_that_was_offline_takes_its_entry_back(host, role):
     await original.stop()
     copy = await copy_of(original, await host("copy"))
     await until(known_as, equals=(await copy.start()).name)
-    relay = await original.start()
+    await readiness_becomes((await original.start()).app, 503)
+    await original.stop()
+    relay = await original.start()  # its own data now lists the copy
     await readiness_becomes(relay.app, 503)
     assert f"has started at {copy.relay.name}" in (await listing(relay))["problem"]
     assert known_as() == copy.relay.name
