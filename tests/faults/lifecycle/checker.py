@@ -77,12 +77,12 @@ def _probes_to(model: Model, sender: Site, network: str, name: str, accepted: bo
         "chief": sender is chief if chief else sender.id in holders["hq"],
     }
 
-    def is_certain(name: str) -> bool:
-        return model.holder(network, name) is not None and (accepted or len(holders[name]) == 1)
+    def is_certain(name: str, at: Site) -> bool:
+        return model.holder(network, name) is not None and (accepted or at.follows or len(holders[name]) == 1)
 
     for command, durable in [("open", True), *((command, False) for command in COMMANDS)]:
         may = allowed[command] and model.may_talk(sender, target)
-        must = may and is_certain(name) and (command != "chief" or is_certain("hq"))
+        must = may and is_certain(name, sender) and (command != "chief" or is_certain("hq", target))
         yield Probe(sender.id, full_name(sender, network, name), command, durable, target.id if may else None, must)
 
 

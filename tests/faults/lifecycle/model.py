@@ -78,6 +78,7 @@ class Site(Machine):
     name: str = ""
     in_group: bool = False
     suspended: bool = False
+    follows: bool = False  # it accepts a name's new holder by itself
 
     @property
     def admitted(self) -> bool:
@@ -86,10 +87,9 @@ class Site(Machine):
 
 @dataclass
 class Invitation:
-    """An invitation for any number of sites, with the address and the kind of TLS that its text states."""
+    """An invitation for any number of sites, with the addresses that its text states."""
 
-    address: Address
-    tls: str
+    addresses: set[Address]
     revoked: bool = False
 
 
@@ -179,6 +179,9 @@ class Model:
         shared = self.networks[site.network].shared
         return site.id in shared or (site.in_group and GROUP in shared)
 
+    def _current(self, network: str) -> list[Relay]:
+        return [one for one in self.relays_of(network) if one.running and one.version == self.networks[network].version]
+
     def _unused(self, prefix: str, most: int) -> list[str]:
         return [name for number in range(1, most + 1) if (name := f"{prefix}{number}") not in self.machines]
 
@@ -189,18 +192,21 @@ class Model:
             return
         yield "restart" if machine.running else "start", machine.id
         yield "backup", machine.id
+        if isinstance(machine, Relay) and machine.backup is not None:
+            yield "copy", machine.id
         if machine.running:
             yield "flush", machine.id
         if machine.running and isinstance(machine, Relay):
             yield from self._at_relay(machine)
         elif machine.running:
             yield "empty", machine.id
+            if not machine.follows:
+                yield "follow", machine.id
             if machine.backup is not None:
                 yield "restore", machine.id
 
     def _at_relay(self, relay: Relay) -> Iterator[Action]:
-        network = self.networks[relay.network]
-        current = [one for one in self.relays_of(relay.network) if one.running and one.version == network.version]
+        network, current = self.networks[relay.network], self._current(relay.network)
         others = [one for one in current if one is not relay and relay.address in one.knows]
         yield "tls", relay.id, "ca" if relay.tls == "own" else "own"
         # If two relays move without seeing each other, neither can find the other.
@@ -209,7 +215,6 @@ class Model:
         if relay is not network.primary and relay in current:
             yield "promote", relay.id
         if relay.backup is not None:
-            yield "copy", relay.id
             yield "restore-over", relay.id
             if others or relay.backup == network.version:
                 yield "restore", relay.id
@@ -225,8 +230,8 @@ class Model:
                 yield "invite", name, label
             elif not invitation.revoked:
                 yield "revoke", name, label
-                usable = [(relay.address, relay.tls) for relay in self.relays_of(name) if relay.running]
-                if (invitation.address, invitation.tls) in usable and label not in network.holders:
+                usable = {relay.address for relay in self._current(name)}
+                if invitation.addresses & usable and label not in network.holders:
                     yield from (("join", new, label) for new in machines)
         for site in self.sites_of(name):
             yield from (("rename", site.id, one) for one in free)
@@ -262,6 +267,8 @@ class Model:
                 machine.moves += 1
             case "tls":
                 machine.tls = action[2]
+            case "follow":
+                machine.follows = True
             case "repair":
                 machine.knows.add(network.primary.address)
             case kind:
@@ -280,7 +287,7 @@ class Model:
             case "remove" | "remove-relay":
                 self.machines[subject].removed = True
             case "invite":
-                network.invitations[value] = Invitation(network.primary.address, network.primary.tls)
+                network.invitations[value] = Invitation({one.address for one in self._current(subject)})
             case "revoke":
                 network.invitations[value].revoked = True
             case "add-relay":

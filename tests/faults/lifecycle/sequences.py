@@ -7,7 +7,7 @@ from tests.faults.lifecycle.model import PARTNER, SETUP, Action, Model, feasible
 
 THEMES = (
     ("invite", "revoke", "join"),
-    ("add-site", "rename", "reuse-name", "remove"),
+    ("add-site", "rename", "reuse-name", "remove", "follow"),
     ("group", "ungroup", "suspend", "resume"),
     ("add-relay", "promote", "remove-relay"),
     ("add-relay", "move", "tls"),

@@ -38,6 +38,8 @@ def kinds(violations):
         ("rename acme-s1 lab", True, (SHOP, "hq", "open"), (HQ, False)),
         (REUSE, False, (SHOP, "hq", "open"), (NEW, False)),
         (REUSE, True, (SHOP, "hq", "open"), (NEW, True)),
+        (f"follow {SHOP}; {REUSE}", False, (SHOP, "hq", "open"), (NEW, True)),
+        (f"follow {SHOP}; {REUSE}", False, (NEW, "shop", "chief"), (SHOP, True)),
         (REUSE, True, (HQ, "shop", "chief"), DENIED),
         (REUSE, True, (NEW, "shop", "chief"), (SHOP, True)),
     ],

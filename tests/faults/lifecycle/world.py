@@ -106,6 +106,8 @@ class World:
                 self.must(primary, "twins", kind, self.twins[site])
             case "remove", site:
                 self.must(primary, "remove", self.twins[site])
+            case "follow", site:
+                self._start_with(site, "follow-names = true")
             case "repair", site:
                 self.must(site, "join", self.must(primary, "invite", "--address").out)
                 self._start(site)
@@ -172,9 +174,12 @@ class World:
 
     def _join(self, site: str, invitation: str) -> None:
         self.twins[site] = json.loads(self.must(site, "join", invitation, "--json").out)["twin"]
+        self._start_with(site, f"allow = {json.dumps(rules(network_of(site)))}")
+
+    def _start_with(self, site: str, setting: str) -> None:
         config = self._data / site / SITE / "gateway.toml"
         settings = re.sub(r"(?m)^http = .*\n", "", config.read_text())  # another sequence could choose the same port
-        config.write_text(f"allow = {json.dumps(rules(network_of(site)))}\n{settings}")
+        config.write_text(f"{setting}\n{settings}")
         self._start(site)
 
     def _flags(self, relay: str, address: str) -> list[object]:
