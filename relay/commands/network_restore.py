@@ -83,7 +83,7 @@ def merge_kept(redis: Any, flags: argparse.Namespace) -> list[str]:
 
 async def _settle(flags: argparse.Namespace, network: NetworkIdentity, kept: bytes | None) -> list[str]:
     async with opened_store(flags) as store:
-        return await answer_of(settle_invitations(store, network, None if kept is None else set(kept.split())))
+        return list(await answer_of(settle_invitations(store, network, None if kept is None else set(kept.split()))))
 
 
 async def _merge(redis: Any, flags: argparse.Namespace, network: NetworkIdentity) -> tuple[int, int]:

@@ -118,7 +118,7 @@ async def test_only_the_primary_of_a_network_changes_it(acme):
     for line in ("remove porto", "rename 3 faro", "group add a porto", "group remove a porto", "twins suspend 2"):
         assert "only at its primary relay, a.example.org" in await acme.rejected(line)
     assert len(await acme.sites()) == 3
-    assert "only the primary's invitations" in (await acme.run("invite --list")).err
+    assert "only at its primary" in (await acme.run("invite --revoke fleet", code=1)).err
     await acme.store.flushall()
     for line in ("sites", "remove porto", "rename 3 faro", "group list"):
         assert "--network NAME" in await acme.rejected(line)
