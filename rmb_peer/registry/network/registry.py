@@ -251,10 +251,11 @@ class NetworkRegistry(RelayHostedRegistry):
         raise self._dishonest("it served a site without the entry that the network has signed")
 
     def _has_lost(self, twin_id: int, name: str) -> bool:
-        """Return whether the directory has taken a name from a site after the entry that a relay has served."""
+        """Return whether the directory has given a name to another site after the entry that a relay has served."""
         directory, served = self._view.directory, self._sites.get(twin_id)
-        naming = directory.get(Naming(name).place)
-        return naming is not None and directory.namings.get(name, twin_id) != twin_id and naming.replaces(served)
+        if (holder := directory.namings.get(name)) in (None, twin_id) or holder in directory.removed:
+            return False  # the loser of a contested name gets it back without a new entry
+        return (naming := directory.get(Naming(name).place)) is not None and naming.replaces(served)
 
     async def _found_guest(self, guest: Guest, record: Any, reason: str | None) -> _Found | None:
         """Return a guest with the record that a relay has served. Where the relay and this copy disagree, one lags."""
