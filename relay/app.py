@@ -287,6 +287,9 @@ class RelayApp:
         places = address_policy(config, up.domains, sign_in.relays, sign_in.border)
         if config.federation.enabled:
             self.federation = await self._open_federation(up, parts, places, awaited)
+            sign_in.on_retirement(self.federation.moved_mail.check_all)
+            if sign_in.is_retired():
+                self.federation.moved_mail.check_all()
             if isinstance(lookup, CachedRegistry):
                 lookup.on_change = self.federation.moved_mail.changed
         up.run(parts.janitor.run())  # it reports the mail that it finds to the federation

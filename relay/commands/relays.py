@@ -3,6 +3,9 @@
 import argparse
 import json
 import re
+import signal
+import sys
+import threading
 import time
 from collections.abc import Sequence
 from typing import Any
@@ -10,10 +13,12 @@ from typing import Any
 from relay.commands.common import EXIT_OK, complain, make_parser, print_table, printable
 from relay.commands.network import EXIT_CODES, OpenNetwork, add_network_flags, run_in_network
 from relay.commands.relay_locator import LOCATOR_HELP
+from relay.network.at_risk import AtRisk, at_risk
 from relay.network.peer_state import PeerState, PeerStates
-from relay.network.relay_changes import relay_id, retire_relay
+from relay.network.relay_changes import HAND_ON_S, relay_id, relays_to_retire, retire_relays
 from rmb_peer.protocol.directory.facts import COMMON
 from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.registry.errors import RegistryRefused
 from rmb_peer.runtime.durations import span_text
 from rmb_peer.runtime.relay_values import relay_name
 from rmb_peer.runtime.settings import flag_type
@@ -25,7 +30,8 @@ examples:
   rmb-relay relays
   rmb-relay relays remove 203.0.113.8:8443        at the primary; cannot be undone
 
-`remove` also takes a relay's id, which stays when the relay moves.
+`remove` also takes a relay's id, which stays when the relay moves. It names the sites and partners that may know no
+other relay, and then asks if it runs on a terminal.
 `copy` says whether this relay has all changes of the other one. To add a relay, use `rmb-relay invite --relay`.
 {EXIT_CODES}
 {LOCATOR_HELP}"""
@@ -49,6 +55,10 @@ def build_parser() -> argparse.ArgumentParser:
     add_network_flags(remove)
     for action in remove._actions:  # or a default would replace a flag that was given before `remove`
         action.default = argparse.SUPPRESS
+    remove.add_argument("--yes", action="store_true", help="do not ask on a terminal")
+    remove.add_argument(
+        "--at-once", action="store_true", help="accept no more messages from it, not even waiting ones: after a theft"
+    )
     return parser
 
 
@@ -93,12 +103,62 @@ def _cells(row: dict[str, Any], now_s: float, is_shared: bool) -> tuple[str, ...
     return row["name"], row["role"], has_key, row["id"], "this relay" if row["this"] else contact, copy
 
 
+def _warn(risk: AtRisk, name: str) -> None:
+    if risk.sites:
+        complain(
+            "relays",
+            f"these sites may know no other relay: {', '.join(risk.sites)}. Keep {name} running, with 0.5.0 or later, "
+            "until they have connected: it refers them to the others. Otherwise each needs `rmb-peer join` with the "
+            "output of `rmb-relay invite --address`",
+        )
+    if risk.partners:
+        complain(
+            "relays",
+            f"these partners may know no other relay: {', '.join(risk.partners)}. With 0.5.0 or later, they learn of "
+            "one when it reaches them. With 0.4.0, they must upgrade, or the partnership must be ended and made again",
+        )
+
+
+def _is_terminal() -> bool:
+    return sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty()
+
+
+def _is_confirmed() -> bool:
+    print("Remove it? [y/N] ", end="", file=sys.stderr, flush=True)
+    is_main = threading.current_thread() is threading.main_thread()
+    # With asyncio's handler, Ctrl+C would not end the input.
+    before = signal.signal(signal.SIGINT, signal.default_int_handler) if is_main else None
+    try:
+        return input().strip().lower() in ("y", "yes")
+    except (EOFError, KeyboardInterrupt):
+        return False
+    finally:
+        if before is not None:
+            signal.signal(signal.SIGINT, before)
+
+
 async def _remove(flags: argparse.Namespace, network: OpenNetwork) -> None:
-    found = await retire_relay(network.writer, flags.name)
+    writer, risk = network.writer, AtRisk([], [])
+    await writer.check_primary()
+    await writer.store.catch_up(directory := Directory(), COMMON)
+    found = relays_to_retire(directory, writer.relay_key, flags.name, at_once=flags.at_once)
+    if any(relay.key in directory.relays for relay in found):
+        risk = await at_risk(network.store, directory, writer.relay_key, found)
+    if risk.sites or risk.partners:
+        _warn(risk, found[0].name)
+        if not flags.yes and _is_terminal() and not _is_confirmed():
+            raise RegistryRefused("nothing was removed")
+    await retire_relays(writer, found, at_once=flags.at_once)
     had_key = any(relay.has_key for relay in found)
     name = found[0].name
-    print(json.dumps({"removed": name, "had_key": had_key}) if flags.json else f"{name} is removed")
-    complain("relays", "requests and responses that still wait there are dropped: their callers get a timeout")
+    fields = {"removed": name, "had_key": had_key, "at_risk": risk._asdict()}
+    print(json.dumps(fields) if flags.json else f"{name} is removed")
+    dropped = "requests and responses that still wait there are dropped: their callers get a timeout"
+    handed_on = (
+        f"it may hand on its waiting messages for {HAND_ON_S // 60} minutes (after a theft, repeat this with "
+        f"--at-once). If it does not run in that time, or a relay is older than 0.5.0, {dropped}"
+    )
+    complain("relays", dropped if flags.at_once else handed_on)
     if had_key:
         complain(
             "relays",

@@ -1,14 +1,26 @@
 """The relays of the network by name, for forwarding to them and for authenticating them. No I/O."""
 
 import ssl
+import time
 from collections.abc import Sequence
 from urllib.parse import urlsplit
 
 from relay.directory.application import names_of
 from relay.directory.live import LiveDirectory
 from rmb_peer.protocol.directory.entry import Entry
-from rmb_peer.protocol.directory.facts import Relay
+from rmb_peer.protocol.directory.facts import Relay, Retirement, fact_of
+from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.runtime.relay_trust import RelayTrust
+
+
+def leaving_relays(directory: Directory) -> dict[Relay, int]:
+    """Return the retired relays that may still hand on their messages, each with its `Retirement.sends_until`."""
+    found = {}
+    for key in directory.retired:
+        match [fact_of(entry) for entry in map(directory.get, (Relay(key, "").place, Retirement(key).place)) if entry]:
+            case [Relay() as relay, Retirement(_, until_s)] if time.time() < until_s:
+                found[relay] = until_s
+    return found
 
 
 class NetworkRelays:
@@ -30,6 +42,7 @@ class NetworkRelays:
         self._update(())
 
     def _update(self, _: Sequence[Entry]) -> None:
+        self._leaving = leaving_relays(self._directory)
         if (relays := list(self._directory.relays.values())) != self._relays:
             self._relays, self._contexts = relays, {}
             self._named = {name: relay for relay in relays for name in names_of(relay)}
@@ -39,6 +52,12 @@ class NetworkRelays:
     def named(self, name: str) -> Relay | None:
         """Return the relay that has or had a name."""
         return self._named.get(name)
+
+    def sender(self, name: str) -> Relay | None:
+        """Like `named`, but also find a retired relay while it may hand on its messages."""
+        return self._named.get(name) or next(
+            (one for one, until_s in self._leaving.items() if name in names_of(one) and time.time() < until_s), None
+        )
 
     def is_at(self, address: str) -> bool:
         """Return whether `HOST:PORT` is the present address of a relay."""

@@ -28,10 +28,10 @@ from rmb_peer.runtime.logs import event, get_logger
 _LOG = get_logger("relay.network")
 
 
-class _Excluded(Container[int | None]):
-    """The excluded sites. A retired relay no longer learns of removals, so it excludes all."""
+class Excluded(Container[int | None]):
+    """The excluded sites. If the relay `relay_key` is retired, all: it no longer learns of removals."""
 
-    def __init__(self, directory: Directory, relay_key: bytes) -> None:
+    def __init__(self, directory: Directory, relay_key: bytes | None = None) -> None:
         self._retired, self._relay_key = directory.retired, relay_key
         self._removed, self._suspended = directory.removed, directory.suspended
 
@@ -61,7 +61,7 @@ class Members(AdmissionControl):
         self._name = live.network.name
         self._may_be_open = may_be_open
         self._joining = asyncio.Lock()
-        self.excluded: Container[int | None] = _Excluded(live.directory, live.relay_key)
+        self.excluded: Container[int | None] = Excluded(live.directory, live.relay_key)
         rule.has_directory = True
 
     async def admit(self, twin: int | None, ticket: str | None, account: bytes | None = None) -> Admitted | Refusal:

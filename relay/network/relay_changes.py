@@ -1,12 +1,17 @@
 """The changes that an operator makes to the relays of a named network: promotion and removal."""
 
+import time
 from collections.abc import Collection, Sequence
 
+from relay.directory.relays import leaving_relays
 from relay.directory.writer import DirectoryWriter
 from relay.network.peers.client import responds
-from rmb_peer.protocol.directory.facts import COMMON, Fact, Relay, Retirement
+from rmb_peer.protocol.directory.facts import COMMON, Relay, Retirement
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.registry.errors import RegistryRefused
+
+HAND_ON_S = 15 * 60
+"""Seconds for which the other relays accept messages from a removed one."""
 
 _ID_BYTES = 8
 
@@ -40,19 +45,22 @@ async def promote_relay(writer: DirectoryWriter, *, force: bool) -> tuple[Relay 
     return own, old
 
 
-async def retire_relay(writer: DirectoryWriter, word: str) -> list[Relay]:
-    """Remove the other relays with this key, id, name or alias, and return them, or raise `RegistryRefused`."""
-    found: list[Relay] = []
+def relays_to_retire(directory: Directory, own_key: bytes, word: str, *, at_once: bool) -> list[Relay]:
+    """Return the other relays with this key, id, name or alias, or raise `RegistryRefused`.
 
-    async def plan() -> Sequence[Fact]:
-        await writer.store.catch_up(directory := Directory(), COMMON)
-        found[:] = (relay for relay in _meant(directory.relays.values(), word) if relay.key != writer.relay_key)
-        if not found:
-            raise RegistryRefused("this is the primary: first run `rmb-relay promote --force` at another relay")
-        return [Retirement(relay.key) for relay in found]
-
-    await writer.change(plan)
+    With `at_once`, those that are removed but may still send are included, unless another relay has taken their name.
+    """
+    names = {relay.name for relay in directory.relays.values()}
+    leaving = [relay for relay in leaving_relays(directory) if at_once and relay.name not in names]
+    if not (found := [one for one in _meant([*directory.relays.values(), *leaving], word) if one.key != own_key]):
+        raise RegistryRefused("this is the primary: first run `rmb-relay promote --force` at another relay")
     return found
+
+
+async def retire_relays(writer: DirectoryWriter, relays: Sequence[Relay], *, at_once: bool) -> None:
+    """Remove relays, or raise `RegistryRefused`. Unless `at_once`, they may hand on their waiting messages."""
+    until_s = 0 if at_once else int(time.time()) + HAND_ON_S
+    await writer.add(*(Retirement(relay.key, until_s) for relay in relays))
 
 
 def _meant(relays: Collection[Relay], word: str) -> list[Relay]:

@@ -12,6 +12,7 @@ from relay.directory.application import ALIASES_MAX, names_of
 from relay.directory.border import Border, BorderLookup
 from relay.directory.identity import read_network
 from relay.directory.live import LiveDirectory
+from relay.directory.successors import SuccessorLookup
 from relay.federation.identity import RelayIdentity
 from relay.mailboxes.expiry import Expiry
 from relay.monitoring.metrics import Metrics
@@ -21,7 +22,7 @@ from relay.network.foreign_entries import report_foreign
 from relay.network.founding import found_network
 from relay.network.invitation_migration import migrate_invitations
 from relay.network.invitations import NetworkInvitations
-from relay.network.members import Members
+from relay.network.members import Excluded, Members
 from relay.network.monitor import NetworkMonitor
 from relay.network.partners.guest_routes import Guests
 from relay.network.partners.service import PartnerLinks
@@ -44,6 +45,7 @@ from relay.store.answers import answer_of
 from relay.store.client import Store
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import Relay, Removal, Retirement, Suspension, fact_of
+from rmb_peer.protocol.directory.relay_entries import referral
 from rmb_peer.protocol.names import normalize_relay
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.lookup import RefreshingLookup
@@ -97,6 +99,10 @@ class NetworkRelay:
         registry.exclusions.network = self.live.network.name
         self.live.on_stored.append(registry.stir)
 
+    def referral(self) -> Sequence[Entry]:
+        """Return the entries with which this relay refers to its successors, if it is retired."""
+        return referral(self.live.directory, self.own.key)
+
     def is_relay(self, key: bytes) -> bool:
         """Return whether a relay of the network has this key."""
         return key in self.live.directory.relays
@@ -131,12 +137,12 @@ class NetworkRelay:
 
     def expiry(self, retain_age_s: int, earlier_ms: int) -> Expiry:
         """Return the rule for mailboxes that also drops what is from an excluded site, or for a removed one."""
-        excluded, removed = self.members.excluded, self.live.directory.removed
+        excluded, removed = Excluded(self.live.directory), self.live.directory.removed
         return Expiry(retain_age_s, earlier_ms, excluded=excluded, removed=removed)
 
     def routes(self, lookup: RefreshingLookup) -> RefreshingLookup:
         """Return the lookup for routing, which also finds the sites of partners."""
-        return BorderLookup(lookup, self.border)
+        return BorderLookup(SuccessorLookup(lookup, self.live), self.border)
 
     def well_known(self) -> dict[str, dict[str, str]]:
         """Return the fields that a network adds to `/.well-known/rmb`."""

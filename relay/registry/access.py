@@ -3,7 +3,7 @@
 A member is any twin that may authenticate. `rmb_peer/registry/credentials.py` defines how a request proves membership.
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 
 from aiohttp import hdrs, web
 
@@ -13,6 +13,7 @@ from relay.routing_rules import Refusal
 from relay.signin.invitations import STORE_AWAY
 from relay.signin.membership import AdmissionControl
 from relay.signin.token import ticket_of
+from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.credentials import proven_account
@@ -29,8 +30,10 @@ MEMBERS_ONLY = (
 class NotAMember(RegistryRefused):
     """Error for a registry request from a client that has not proved its admission to the relay.
 
-    The message says what is missing.
+    The message says what is missing. `entries` are those with which a retired relay refers to its successors.
     """
+
+    entries: Sequence[Entry] = ()
 
 
 def raise_if_refused(outcome: object) -> None:
@@ -54,6 +57,7 @@ class RegistryAccess:
         now_s: Callable[[], float],
         *,
         is_relay: Callable[[bytes], bool] = lambda key: False,
+        referral: Callable[[], Sequence[Entry]] = tuple,
     ) -> None:
         """Set up the access checks for requests to the registry that this relay hosts.
 
@@ -64,7 +68,9 @@ class RegistryAccess:
             readers: the IP networks from which clients may read without being admitted; `None` allows all.
             now_s: returns the Unix time in seconds.
             is_relay: returns whether a key is that of a relay of the same network, which may read.
+            referral: returns `NotAMember.entries`.
         """
+        self._referral = referral
         self.is_relay = is_relay
         self._membership = membership
         self._store = store
@@ -82,7 +88,11 @@ class RegistryAccess:
             NotAMember: the client is not admitted.
             RegistryUnavailable: Redis is unavailable.
         """
-        raise_if_refused(await self._membership.admit(twin, ticket_of(request), account))
+        try:
+            raise_if_refused(await self._membership.admit(twin, ticket_of(request), account))
+        except NotAMember as error:
+            error.entries = self._referral()
+            raise
 
     def account_of(self, request: web.Request) -> bytes | None:
         """Return the account (public key) that signed the request's `Authorization` header; `None` if unsigned.

@@ -1,6 +1,6 @@
 """What a named network passes to the registry that serves it. `relay.network` implements these."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Protocol
 
 from relay.monitoring.metrics import Metrics
@@ -9,6 +9,7 @@ from relay.registry.rates import RegistryRates
 from relay.registry.reads import RegistryReads
 from relay.registry.responses import Handler
 from relay.registry.store import RegistryStore
+from rmb_peer.protocol.directory.entry import Entry
 
 Routes = dict[str, dict[str, Handler]]
 """Handlers by path and method."""
@@ -36,6 +37,9 @@ class RegistryNetwork(Protocol):
 
     def use_registry(self, registry: RegistryStore, metrics: Metrics) -> None:
         """Connect the registry, which the directory changes."""
+
+    def referral(self) -> Sequence[Entry]:
+        """Return the entries with which this relay refers to its successors, if it is retired."""
 
     def is_relay(self, key: bytes) -> bool:
         """Return whether a relay of the network has this key."""

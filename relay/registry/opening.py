@@ -129,7 +129,9 @@ async def open_network_lookup(
     """Like `open_lookup`, for the registry of a named network, which each of its relays hosts."""
     store = network.shared or await _open_store(stack, tasks, config, redis, metrics)
     network.use_registry(store, metrics)
-    access = RegistryAccess(membership, store, domains, _readers(config), time.time, is_relay=network.is_relay)
+    access = RegistryAccess(
+        membership, store, domains, _readers(config), time.time, is_relay=network.is_relay, referral=network.referral
+    )
     _routes(config, domains, membership)(app, store, access=access, network=network.served, decides=network)
     cached = _open_cache(stack, store, metrics, None)
     stack.push_async_callback(end_tasks, [tasks.create_task(cached.follow())])

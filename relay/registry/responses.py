@@ -34,7 +34,8 @@ def with_error_responses(handler: Handler) -> Handler:
         except Rejected as error:
             return error.response
         except NotAMember as error:
-            return json_response(401, {"error": error.detail}, {"WWW-Authenticate": SCHEME})
+            referral = {"entries": [entry.to_json() for entry in error.entries]} if error.entries else {}
+            return json_response(401, {"error": error.detail, **referral}, {"WWW-Authenticate": SCHEME})
         except TwinDeleted as error:
             return json_response(403, {"error": error.detail, "deleted": True})
         except BadRequest as error:

@@ -152,7 +152,7 @@ class PostGate:
         refusal = refuse_claim(claim, self._domains, self._now_s()) or self._refuse_outsider(claim.from_domain)
         if refusal is not None:
             return self._refuse(refusal, address)
-        if self._network is not None and (relay := self._network.named(claim.from_domain)) is not None:
+        if self._network is not None and (relay := self._network.sender(claim.from_domain)) is not None:
             return AdmittedRelay(address, replace(admit_signed(claim), is_own=True), claim, relay.key)
         try:
             key = await self._keys.key(claim.from_domain, address)
@@ -240,7 +240,7 @@ class PostGate:
 
     def _refuse_outsider(self, name: str) -> Refusal | None:
         """In a named network, reject a relay that neither the directory nor one of the operator's flags names."""
-        if self._places is None or self._network is None or self._network.named(name) is not None:
+        if self._places is None or self._network is None or self._network.sender(name) is not None:
             return None
         is_listed = self._settings.open_to_all or any(name == relay.name for relay in self._settings.listed)
         return None if is_listed or self._places.is_named(name) else outside_network(name, self._network.network)
@@ -281,7 +281,7 @@ class PostGate:
             return None
         if entrant.caller.partner is not None:
             return NO_PARTNER
-        if self._network is not None and self._network.named(claim.from_domain) is not None:
+        if self._network is not None and self._network.sender(claim.from_domain) is not None:
             return bad_signature(f"the signature was not made with the key of {claim.from_domain} in the directory")
         try:
             newer = await self._keys.newer_key(claim.from_domain, entrant.key, entrant.address)

@@ -11,6 +11,7 @@ page, so a process that takes over after a crash moves nothing twice.
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -65,6 +66,9 @@ ASK_AGAIN_S = 3600.0
 
 It can be long, because the registry also reports changes.
 """
+
+SPREAD_S = 3.0
+"""Seconds for which `check_all` waits, so that the other relays have learned of the change too."""
 
 _PAUSE_S = 0.05
 _LOG = get_logger("federation")
@@ -139,6 +143,7 @@ class MailboxMigrator:
         The lookup checks whether the twin has changed relays.
         """
         self._wakeup = asyncio.Event()
+        self._is_all_due = False
 
     def settled(self, twin: Twin) -> bool:
         """Return whether this relay's mailboxes are known to hold no messages for `twin`, which uses another relay.
@@ -169,6 +174,19 @@ class MailboxMigrator:
             self._looked_up_at.put(twin_id, now)
             self._schedule_check(twin_id)
 
+    def check_all(self) -> None:
+        """Schedule a check of every twin that has a mailbox here, because this relay has left its network."""
+        self._is_all_due = True
+        self._wakeup.set()
+
+    async def _check_all(self) -> None:
+        await asyncio.sleep(SPREAD_S)
+        with suppress(MailboxFailed, *STORE_ERRORS):  # it stays due
+            async for twins, _ in self._upkeep.twins():
+                for twin_id in twins:
+                    await self._check(twin_id)
+            self._is_all_due = False
+
     def _schedule_check(self, twin_id: int) -> None:
         if len(self._due) < TWINS_MAX:
             self._due[twin_id] = 0.0
@@ -182,6 +200,8 @@ class MailboxMigrator:
         clock = asyncio.get_running_loop().time
         while True:
             self._wakeup.clear()
+            while self._is_all_due:
+                await self._check_all()
             due = [twin_id for twin_id, due_s in self._due.items() if due_s <= clock()][:LOOKS_MAX]
             if due:
                 for twin_id in due:

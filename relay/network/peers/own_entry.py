@@ -72,6 +72,11 @@ class OwnEntry:
         self._listed_in: int | None = None
         stored = live.directory.relays.get(running.key, running)
         self._moved_from = None if stored.name == running.name else stored.name
+        if self._moved_from:
+            who = "every site" if len(live.directory.relays) == 1 else "a site that knows no other relay"
+            repair = "`rmb-peer join` with the output of `rmb-relay invite --address`"
+            text = f"this relay is moving: unless its former address still leads here, {who} needs {repair}"
+            event(_LOG, logging.WARNING, text, former=self._moved_from)
         self._is_serving = False
         self._waiting_since_s: float | None = None
         self._taken_at_s, self._extra_wait_s = -math.inf, 0.0

@@ -16,8 +16,8 @@ from relay.limits.address_rates import AddressRates
 from relay.network.relay_invitations import RelayInvitations
 from relay.registry.parsing import read_json
 from relay.registry.responses import Handler, Rejected, json_response, with_error_responses
-from rmb_peer.protocol.directory.facts import PRIMARY_PLACE, Fact, Relay, Retirement
-from rmb_peer.protocol.directory.relay_entries import NONCE_BYTES, signed_entries
+from rmb_peer.protocol.directory.facts import PRIMARY_PLACE, Fact, Relay
+from rmb_peer.protocol.directory.relay_entries import NONCE_BYTES, referral, signed_entries
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.signatures import ACCOUNT_BYTES, Signer
 from rmb_peer.protocol.twin_record import hex_field
@@ -132,8 +132,8 @@ class RelayRoutes:
 
     async def _retirement(self, request: web.Request) -> web.Response:
         """Handle `GET /network/relays/{key}`, which is open to all, because a retired relay cannot authenticate."""
-        entry = self._live.directory.get(Retirement(_key_in(request)).place)
-        return json_response(200, {"entries": [] if entry is None else [entry.to_json()]})
+        entries = referral(self._live.directory, _key_in(request))
+        return json_response(200, {"entries": [entry.to_json() for entry in entries]})
 
     async def _check(self, relay: Relay) -> None:
         await self._live.sync()

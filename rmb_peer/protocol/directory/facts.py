@@ -86,9 +86,10 @@ class Relay(NamedTuple):
 
 
 class Retirement(NamedTuple):
-    """The relay with this key has been removed from the network."""
+    """The relay with this key has been removed. Until the Unix time `sends_until`, it may hand on its messages."""
 
     key: bytes
+    sends_until: int = 0
 
     @property
     def place(self) -> Place:
@@ -264,7 +265,7 @@ def _parse(value: Any) -> Fact | None:
             if all(isinstance(name, str) for name in names) and (pin is None or is_pin(pin)):
                 return Relay(read_key(key), url, pin, tuple(map(normalize_relay, names)), has is True)
         case {"type": "retirement", "key": key}:
-            return Retirement(read_key(key))
+            return Retirement(read_key(key), until if type(until := value.get("sends_until")) is int else 0)
         case {"type": "site", "twin_id": twin, "account": account, "name": name, "invitation": str(used)}:
             return Site(
                 read_id(twin), read_key(account), None if name is None else check_site_name(name), read_hash(used)

@@ -51,13 +51,27 @@ class RelayEntries(NamedTuple):
         return cls(relay, [one for one in entries if isinstance(fact_of(one), Primary | Relay | Retirement)])
 
 
+def about_relays(directory: Directory) -> list[Entry]:
+    """Return the entries of the primary and the relays, then those of the retired relays, the latest first."""
+    places = [PRIMARY_PLACE, *(one.place for one in directory.relays.values())]
+    retired = [(entry.version, key) for key in directory.retired if (entry := directory.get(Retirement(key).place))]
+    for _, key in sorted(retired, reverse=True):
+        places += [Retirement(key).place, Relay(key, "").place]  # a list that is cut must not revive a relay
+    return list(filter(None, map(directory.get, places)))
+
+
+def referral(directory: Directory, key: bytes) -> list[Entry]:
+    """Return a retired relay's entry, its retirement and its successors; nothing for any other relay."""
+    if key not in directory.retired:
+        return []
+    own = list(filter(None, map(directory.get, (Relay(key, "").place, Retirement(key).place))))
+    return [*own, *(entry for entry in about_relays(directory) if entry not in own)][:ENTRIES_MAX]
+
+
 def signed_entries(directory: Directory, network_key: bytes, relay: Signer, nonce: bytes) -> dict[str, Any]:
     """Return the response of the relay that has the key `relay`."""
-    places = [Relay(relay.account, "").place]
-    if relay.account in directory.retired:
-        places += [Retirement(relay.account).place, PRIMARY_PLACE, *(one.place for one in directory.relays.values())]
-        places += [Retirement(key).place for key in sorted(directory.retired - {relay.account})]
-    entries = [entry for entry in map(directory.get, places[:ENTRIES_MAX]) if entry is not None]
+    own = directory.get(Relay(relay.account, "").place)
+    entries = referral(directory, relay.account) or ([] if own is None else [own])
     signature = relay.sign(_text(network_key, nonce, entries))
     return {"entries": [entry.to_json() for entry in entries], "signature": signature.hex()}
 

@@ -453,7 +453,8 @@ async def test_a_removed_relay_is_left_out_and_says_so(pair, is_running):
     assert "removed from" in (await b.command("invite", "--address"))[2]
     async with a.client(porto) as session:
         await session.send(request(porto, faro).SerializeToString())
-        assert "no longer, a relay of the network acme" in await next_error(session)
+        async with a.client(faro) as moved:  # its record still lists only the removed relay
+            assert parse_envelope(await moved.recv()).source.twin == porto.id
 
 
 @slow
