@@ -70,7 +70,7 @@ class Border:
     Attributes:
         network_key: the own network's public key.
         partners: the facts about partners.
-        guests: every site that a partner has ever shared.
+        guests: the sites that partners share or have shared.
         rejected: envelopes and posts that did not cross, by the partner's key and a fixed reason.
         listeners: called when a partner's relay has changed, or less may cross than before.
         sent: the requests that went to each partner.
@@ -99,6 +99,7 @@ class Border:
             self._twins.clear()
         self._by_outbox = current
         if self.partners.known and any(map(_may_withdraw, entries)):
+            self._twins.clear()
             for listener in tuple(self.listeners):
                 listener()
 
@@ -192,7 +193,7 @@ class Border:
 def _may_withdraw(entry: Entry) -> bool:
     fact = fact_of(entry)
     if isinstance(fact, Export | Guest):
-        return not fact.is_shared
+        return not fact.is_shared or fact.slot is not None
     return isinstance(fact, Partner | PartnerRelay | Removal | Suspension)
 
 

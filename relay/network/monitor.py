@@ -112,7 +112,13 @@ def _relay_tone(relay: ListedRelay, now_s: float) -> Tone:
 
 
 def _partners(status: NetworkStatus) -> Table:
-    tones: dict[partners.Link, Tone] = {"up": "good", "down": "bad", "not sending": "bad", "ended": ""}
+    tones: dict[partners.Link, Tone] = {
+        "up": "good",
+        "down": "bad",
+        "one-way": "bad",
+        "not sending": "bad",
+        "ended": "",
+    }
     rows = []
     for one in sorted(status.partners, key=lambda one: not one.problems(status.now_s)):
         name, link, *rest = one.cells(status.now_s)

@@ -141,11 +141,13 @@ class NetworkView:
 
     def merge(self, entries: Iterable[Entry], complete: Iterable[str] = ()) -> list[Entry]:
         """Add verified entries, mark the channels `complete` as loaded, tell the listeners; return the new entries."""
+        facts: list[Fact] = []
+        self.directory.partners.on_displaced = facts.append
         added = [entry for entry in entries if self.directory.merge(entry)]
         newly_loaded = set(complete).intersection(self.channels) - self.loaded
         self.loaded |= newly_loaded
         if added or newly_loaded:
-            facts = [fact for fact in map(fact_of, added) if fact is not None]
+            facts += [fact for fact in map(fact_of, added) if fact is not None]
             for listener in tuple(self.listeners):
                 listener(facts)
             self.guests.note(facts)

@@ -153,7 +153,7 @@ class PartnerChanges:
                 results.setdefault(what, Shared(what, label, is_changed))
             exports = await Coverage(self._writer.store, partners).exports(key, shares.values())
             if is_shared and facts and exports.over_limit:
-                reason = f"a partner can get {SHARED_MAX} sites, including those that were shared with it before"
+                reason = f"a partner can get {SHARED_MAX} sites at a time"
                 raise unchanged(reason, f"Share {exports.over_limit} fewer")
             exported.clear()
             exported.update(exports.shared)
@@ -164,7 +164,7 @@ class PartnerChanges:
         await write_all(self._writer, plan)
         named = await Coverage(self._writer.store, known).sites(results)
         after = (await self._read()).partners.exports.get(key, {})
-        kept = [one for one in sorted(named & before.keys()) if after[one] == before[one]]
+        kept = [one for one in sorted(named & before.keys()) if after.get(one) == before[one]]
         await self._restate(key, [one.what for one in results.values() if not one.is_changed], kept)
         return [one._replace(is_exported=one.what in exported) for one in results.values()], len(exported)
 
@@ -178,6 +178,7 @@ class PartnerChanges:
             return [
                 shares.get(one, Share(key, one, is_shared=False)) if is_share else exports[int(one)]
                 for is_share, one in left[:PAGE]
+                if is_share or one in exports
             ]
 
         while left:

@@ -2,8 +2,9 @@
 
 import asyncio
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from itertools import chain
 from typing import NamedTuple
 
 from relay.directory.live import LOOK_S, LiveDirectory
@@ -34,9 +35,9 @@ async def write_all(writer: DirectoryWriter, plan: Plan) -> None:
 
 def withdrawals(partners: Partners, key: bytes) -> list[Fact]:
     """Return the facts that withdraw everything that is shared with and by a partner."""
-    guests = (guest for guest in partners.guests.values() if guest.partner == key)
+    guests = (guest for guest in partners.guest_places.facts() if guest.partner == key)
     facts: list[Share | Export | Guest] = [*partners.shares.get(key, {}).values()]
-    facts += [*partners.exports.get(key, {}).values(), *guests]
+    facts += [*partners.export_places[key].facts(), *guests]
     return [fact._replace(is_shared=False) for fact in facts if fact.is_shared]
 
 
@@ -61,17 +62,18 @@ class Coverage:
     async def exports(self, key: bytes, shares: Iterable[Share]) -> Exports:
         """Return the exports for a partner, given all its shares."""
         covered = await self.sites([share.what for share in shares if share.is_shared])
-        before = dict(self._partners.exports.get(key, {}))
-        wanted = await self._describe(key, sorted(covered & before.keys()))
-        new, room = sorted(covered - before.keys()), max(0, SHARED_MAX - len(before))
-        while new and room:
-            wanted |= (found := await self._describe(key, new[:room]))
-            new, room = new[room:], room - len(found)
-        waiting = covered & self._suspended
-        unwanted = (one for one in before.values() if one.twin_id not in wanted)
-        withdrawn = (one._replace(is_shared=False, is_suspended=one.twin_id in waiting) for one in unwanted)
-        ended = [one for one in withdrawn if one != before[one.twin_id]]
-        return Exports(ended + [one for one in wanted.values() if one != before.get(one.twin_id)], {*wanted}, len(new))
+        places = self._partners.export_places[key]
+        before, held = dict(places.chosen), places.facts()
+        present = {one.twin_id for one in held if one.is_shared}
+        wanted: dict[int, Export] = {}
+        known = (one for one in covered if one in before or not self._partners.is_excluded(one))
+        left = sorted(known, key=lambda one: (one not in present, one))
+        while left and (room := SHARED_MAX - len(wanted)):
+            wanted |= await self._describe(key, left[:room])
+            del left[:room]
+        await self._describe(key, [one for one in left if one in before])  # to find the suspended ones
+        over_limit = sum(not self._partners.is_excluded(one) for one in left)
+        return Exports(_changes(before, held, wanted, covered & self._suspended), {*wanted}, over_limit)
 
     async def sites(self, named: Iterable[int | str]) -> set[int]:
         """Return the ids that these ids and groups stand for."""
@@ -95,6 +97,24 @@ class Coverage:
                 site = None if part.is_excluded(one) else part.site(one)
                 self._sites[one] = None if site is None else (site.account, part.name_of(one))
         return {one: Export(key, one, *found) for one in twin_ids if (found := self._sites[one]) is not None}
+
+
+def _changes(
+    before: dict[int, Export], held: list[Export], wanted: dict[int, Export], waiting: set[int]
+) -> list[Export]:
+    """Return the facts after which exactly `wanted` is shared. `held` has each place's fact, old slots first."""
+    spare = [one for one in held if one.twin_id not in wanted or one != before[one.twin_id]]
+    withdrawn = ((one, one._replace(is_shared=False, is_suspended=one.twin_id in waiting)) for one in spare)
+    facts = [new for old, new in withdrawn if new != old]
+    used = {one.slot for one in held if one.slot is not None}
+    spare.sort(key=lambda one: (one.twin_id in waiting, one.is_shared))
+    free: Iterator[int | None] = chain(
+        [None] * (SHARED_MAX - len(held) + len(used)),
+        (slot for slot in range(SHARED_MAX) if slot not in used),
+        (one.slot for one in spare if one.slot is not None),
+    )
+    placed = (one._replace(slot=before[twin].slot if twin in before else next(free)) for twin, one in wanted.items())
+    return facts + [one for one in placed if one != before.get(one.twin_id)]
 
 
 class ExportKeeper:

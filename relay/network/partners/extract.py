@@ -23,6 +23,9 @@ CURSOR_CHARS_MAX = 512
 WAIT_S = 20
 """Seconds for which a relay holds a request for an extract that has not changed."""
 
+REVISION = 2
+"""Stated on each page: this relay asks each of a partner's relays in turn, and knows slots. 0.4.0 states none."""
+
 _ENTRIES_MAX = 1 + 2 * PARTNER_RELAYS_MAX + SITES_PER_PAGE
 
 
@@ -32,6 +35,8 @@ class Extract:
 
     Attributes:
         about_us: what the partner states about this network.
+        exports: by twin id.
+        repeated: the further exports of sites that have several places.
     """
 
     about_us: tuple[Version, Partner] | None = None
@@ -39,6 +44,7 @@ class Extract:
     retired: list[tuple[Version, bytes]] = field(default_factory=list)
     exports: dict[int, tuple[Version, Export]] = field(default_factory=dict)
     records: dict[int, SignedTwin] = field(default_factory=dict)
+    repeated: list[tuple[Version, Export]] = field(default_factory=list)
 
 
 def relay_entries(directory: Directory) -> list[Entry]:
@@ -81,5 +87,7 @@ def read_extract(body: Any, partner: bytes, own: bytes) -> Extract:
             case Retirement(key):
                 extract.retired.append((entry.version, key))
             case Export() as fact if fact.partner == own:
-                extract.exports[fact.twin_id] = entry.version, fact
+                first = extract.exports.setdefault(fact.twin_id, (entry.version, fact))[1]
+                if first != fact and first.account == fact.account:
+                    extract.repeated.append((entry.version, fact))
     return extract

@@ -18,6 +18,9 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.errors import RegistryUnavailable
 
+RECORDS_MAX = 4 * SHARED_MAX
+"""The number of a partner's records above which those without an entry are deleted. Half as many can have one."""
+
 
 class GuestRecords:
     """The records of guests, including former ones: `Partners.may_cross` decides who may get them."""
@@ -49,14 +52,17 @@ class GuestRecords:
         return {record.twin.id: record for record in found if record is not None}
 
     async def store(self, partner: bytes, records: Iterable[SignedTwin]) -> None:
-        """Store results of `successor`. Those of sites that the directory does not list yet must fit `SHARED_MAX`."""
+        """Store results of `successor`. The directory may not list their sites yet."""
         if not (values := {record.twin.id: orjson.dumps(record.to_json()) for record in records}):
             return
-        room = SHARED_MAX - await answer_of(self._redis.hlen(keys.guests_key(partner)))
-        for twin_id in [one for one in values if one not in self._partners.guests][max(0, room) :]:
-            del values[twin_id]
-        if values:
-            await answer_of(self._redis.hset(keys.guests_key(partner), mapping=values))
+        key, partners = keys.guests_key(partner), self._partners
+        if (excess := await answer_of(self._redis.hlen(key)) + len(values) - RECORDS_MAX) > 0:
+            stored = {*map(int, await answer_of(self._redis.hkeys(key)))}
+            unlisted = stored - partners.guest_places.chosen.keys()
+            displaced = unlisted & partners.guests.keys()  # the others may be about to get an entry
+            if unused := displaced if len(displaced) >= excess else unlisted:
+                await answer_of(self._redis.hdel(key, *unused))
+        await answer_of(self._redis.hset(key, mapping=values))
 
 
 def successor(record: SignedTwin, kept: SignedTwin | None, account: bytes, now_s: int) -> SignedTwin | None:

@@ -43,7 +43,7 @@ class Importer:
             return await asyncio.to_thread(verify)
 
     async def take_page(self, partner: Partner, extract: Extract) -> tuple[Import, bool]:
-        """Apply a page, and also return whether the budget has allowed all of it.
+        """Apply a page, and also return whether the limits have allowed all of it.
 
         Raises:
             BadRequest: it does not belong to the present partnership.
@@ -62,7 +62,7 @@ class Importer:
         def plan() -> Import:
             return import_page(live.directory, partner, extract, own_ids, versions)
 
-        return result, not live.is_primary or await self._write(partner, plan)
+        return result, (not live.is_primary or await self._write(partner, plan)) and not result.is_full
 
     async def take_move(self, partner: Partner, relay: PartnerRelay, body: Any) -> bool:
         """Apply the entry that a partner's relay sends about itself. Return false if only the primary can do that.

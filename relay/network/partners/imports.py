@@ -7,7 +7,14 @@ from urllib.parse import urlsplit
 from relay.directory.partner_addresses import check_partner_relay
 from relay.federation.address_policy import AddressForbidden
 from relay.network.partners.extract import Extract
-from rmb_peer.protocol.directory.partner_facts import PARTNER_RELAYS_MAX, SHARED_MAX, Guest, Partner, PartnerRelay
+from rmb_peer.protocol.directory.partner_facts import (
+    PARTNER_RELAYS_KEPT_MAX,
+    PARTNER_RELAYS_MAX,
+    SHARED_MAX,
+    Guest,
+    Partner,
+    PartnerRelay,
+)
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.runtime.error_text import without_wire_prefix
@@ -26,6 +33,7 @@ class Import:
         accounts: the account of each accepted site that is shared now.
         bad_records: why a site's record is invalid, by id.
         problems, not_imported, over_limit: as in `LinkState`.
+        is_full: whether a site must wait for a withdrawal, which may be on a later page.
     """
 
     withdrawals: list[Guest | PartnerRelay] = field(default_factory=list)
@@ -36,6 +44,7 @@ class Import:
     problems: list[str] = field(default_factory=list)
     not_imported: list[int] = field(default_factory=list)
     over_limit: list[int] = field(default_factory=list)
+    is_full: bool = False
 
 
 def import_relays(directory: Directory, partner: Partner, extract: Extract, *, is_new: bool = False) -> Import:
@@ -44,7 +53,11 @@ def import_relays(directory: Directory, partner: Partner, extract: Extract, *, i
     for version, key in extract.retired:
         if (before := known.get(key)) is not None and not before.is_retired:
             result.withdrawals.append(before._replace(stated=(*version,), is_retired=True))
-    room = PARTNER_RELAYS_MAX - len(known)
+    present = sum(not one.is_retired for one in known.values()) - len(result.withdrawals)
+    room, limit = min(
+        (PARTNER_RELAYS_MAX - present, PARTNER_RELAYS_MAX),
+        (PARTNER_RELAYS_KEPT_MAX - len(known), PARTNER_RELAYS_KEPT_MAX),
+    )
     for version, relay in extract.relays:
         before = known.get(relay.key)
         if before is not None and (before.is_retired or (version <= before.stated and not is_new)):
@@ -57,7 +70,7 @@ def import_relays(directory: Directory, partner: Partner, extract: Extract, *, i
             result.problems.append(f"a relay is not used: {without_wire_prefix(str(error))}")
             continue
         if before is None and (room := room - 1) < 0:
-            result.problems.append(f"a relay is not used: {fact.name} exceeds the limit of {PARTNER_RELAYS_MAX}")
+            result.problems.append(f"a relay is not used: {fact.name} exceeds the limit of {limit}")
         else:
             result.usable.add(fact.key)
             result.additions += [fact] * (fact != before)
@@ -72,29 +85,43 @@ def import_page(
     `own_ids` has those of its ids that own sites have or had, and `records` the versions of its stored records.
     """
     assert extract.about_us is not None
-    result, guests = import_relays(directory, partner, extract), directory.partners.guests
-    room = SHARED_MAX - sum(one.partner == partner.key for one in guests.values()) if extract.exports else 0
-    for twin_id, (version, export) in extract.exports.items():
-        is_shared = export.is_shared and version > extract.about_us[0]  # otherwise it is of an earlier partnership
-        before = guests.get(twin_id)
-        if twin_id in own_ids or (before and (before.partner, before.account) != (partner.key, export.account)):
-            result.not_imported += [twin_id] * is_shared
-            if before is not None and before.partner == partner.key and before.is_shared and version > before.stated:
-                result.withdrawals.append(before._replace(stated=(*version,), is_shared=False))
-        elif before is None and is_shared and (room := room - 1) < 0:
+    result, partners, began = import_relays(directory, partner, extract), directory.partners, extract.about_us[0]
+    held = [one for one in partners.guest_places.facts() if one.partner == partner.key] if extract.exports else []
+    own_places, present = sum(one.slot is None for one in held), sum(one.is_shared for one in held)
+    for version, export in sorted([*extract.exports.values(), *extract.repeated], key=lambda one: one[1].is_shared):
+        twin_id, is_current = export.twin_id, version > began  # otherwise it is of an earlier partnership
+        is_shared, is_suspended = export.is_shared and is_current, export.is_suspended and is_current
+        stated = Guest(
+            partner.key, twin_id, export.account, export.name, (*version,), 0, is_shared, is_suspended, slot=export.slot
+        )
+        before, bound = partners.guest_places.at(stated), partners.guests.get(twin_id, stated)
+        is_taken = twin_id in own_ids or (bound.partner, bound.account) != (partner.key, export.account)
+        result.not_imported += [twin_id] * (is_taken and is_shared)
+        if before is not None and (is_taken or before.twin_id != twin_id):
+            if before.partner != partner.key or version < before.stated:
+                continue
+            if version > before.stated and (before.is_shared or not is_shared):
+                present -= before.is_shared
+                _restate(result, before, before._replace(stated=(*version,), is_shared=False, is_suspended=False), 0)
+            before = None
+        if is_taken or (before is None and not is_shared):
+            continue
+        was_shared = before is not None and before.is_shared
+        change = is_shared - was_shared if before is None or version > before.stated else 0
+        if before is None and export.slot is None and (own_places := own_places + 1) > SHARED_MAX:
             result.over_limit.append(twin_id)
-        elif before is not None or is_shared:
-            stated = Guest(partner.key, twin_id, export.account, export.name, (*version,), 0, is_shared)
-            stated = stated._replace(is_suspended=export.is_suspended and version > extract.about_us[0])
+        elif change > 0 and present >= SHARED_MAX:
+            result.is_full = True
+        else:
+            present += change
             _restate(result, before, stated, records.get(twin_id, 0))
-    if extract.exports:
-        _end_former_names(result, (one for one in guests.values() if one.partner == partner.key))
+    _end_former_names(result, held)
     return result
 
 
 def _end_former_names(result: Import, known: Iterable[Guest]) -> None:
     """Take each name that a shared site has from the former names of the others, so that they never regain it."""
-    latest = {one.twin_id: one for one in (*known, *result.withdrawals, *result.additions) if isinstance(one, Guest)}
+    latest = {one.place: one for one in (*known, *result.withdrawals, *result.additions) if isinstance(one, Guest)}
     held = {one.name for one in latest.values() if one.is_shared}
     for guest in latest.values():
         if not held.isdisjoint(guest.former):

@@ -32,6 +32,10 @@ class LinkState:
         over_limit: the partner's sites that exceed `SHARED_MAX`.
         not_imported_there: own sites whose ids are or were in use at the partner, as it reports.
         not_exported: the number of own sites that a share covers, but that exceed `SHARED_MAX`. Only the primary knows.
+        asked_s: when a relay of the partner last asked this relay for its extract.
+        asks_every_s: the longest pause between such requests if the partner can reach this relay; 0 if unknown.
+        since_s: since when the partner has been in contact, and so has had the chance to ask.
+        is_outdated: whether the partner's relay is below `REVISION`.
     """
 
     contact_s: float = 0.0
@@ -43,6 +47,10 @@ class LinkState:
     over_limit: list[int] = field(default_factory=list)
     not_imported_there: list[int] = field(default_factory=list)
     not_exported: int = 0
+    asked_s: float = 0.0
+    asks_every_s: float = 0.0
+    since_s: float = 0.0
+    is_outdated: bool = False
 
     def is_current(self, now_s: float) -> bool:
         """Return whether this relay has the partner's whole extract."""
@@ -65,9 +73,9 @@ class LinkStates:
         return {key: LinkState(**fields) for key, fields in parts.items()}
 
     async def save(self, key: bytes, state: LinkState) -> None:
-        """Store what the follower knows: all but the last two attributes, which other processes may write."""
+        """Store what the follower knows: all but the attributes that other processes may write."""
         fields = asdict(state)
-        del fields["not_imported_there"], fields["not_exported"]
+        del fields["not_imported_there"], fields["not_exported"], fields["asked_s"]
         await self._set(key.hex(), fields)
 
     async def set_not_imported_there(self, key: bytes, twin_ids: Collection[int]) -> None:
@@ -77,6 +85,10 @@ class LinkStates:
     async def set_not_exported(self, key: bytes, count: int) -> None:
         """Store `LinkState.not_exported`."""
         await self._set(f"{key.hex()}:exports", {"not_exported": count})
+
+    async def set_asked(self, key: bytes, now_s: float) -> None:
+        """Store `LinkState.asked_s`."""
+        await self._set(f"{key.hex()}:asked", {"asked_s": now_s})
 
     async def _set(self, name: str, fields: dict[str, Any]) -> None:
         await answer_of(self._redis.hset(keys.PARTNER_LINKS, name, orjson.dumps(fields)))

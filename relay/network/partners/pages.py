@@ -14,7 +14,7 @@ import orjson
 
 from relay.directory.live import LiveDirectory
 from relay.directory.store import PAGE
-from relay.network.partners.extract import PAGE_BYTES_MAX, SITES_PER_PAGE, head_entries
+from relay.network.partners.extract import PAGE_BYTES_MAX, REVISION, SITES_PER_PAGE, head_entries
 from relay.registry.responses import json_array
 from relay.registry.store import RegistryStore
 from rmb_peer.protocol.directory.entry import Entry
@@ -111,7 +111,7 @@ class ExtractPages:
             has[part] = digest if sent >= len(sites) else f"{digest}.{sent}"
             if sent < len(sites):
                 break
-        fields = {"entries": json_array(entries), "twins": json_array(records)}
+        fields = {"entries": json_array(entries), "twins": json_array(records), "revision": REVISION}
         return fields | {"cursor": ",".join([_digest(head), *has]), "more": has != digests}
 
     async def _digests_of(self, key: bytes) -> list[str]:
@@ -126,9 +126,9 @@ class ExtractPages:
 
     async def _sites(self, key: bytes, part: int) -> list[tuple[bytes, bytes]]:
         """Return the entry of each export in a part, with the site's record if it is shared now."""
-        exports = self._partners.exports.get(key, {}) if self._partners.is_active(key) else {}
-        ids = sorted(one for one in exports if one % PARTS == part)
-        shared = [one for one in ids if self._partners.is_exported(one, key)]
+        facts = self._partners.export_places[key].facts() if self._partners.is_active(key) else []
+        places = sorted((one.twin_id, one.place) for one in facts if one.twin_id % PARTS == part)
+        entries = [(one, self._directory.get(place)) for one, place in places]
+        shared = [one for one, _ in places if self._partners.is_exported(one, key)]
         records = {orjson.loads(one)["id"]: one for one in await self.registry.records(shared)} if shared else {}
-        entries = ((one, self._directory.get(exports[one].place)) for one in ids)
         return [(_json(entry), records.get(one, b"")) for one, entry in entries if entry is not None]

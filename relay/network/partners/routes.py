@@ -5,6 +5,7 @@ import logging
 import math
 import time
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from typing import Any
 
 from aiohttp import hdrs, web
@@ -137,6 +138,8 @@ class PartnerRoutes:
                 raise BadRequest(f"expected `cursor`, `wait`, `entries` and up to {LISTED_MAX} ids in `not_imported`")
         returned = {}
         if (partner := self._partners.known[relay.partner]).is_active:
+            with suppress(RegistryUnavailable):  # a full Redis must not hold back withdrawals
+                await self._states.set_asked(partner.key, time.time())
             await self._note_not_imported(partner, ids)
             if not await self._importer.take_move(partner, relay, body):
                 wait_s = 0  # so that it tells the next relay, which may be the primary

@@ -24,7 +24,7 @@ NAMES_SHOWN = 3
 
 _QUOTED_CHARS_MAX = 200
 
-Link = Literal["up", "connecting", "catching up", "retrying", "not sending", "down", "ended"]
+Link = Literal["up", "connecting", "catching up", "retrying", "not sending", "one-way", "down", "ended"]
 
 
 class Outbox(NamedTuple):
@@ -54,6 +54,7 @@ class PartnerStatus:
         groups: the own groups that are shared with it.
         exported, imported: the name of each own, and of each of its sites that is shared now, by twin id.
         relays: the names of its relays.
+        in_slots: the number of exported sites that have a slot; see `SHARED_MAX`.
     """
 
     partner: Partner
@@ -63,6 +64,7 @@ class PartnerStatus:
     imported: dict[int, str]
     relays: list[str]
     outboxes: list[Outbox]
+    in_slots: int = 0
 
     @property
     def waiting(self) -> int:
@@ -76,10 +78,16 @@ class PartnerStatus:
             return "ended"
         if state.contact_s <= now_s - CONTACT_S_MAX:
             return "down" if state.error or state.contact_s else "connecting"
+        due_s = state.contact_s - state.asks_every_s  # not from now: the partner may have stopped since
+        is_unasked = bool(state.asks_every_s) and state.asked_s <= due_s
+        if is_unasked and state.since_s <= due_s:
+            return "one-way"
         if state.error:
             return "retrying"
         if any(one.is_stuck for one in self.outboxes):
             return "not sending"
+        if is_unasked:
+            return "connecting"
         return "up" if state.is_current(now_s) else "catching up"
 
     def age_s(self, now_s: float) -> float | None:
@@ -105,6 +113,16 @@ class PartnerStatus:
         if self.link(now_s) == "down":
             reason = f"Last error: {_quoted(state.error)}" if state.error else "Check that this relay is running"
             found.append(f"No contact with the partner {name}, so its changes do not arrive here. {reason}")
+        if self.link(now_s) == "one-way":
+            found.append(
+                f"The partner {name} does not reach this relay, so its messages do not arrive here. Open this relay's "
+                "address (see `rmb-relay relays`) to it; `rmb-relay partner list` at the partner shows its error"
+            )
+        if state.is_outdated and self.in_slots:
+            found.append(
+                f"{name} runs 0.4.0, which gets only the first {SHARED_MAX} sites that were ever shared with it. "
+                f"It lacks {self.in_slots}: ask its operator to upgrade"
+            )
         for one in (one for one in self.outboxes if one.is_stuck):
             action = "resume" if one.view.orders.paused else "retry"
             found.append(
@@ -121,7 +139,7 @@ class PartnerStatus:
                 f"{name} reports that it cannot import sites, because their ids are or were in use there: "
                 f"{_some(there)}. To give them new ids, remove them, invite them again and share them"
             )
-        limit = f"a partnership has at most {SHARED_MAX} in each direction, including those that were shared before"
+        limit = f"a partnership has at most {SHARED_MAX} in each direction"
         if state.over_limit:
             found.append(f"Sites of {name} are not imported, because {limit}: {_some(state.over_limit)}")
         if state.not_exported:
@@ -149,6 +167,7 @@ class PartnerStatus:
             "key": self.partner.key.hex(),
             "link": self.link(now_s),
             "age_s": self.age_s(now_s),
+            "reached_s_ago": _since(self.state.asked_s, now_s),
             "relays": self.relays,
             "groups": self.groups,
             "exported": [{"twin": twin, "name": name} for twin, name in self.exported.items()],
@@ -235,6 +254,7 @@ def _status(
         _by_name((twin, partners.label(twin)) for twin in partners.shared_by(key)),
         sorted(relay.name for relay in relays if not relay.is_retired),
         [Outbox(one, names.get(one, one), view, read_health(view.health, now_s, 0)) for one, view in views.items()],
+        sum(one.is_shared and one.slot is not None for one in exports.values()),
     )
 
 

@@ -15,9 +15,16 @@ from rmb_peer.protocol.tls_pins import is_pin
 PARTNERS_MAX = 200
 
 SHARED_MAX = 1000
-"""Maximum number of sites that two networks share in each direction, including those that are no longer shared."""
+"""Maximum number of sites that two networks share in each direction at a time.
+
+No entry is ever deleted. So only the first so many sites get a place of their own, and later ones take turns in as many
+*slots*: the entry that gives a slot to a site also withdraws the site that had it.
+"""
 
 PARTNER_RELAYS_MAX = 32
+"""Maximum number of a partner's present relays."""
+
+PARTNER_RELAYS_KEPT_MAX = 512
 """Maximum number of a partner's relays, including retired ones."""
 
 
@@ -88,6 +95,7 @@ class Export(NamedTuple):
     Attributes:
         account: as in the site's `Site`.
         is_suspended: whether only its suspension keeps it from being shared. Durable messages for it then wait.
+        slot: see `SHARED_MAX`; `None` if the site has a place of its own.
     """
 
     partner: bytes
@@ -96,21 +104,23 @@ class Export(NamedTuple):
     name: str | None
     is_shared: bool = True
     is_suspended: bool = False
+    slot: int | None = None
 
     @property
     def place(self) -> Place:
         """The place of this fact's entry."""
-        return Place(COMMON, f"export/{self.partner.hex()}/{self.twin_id}")
+        last = self.twin_id if self.slot is None else f"slot/{self.slot}"
+        return Place(COMMON, f"export/{self.partner.hex()}/{last}")
 
 
 class Guest(NamedTuple):
-    """A partner's site that is or was shared with this network. Its id stays bound to that partner and account.
+    """A partner's site that is or was shared with this network. It binds the id to that partner and account.
 
     Attributes:
         name: its name at the partner, without `@`.
         stated: as in `PartnerRelay`.
         record: the version of its twin record. A site that has cached an earlier one looks it up again.
-        is_suspended: as in `Export`.
+        is_suspended, slot: as in `Export`.
         former: its latest earlier names that no other shared site has had since.
     """
 
@@ -123,15 +133,18 @@ class Guest(NamedTuple):
     is_shared: bool = True
     is_suspended: bool = False
     former: tuple[str, ...] = ()
+    slot: int | None = None
 
     @property
     def place(self) -> Place:
         """The place of this fact's entry."""
-        return guest_place(self.twin_id)
+        if self.slot is None:
+            return guest_place(self.twin_id)
+        return Place(COMMON, f"guest/{self.partner.hex()}/slot/{self.slot}")
 
 
 def guest_place(twin_id: int) -> Place:
-    """Return the place of a twin's `Guest`."""
+    """Return the place of a twin's `Guest`, unless that is in a slot."""
     return Place(COMMON, f"guest/{twin_id}")
 
 
@@ -157,16 +170,30 @@ def parse_partner_fact(value: Any) -> PartnerFact | None:
             shared = check_site_name(what) if isinstance(what, str) else read_id(what)
             return Share(read_key(partner), shared, is_shared)
         case {"type": "export", "is_shared": bool(is_shared)}:
-            return Export(*_site(value), is_shared, value.get("is_suspended") is True)
+            return Export(*_site(value), is_shared, value.get("is_suspended") is True, _slot(value))
         case {"type": "guest", "record": int(record), "is_shared": bool(is_shared)}:
             former = tuple(map(check_site_name, value.get("former", ())))
-            return Guest(*_site(value), _stated(value), record, is_shared, value.get("is_suspended") is True, former)
+            return Guest(
+                *_site(value),
+                _stated(value),
+                record,
+                is_shared,
+                value.get("is_suspended") is True,
+                former,
+                _slot(value),
+            )
     return None
 
 
 def _site(value: dict[str, Any]) -> tuple[bytes, int, bytes, str | None]:
     name = None if value.get("name") is None else check_site_name(value["name"])
     return read_key(value.get("partner")), read_id(value.get("twin_id")), read_key(value.get("account")), name
+
+
+def _slot(value: dict[str, Any]) -> int | None:
+    if (slot := value.get("slot")) is None or (type(slot) is int and 0 <= slot < SHARED_MAX):
+        return slot
+    raise ValueError("not a slot")
 
 
 def _stated(value: dict[str, Any]) -> tuple[int, int]:

@@ -3,8 +3,73 @@
 from collections import defaultdict
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
+from typing import Generic, TypeVar
 
-from rmb_peer.protocol.directory.partner_facts import Export, Guest, Partner, PartnerFact, PartnerRelay, Share
+from rmb_peer.protocol.directory.partner_facts import (
+    SHARED_MAX,
+    Export,
+    Guest,
+    Partner,
+    PartnerFact,
+    PartnerRelay,
+    Share,
+)
+
+DISPLACED_MAX = 5 * SHARED_MAX
+"""How many guests of a partner a running program remembers after they have lost their slots.
+
+What it still holds of such a site must not pass for that of an own site.
+"""
+
+_NO_RECORD = 2**64
+"""A `Guest.record` that makes every cached record outdated."""
+
+S = TypeVar("S", Export, Guest)
+
+
+class SitePlaces(Generic[S]):
+    """The exports for one partner, or all guests. A site has several places while its former slot is outdated.
+
+    Attributes:
+        chosen: the fact that counts for each site, whatever the order in which its facts arrived.
+        slots: the fact in each slot, by partner and number; the one that changed last is last.
+    """
+
+    def __init__(self) -> None:
+        self.chosen: dict[int, S] = {}
+        self.slots: dict[tuple[bytes, int], S] = {}
+        self._own_places: dict[int, S] = {}
+        self._slots_of: dict[int, set[tuple[bytes, int]]] = {}
+
+    def facts(self) -> list[S]:
+        """Return the fact of each place."""
+        return [*self._own_places.values(), *self.slots.values()]
+
+    def at(self, fact: S) -> S | None:
+        """Return what is at the place of a fact."""
+        return self._own_places.get(fact.twin_id) if fact.slot is None else self.slots.get((fact.partner, fact.slot))
+
+    def put(self, fact: S) -> None:
+        """Replace what is at the place of a fact."""
+        if fact.slot is None:
+            self._own_places[fact.twin_id] = fact
+        else:
+            if (before := self.slots.pop(slot := (fact.partner, fact.slot), None)) is not None:
+                self._slots_of[before.twin_id].remove(slot)
+                self._choose(before.twin_id)
+            self.slots[slot] = fact
+            self._slots_of.setdefault(fact.twin_id, set()).add(slot)
+        self._choose(fact.twin_id)
+
+    def _choose(self, twin_id: int) -> None:
+        if not (found := [self.slots[slot] for slot in sorted(self._slots_of.get(twin_id, ()))]):
+            self._slots_of.pop(twin_id, None)
+        if twin_id in self._own_places:
+            found.insert(0, self._own_places[twin_id])
+        if found:
+            self.chosen[twin_id] = max(found, key=lambda one: (one.is_shared, one.is_suspended))
+        else:
+            del self.chosen[twin_id]
 
 
 class Partners:
@@ -12,8 +77,10 @@ class Partners:
 
     Attributes:
         known: all partners, including those whose partnership has ended.
-        guests: every site that a partner has ever shared, by twin id. Such an id is never that of an own site.
+        guests: the sites that partners share or have shared, by twin id. Such an id is never that of an own site.
         relays, shares, exports: the facts about each partner, including those that have been withdrawn.
+        export_places, guest_places: the facts behind `exports` and `guests`.
+        on_displaced: called with the withdrawal that is implied when a slot passes to another site.
     """
 
     def __init__(self, is_excluded: Callable[[int], bool]) -> None:
@@ -23,7 +90,11 @@ class Partners:
         self.relays: dict[bytes, dict[bytes, PartnerRelay]] = {}
         self.shares: dict[bytes, dict[int | str, Share]] = {}
         self.exports: dict[bytes, dict[int, Export]] = {}
-        self._is_excluded = is_excluded
+        self.export_places: defaultdict[bytes, SitePlaces[Export]] = defaultdict(SitePlaces)
+        self.guest_places: SitePlaces[Guest] = SitePlaces()
+        self.on_displaced: Callable[[Export | Guest], None] = lambda _: None
+        self._displaced: defaultdict[bytes, dict[int, None]] = defaultdict(dict)
+        self.is_excluded = is_excluded
         self._shared_by: defaultdict[bytes, set[int]] = defaultdict(set)
         self._named: defaultdict[tuple[bytes, str | None], set[int]] = defaultdict(set)
         self._formerly: dict[tuple[bytes, str], int] = {}
@@ -41,17 +112,42 @@ class Partners:
             case Share():
                 self.shares.setdefault(fact.partner, {})[fact.what] = fact
             case Export():
-                self.exports.setdefault(fact.partner, {})[fact.twin_id] = fact
+                self._put(places := self.export_places[fact.partner], fact)
+                self.exports[fact.partner] = places.chosen
             case Guest():
-                self._index_guest(fact)
+                if (displaced := self._put(self.guest_places, fact)) is not None:
+                    self._displace(displaced)
+                self._index_guest(self.guest_places.chosen[fact.twin_id])
+
+    def _put(self, places: SitePlaces[S], fact: S) -> S | None:
+        before = places.at(fact)
+        places.put(fact)
+        if before is None or before.twin_id == fact.twin_id:
+            return None
+        self.on_displaced(displaced := before._replace(is_shared=False, is_suspended=False))
+        return displaced
+
+    def _displace(self, guest: Guest) -> None:
+        elsewhere = self.guest_places.chosen.get(guest.twin_id)
+        self._index_guest(elsewhere or guest._replace(record=_NO_RECORD, former=()))
+        if elsewhere is None:
+            (displaced := self._displaced[guest.partner])[guest.twin_id] = None
+            if len(displaced) > DISPLACED_MAX:
+                self._forget_guest(next(iter(displaced)))
+
+    def _forget_guest(self, twin_id: int) -> None:
+        if (before := self.guests.pop(twin_id, None)) is not None:
+            self._displaced[before.partner].pop(twin_id, None)
+            self._shared_by[before.partner].discard(twin_id)
+            self._named[before.partner, before.name].discard(twin_id)
+            if not self._named[before.partner, before.name]:
+                del self._named[before.partner, before.name]
+            for name in before.former:
+                if self._formerly.get((before.partner, name)) == twin_id:
+                    del self._formerly[before.partner, name]
 
     def _index_guest(self, guest: Guest) -> None:
-        if (before := self.guests.get(guest.twin_id)) is not None:
-            self._shared_by[before.partner].discard(before.twin_id)
-            self._named[before.partner, before.name].discard(before.twin_id)
-            for name in before.former:
-                if self._formerly.get((before.partner, name)) == before.twin_id:
-                    del self._formerly[before.partner, name]
+        self._forget_guest(guest.twin_id)
         self._formerly |= {(guest.partner, name): guest.twin_id for name in guest.former}
         self.guests[guest.twin_id] = guest
         self._named[guest.partner, guest.name].add(guest.twin_id)
@@ -73,7 +169,7 @@ class Partners:
     def is_exported(self, twin_id: int, key: bytes) -> bool:
         """Return whether an own site is shared with a partner now."""
         export = self.exports.get(key, {}).get(twin_id)
-        return export is not None and export.is_shared and self.is_active(key) and not self._is_excluded(twin_id)
+        return export is not None and export.is_shared and self.is_active(key) and not self.is_excluded(twin_id)
 
     def may_cross(self, own: int, guest: int) -> bool:
         """Return whether an own site and a partner's site may exchange messages, in either direction."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from dataclasses import replace
 
 import aiohttp
 import pytest
@@ -36,6 +37,10 @@ def status_of(state, *outboxes):
     [
         (status_of(LinkState()), "connecting", None),
         (status_of(LinkState(990, 990)), "up", None),
+        (status_of(LinkState(990, 990, asks_every_s=45, since_s=980)), "connecting", None),
+        (status_of(LinkState(990, 990, asks_every_s=45, since_s=1, asked_s=950)), "up", None),
+        (status_of(LinkState(990, 990, asks_every_s=45, since_s=1, asked_s=900)), "one-way", "does not reach"),
+        (replace(status_of(LinkState(990, 990, is_outdated=True)), in_slots=2), "up", "It lacks 2"),
         (status_of(LinkState(990, 0)), "catching up", None),
         (status_of(LinkState(990, 990, error="timeout")), "retrying", None),
         (status_of(LinkState(error="timeout")), "down", "Last error: timeout"),
