@@ -22,7 +22,7 @@ from rmb_peer.registry.session import new_socket
 from rmb_peer.registry.urls import http_of_relay, parse_registry_url
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.failures import why_unreachable
-from rmb_peer.runtime.relay_trust import mismatch_behind
+from rmb_peer.runtime.relay_trust import mismatch_behind, pinned_context
 
 _address_of = lru_cache(maxsize=4 * PARTNERS_MAX)(PartnerAddress)
 """Keeps each relay's TLS context, because connections are pooled by context."""
@@ -56,13 +56,32 @@ class PartnerClient:
             await budget.start_request()
         origin = http_of_relay(relay.url)
         headers = self._credentials.headers(parse_registry_url(origin), int(time.time()))
+        options = {"method": "POST", "data": orjson.dumps(body), "headers": headers}
+        return await self._request(relay, is_private, PARTNERS_PATH + path, options, wait_s, budget)
+
+    async def get_unverified(
+        self, relay: PartnerRelay, path: str, *, is_private: bool, budget: PageBudget | None = None
+    ) -> Reply:
+        """Request a path without credentials, whichever certificate the server has. Raises like `post`."""
+        if budget is not None:
+            await budget.start_request()
+        options = {"method": "GET", "ssl": pinned_context(relay.name, None), "headers": {"Connection": "close"}}
+        return (await self._request(relay, is_private, path, options, 0, budget))[0]
+
+    async def _request(
+        self,
+        relay: PartnerRelay,
+        is_private: bool,
+        path: str,
+        options: dict[str, Any],
+        wait_s: float,
+        budget: PageBudget | None,
+    ) -> tuple[Reply, int]:
         try:
             address = _address_of(relay, is_private)
-            async with self._session(is_private).post(
-                address.url(relay.name).removesuffix("/") + PARTNERS_PATH + path,
-                data=orjson.dumps(body),
-                headers=headers,
-                ssl=address.tls(relay.name),
+            async with self._session(is_private).request(
+                url=address.url(relay.name).removesuffix("/") + path,
+                **{"ssl": address.tls(relay.name), **options},
                 allow_redirects=False,
                 timeout=aiohttp.ClientTimeout(total=TOTAL_S_MAX + wait_s, sock_connect=CONNECT_S_MAX),
             ) as response:

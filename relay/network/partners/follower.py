@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from http import HTTPStatus
 from typing import Any
 
@@ -21,10 +22,12 @@ from rmb_peer.protocol.directory.facts import Relay
 from rmb_peer.protocol.directory.partner_facts import Partner, PartnerRelay
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.registry.network.relay_entries import fetch_relay_entries
 from rmb_peer.registry.read_limits import PageBudget
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.failures import unexpected
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.relay_trust import is_untrusted
 from rmb_peer.runtime.tasks import Stopped, is_set_within, unless_stopped
 from rmb_peer.runtime.token_bucket import Rate
 
@@ -149,10 +152,22 @@ class PartnerFollower:
         body["entries"] = [] if own is None else [own.to_json()]
         path, is_private = f"/{live.network.key.hex()}/extract", self._partner.is_private
         posting = self._client.post(relay, path, body, is_private=is_private, wait_s=wait_s, budget=self._reads)
-        reply, _ = await unless_stopped(posting, self._interrupted)
+        try:
+            reply, _ = await unless_stopped(posting, self._interrupted)
+        except RegistryUnavailable as error:
+            if is_untrusted(error):
+                await self._ask_for_entry(relay)
+            raise
         if reply.status != HTTPStatus.OK or not isinstance(reply.body, dict):
             raise RegistryUnavailable(f"{relay.name} answered {reply.status}: {reply.error or 'that is no extract'}")
         return reply.body
+
+    async def _ask_for_entry(self, relay: PartnerRelay) -> None:
+        """Apply the entry of a relay whose certificate was rejected. It cannot send that if this one changed too."""
+        get = partial(self._client.get_unverified, relay, is_private=self._partner.is_private, budget=self._reads)
+        with suppress(RegistryUnavailable):  # the rejection is reported
+            told = await fetch_relay_entries(relay.url, self._partner.key, get)
+            await self._importer.take_move(self._partner, relay, {"entries": [one.to_json() for one in told.entries]})
 
     def _succeeded(self, ids: Iterable[int], result: Import, *, has_more: bool) -> None:
         before, now_s, seen, name = self._state, time.time(), set(ids), self._partner.name

@@ -13,7 +13,7 @@ from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.http import JsonClient, Reply
 from rmb_peer.registry.urls import REGISTRY_PATH, http_of_relay
-from rmb_peer.runtime.relay_trust import current_trust
+from rmb_peer.runtime.relay_trust import current_trust, is_untrusted
 
 FETCH_S_MAX = 5.0
 
@@ -53,6 +53,20 @@ async def present_pin(invitation: Invitation, get: Callable[[str], Awaitable[Rep
             if relay.key == invitation.relay_key:
                 return relay.tls_pin
     return invitation.tls_pin
+
+
+async def send_invited(
+    invitation: Invitation,
+    send: Callable[[str | None], Awaitable[Reply]],
+    get: Callable[[str], Awaitable[Reply]] | None = None,
+) -> Reply:
+    """Await `send` with the invitation's TLS pin; if it rejects the certificate, again with the `present_pin`."""
+    try:
+        return await send(invitation.tls_pin)
+    except RegistryUnavailable as error:
+        if not is_untrusted(error) or (pin := await present_pin(invitation, get)) == invitation.tls_pin:
+            raise
+    return await send(pin)
 
 
 async def _get(url: str, path: str) -> Reply:

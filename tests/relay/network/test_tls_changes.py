@@ -23,6 +23,7 @@ from rmb_peer.runtime.relay_trust import RelayTrust
 from tests.support.certificates import authority_pem, issue
 from tests.support.directory import key_of
 from tests.support.named_network import relay_on
+from tests.support.partners import partner_command
 from tests.support.ports import server_port
 from tests.support.services import valkey
 from tests.support.waiting import until
@@ -136,9 +137,21 @@ def test_a_site_that_chooses_cas_follows_only_the_pins_that_it_has_configured():
     assert (trust.pins_of("near.test"), trust.pins_of("far.test")) == ([pin(2)], [])
 
 
+async def test_two_partners_that_change_at_once_find_each_other(machine):
+    acme, globex = await machine("acme"), await machine("globex")
+    invited = await partner_command(acme.relay, "invite", "globex")
+    await acme.restart(4)
+    await partner_command(globex.relay, "join", invited["invitation"])
+    await globex.stack.aclose()
+    for relay, other in ((await acme.restart(2), 3), (await globex.restart(3), 2)):
+        [listed] = relay.live.directory.partners.relays.values()
+        await until(lambda listed=listed: [one.tls_pin for one in listed.values()], equals=[pin(other)])
+
+
 async def test_two_relays_that_change_at_once_find_each_other(machine):
     first = await machine("acme")
     invitation = await first.relay.invite("--relay")
+    await first.restart(4)
     second = await machine("second", "--join", invitation.text())
     await second.stack.aclose()
     for relay in (await first.restart(2), await second.restart(3)):
