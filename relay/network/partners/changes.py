@@ -4,6 +4,7 @@ import secrets
 import time
 from collections.abc import Sequence
 from contextlib import aclosing
+from functools import partial
 from http import HTTPStatus
 from typing import NamedTuple
 
@@ -27,6 +28,8 @@ from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.site_names import is_site_name, twin_label
 from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.http import Reply
+from rmb_peer.registry.network.relay_entries import send_invited
 from rmb_peer.runtime.error_text import without_wire_prefix
 
 _TICKET_BYTES = 16
@@ -110,7 +113,12 @@ class PartnerChanges:
             check_partner_relay(directory, partner, relay)
             async with aclosing(PartnerClient()) as client:
                 body = propose(signer, directory, key, ticket)
-                reply, _ = await client.post(relay, "", body, is_private=partner.is_private)
+
+                async def send(pin: str | None) -> Reply:
+                    return (await client.post(relay._replace(tls_pin=pin), "", body, is_private=partner.is_private))[0]
+
+                get = partial(client.get_unverified, relay, is_private=partner.is_private)
+                reply = await send_invited(invitation, send, get)
             if reply.status != HTTPStatus.OK:
                 raise BadRequest(f"{relay.name} answered {reply.status}: {reply.error or 'it accepts no partners'}")
             extract = read_acceptance(reply.body, partner, network.key)

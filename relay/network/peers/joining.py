@@ -2,6 +2,7 @@
 
 import logging
 from contextlib import aclosing, suppress
+from functools import partial
 from http import HTTPStatus
 from typing import Any
 
@@ -25,6 +26,8 @@ from rmb_peer.protocol.invitation import Invitation, read_invitation
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.signatures import Ed25519Signer
 from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.http import Reply
+from rmb_peer.registry.network.relay_entries import send_invited
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.logs import event, get_logger
 
@@ -79,17 +82,22 @@ async def _join(redis: Any, invitation: Invitation, identity: RelayIdentity, run
 
 async def _apply(invitation: Invitation, identity: RelayIdentity, body: dict[str, Any]) -> tuple[str, dict[str, Any]]:
     """Send the application to the invitation's relays in turn; return the primary's name and its response."""
+
+    async def send(inviter: Relay, pin: str | None) -> Reply:
+        async with aclosing(PeerClient(inviter._replace(tls_pin=pin), identity)) as peer:
+            return await peer.request("POST", "/network/relays", body=body, answer_bytes_max=_RESPONSE_BYTES_MAX)
+
     reasons = []
     for one in invitation.choices():
-        async with aclosing(PeerClient(Relay(one.relay_key, one.relay, one.tls_pin), identity)) as peer:
-            try:
-                reply = await peer.request("POST", "/network/relays", body=body, answer_bytes_max=_RESPONSE_BYTES_MAX)
-            except RegistryUnavailable as error:
-                reasons.append(error.detail)
-                continue
+        inviter = Relay(one.relay_key, one.relay)
+        try:
+            reply = await send_invited(one, partial(send, inviter))
+        except RegistryUnavailable as error:
+            reasons.append(error.detail)
+            continue
         if reply.status == HTTPStatus.OK and isinstance(reply.body, dict):
-            return peer.relay.name, reply.body
-        reasons.append(f"{peer.relay.name} answered {reply.status}: {reply.error or 'it is no relay of a network'}")
+            return inviter.name, reply.body
+        reasons.append(f"{inviter.name} answered {reply.status}: {reply.error or 'it is no relay of a network'}")
         if reply.status == HTTPStatus.FORBIDDEN:
             break
     raise BadRequest("; ".join(reasons))

@@ -55,6 +55,11 @@ NEW_KEY = (
     "--relay`. If this was the primary, instead run `rmb-relay promote --force` and that `relays remove` here"
 )
 
+TLS_CHANGED = (
+    "this relay's TLS differs from its entry in the directory. Sites follow since 0.5.0, if they trust its CA or it "
+    "has its own key. Upgrade sites of 0.4.0, or start this relay with its former TLS again"
+)
+
 _LOG = get_logger("relay.network")
 
 
@@ -125,6 +130,8 @@ class Peers:
                 is_listed = self._running.key in self._live.directory.relays
                 raise NameInUse(error.detail + ("" if is_listed else NEW_KEY)) from None
             await self._own.check_at_start()
+        if self.listed.tls_pin != self._running.tls_pin:
+            event(_LOG, logging.WARNING, TLS_CHANGED)
         with suppress(TimeoutError):  # `run` tries again
             async with asyncio.timeout(PASS_ON_S_MAX):
                 await self._own.update()
