@@ -66,7 +66,7 @@ paths:
                   cursor: {type: string}
                   more: {type: boolean}
                   revision: {type: integer, description: "2; absent in 0.4.0"}
-                  newer_entry: {type: object, description: "a later entry of the requesting relay than the one it sent"}
+                  newer_entry: {type: [object, "null"], description: "a later entry of the requesting relay than it sent"}
         "400": {$ref: "registry.openapi.yaml#/components/responses/Malformed"}
         "401": {description: No relay of that partner has signed the request.}
         "429": {description: The partner is over its rate.}

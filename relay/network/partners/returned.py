@@ -13,11 +13,9 @@ from rmb_peer.protocol.directory.facts import Relay
 from rmb_peer.protocol.directory.partner_facts import PartnerRelay
 from rmb_peer.protocol.errors import BadRequest
 
-_FIELD = "newer_entry"
 
-
-async def newer_entry(redis: Any, relay: PartnerRelay, request: dict[str, Any]) -> dict[str, Any]:
-    """Keep the latest entry that a relay has sent about itself. If `request` has an older one, return it as a field.
+async def newer_entry(redis: Any, relay: PartnerRelay, request: dict[str, Any]) -> dict[str, Any] | None:
+    """Keep the latest entry that a relay has sent about itself. Return it if `request` has an older one.
 
     The entries in `request` must have been verified.
     """
@@ -27,15 +25,15 @@ async def newer_entry(redis: Any, relay: PartnerRelay, request: dict[str, Any]) 
     with suppress(ValueError, BadRequest):
         held = Entry.from_json(orjson.loads(await answer_of(redis.hget(keys.PARTNER_RELAY_ENTRIES, field)) or b""))
     if sent is None or sent == held:
-        return {}
+        return None
     if held is not None and held.replaces(sent):
-        return {_FIELD: held.to_json()}
+        return held.to_json()
     await answer_of(redis.hset(keys.PARTNER_RELAY_ENTRIES, field, orjson.dumps(sent.to_json())))
-    return {}
+    return None
 
 
 async def take_returned(live: LiveDirectory, page: dict[str, Any]) -> None:
     """Merge this relay's entry, if a page of an extract returns it, or raise `BadRequest` or `InvalidSignature`."""
-    if _FIELD in page and (entry := Entry.from_json(page[_FIELD])).place == Relay(live.relay_key, "").place:
+    if (sent := page.get("newer_entry")) and (entry := Entry.from_json(sent)).place == Relay(live.relay_key, "").place:
         entry.verify(live.network.key)
         await live.store.receive([entry])

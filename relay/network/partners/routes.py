@@ -136,7 +136,7 @@ class PartnerRoutes:
                 pass
             case _:
                 raise BadRequest(f"expected `cursor`, `wait`, `entries` and up to {LISTED_MAX} ids in `not_imported`")
-        returned = {}
+        returned = None
         if (partner := self._partners.known[relay.partner]).is_active:
             with suppress(RegistryUnavailable):  # a full Redis must not hold back withdrawals
                 await self._states.set_asked(partner.key, time.time())
@@ -144,7 +144,8 @@ class PartnerRoutes:
             if not await self._importer.take_move(partner, relay, body):
                 wait_s = 0  # so that it tells the next relay, which may be the primary
             returned = await newer_entry(self._redis, relay, body)
-        page = await self._next_page(relay, cursor, 0 if returned else min(wait_s, WAIT_S)) | returned
+        page = await self._next_page(relay, cursor, 0 if returned else min(wait_s, WAIT_S))
+        page["newer_entry"] = returned
         self._caller(request)  # it may have been retired meanwhile
         response = json_response(200, page)
         self._requests.charge(client, cost * (response.content_length or 0) / _BYTES_PER_REQUEST, time.monotonic())
