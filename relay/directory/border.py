@@ -112,7 +112,7 @@ class Border:
 
     def is_own_relay(self, name: str) -> bool:
         """Return whether a relay of the own network has or had a name."""
-        return self._own_relays.named(name) is not None
+        return self._own_relays.sender(name) is not None
 
     def is_outbox(self, name: str) -> bool:
         """Return whether a name has the form of `outbox_name`."""

@@ -18,6 +18,7 @@ from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_USA
 from rmb_peer.commands.twin_common import twin_or_name
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.settings import read_flags, read_toml
+from rmb_peer.runtime.site_files import relay_file
 
 if TYPE_CHECKING:
     from rmb_peer.commands.diagnostics.findings import Finding
@@ -72,7 +73,7 @@ def main(argv: list[str]) -> int:
     try:
         config, identity = run.load_gateway(flags, mnemonic)
         findings = _examine_names(config, flags.get("config"), quiet=as_json)
-        findings += asyncio.run(_examine(config, identity, twins, quiet=as_json))
+        findings += asyncio.run(_examine(config, identity, twins, flags.get("config"), quiet=as_json))
     except LocalError as error:
         complain(PROG, f"{error} (`rmb-peer check-config` validates only the settings)")
         return EXIT_USAGE
@@ -97,21 +98,23 @@ def _examine_names(config: "GatewayConfig", path: Path | None, *, quiet: bool) -
 
 
 async def _examine(
-    config: "GatewayConfig", identity: "Identity", twins: list[int | str], *, quiet: bool
+    config: "GatewayConfig", identity: "Identity", twins: list[int | str], path: Path | None, *, quiet: bool
 ) -> "list[Finding]":
     config.trust().apply()
     found = []
-    async for finding in _findings(config, identity, twins):
+    async for finding in _findings(config, identity, twins, path):
         found.append(finding)
         if not quiet:
             _print(finding)
     return found
 
 
-async def _findings(config: "GatewayConfig", identity: "Identity", twins: list[int | str]) -> "AsyncIterator[Finding]":
+async def _findings(
+    config: "GatewayConfig", identity: "Identity", twins: list[int | str], path: Path | None
+) -> "AsyncIterator[Finding]":
     """Check the gateway's Redis, relays, registry record and message delivery, in that order, and yield each result.
 
-    `twins` are the other twins to which test requests are sent.
+    `twins` are the other twins to which test requests are sent, and `path` is the configuration file.
     """
     from rmb_peer.commands.diagnostics import network
     from rmb_peer.commands.diagnostics.access import access_line, examine_rules
@@ -132,6 +135,7 @@ async def _findings(config: "GatewayConfig", identity: "Identity", twins: list[i
     async with site_registry(config, identity) as registry, AsyncExitStack() as stack:
         reached: list[str] = []
         if (view := registry.network()) is not None:
+            view.relay_file = path and relay_file(path)
             if gateway_runs(store := store_url(config)):  # its copy of the directory lists the other relays
                 await stack.enter_async_context(with_pins_of(PROG, registry, store))
             reached, about_relays = await network.examine_relays(config, registry, view)

@@ -14,7 +14,7 @@ from rmb_peer.runtime.arguments import DiscreetParser
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.setting_values import variable
 from rmb_peer.runtime.settings import path_type, read_flags
-from rmb_peer.runtime.site_files import config_file, named_config, with_service_data
+from rmb_peer.runtime.site_files import config_file, named_config, relay_file, with_service_data
 
 if TYPE_CHECKING:
     from rmb_peer.gateway.config import GatewayConfig
@@ -105,6 +105,7 @@ def main(argv: list[str]) -> int:
 
     def make() -> Gateway:
         gateway = Gateway(config, identity)
+        gateway.relay_file = flags["config"] and relay_file(flags["config"])
         gateway.reloads.on_changes(("debug", "log_format"), lambda new: setup_logging(new.debug, new.log_format))
         return gateway
 

@@ -17,6 +17,7 @@ from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.runtime.relay_values import relay_url
 from rmb_peer.runtime.setting_values import plain, several, variable
 from rmb_peer.runtime.settings import Several, list_type, path_type
+from rmb_peer.runtime.site_files import relay_file
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.identity import Identity
@@ -119,6 +120,7 @@ def open_named(arguments: argparse.Namespace, relays: list[str], identity: "Iden
         from rmb_peer.sdk.site_redis import site_redis
 
         with suppress(ValueError):
+            view.relay_file = relay_file(config)
             view.gateway_store = site_redis(None, config)
     return registry
 

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from rmb_peer import __version__
@@ -107,6 +108,9 @@ class Gateway:
 
     names: SiteNames
     _relays: OwnRelays
+
+    relay_file: Path | None = None
+    """Where the relays of a named network are saved; set it before `run`."""
 
     def __init__(self, config: GatewayConfig, identity: Identity, *, offers: Sequence[str] = (SUBPROTOCOL,)) -> None:
         """Prepare the gateway; `run` starts it.
@@ -496,6 +500,8 @@ class Gateway:
         direct = config.direct_listen is not None or bool(config.iroh_relay)
         rarely = config.metered and not direct  # direct links learn of revoked keys only by polling
         registry = open_registry(*config.registry_urls, relays=relays, credentials=credentials, metered=rarely)
+        if (view := registry.network()) is not None:
+            view.relay_file, view.writes_relay_file = self.relay_file, True
         try:
             yield registry
         finally:

@@ -63,10 +63,14 @@ class NetworkView:
         problems: a text and advice for each reason why a metered site has to keep polling.
         gateway_store: for a program beside a gateway, the Redis URL or folder with that one's copy. It is read if none
             of the relays that this program knows responds.
+        relay_file: the site's saved list of relays, which is read in the same case.
+        writes_relay_file: whether this program keeps that file up to date.
     """
 
     def __init__(self, key: bytes) -> None:
         self.gateway_store: str | Path | None = None
+        self.relay_file: Path | None = None
+        self.writes_relay_file = False
         self.key = key
         self.directory = Directory()
         self.guests = KnownGuests(self.directory, lambda: self.twin_id, self._catch_up)

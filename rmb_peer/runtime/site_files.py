@@ -25,6 +25,11 @@ DIRECTORY_DEFAULT = Path("rmb-gateway")
 _FILE_REGISTRY = "file:"
 
 
+def relay_file(path: str | Path) -> Path:
+    """Return the file beside the configuration in which a gateway saves the relays of its network."""
+    return config_file(path).with_suffix(".relays.json")
+
+
 def config_file(path: str | Path) -> Path:
     """Return the configuration file that `path` names: itself, or `gateway.toml` in it if it is a directory."""
     named = file_path(path)

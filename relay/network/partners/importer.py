@@ -14,7 +14,7 @@ from relay.network.partners.guest_records import GuestRecords, successor
 from relay.network.partners.handshake import ending
 from relay.network.partners.imports import Import, import_page, import_relays
 from rmb_peer.protocol.directory.facts import Fact, removal_place, site_place
-from rmb_peer.protocol.directory.partner_facts import SHARED_MAX, Partner, PartnerRelay
+from rmb_peer.protocol.directory.partner_facts import SHARED_MAX, Partner
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.runtime.logs import event, get_logger
@@ -34,6 +34,8 @@ class Importer:
         self.live = live
         self._records = records
         self._budgets: defaultdict[bytes, Bucket] = defaultdict(lambda: Bucket(WRITES))
+        self._retired: dict[bytes, set[bytes]] = {}
+        """The retirements in each partner's latest page. The directory has only those of relays that it has listed."""
         self._verifying = asyncio.Lock()
         self._writing = asyncio.Lock()  # concurrent writers would only make each other retry
 
@@ -54,6 +56,7 @@ class Importer:
         if not extract.about_us[1].is_active:
             await self._end(partner)
             return Import(problems=["the partner has ended the partnership"]), True
+        self._retired[partner.key] = {key for _, key in extract.retired}
         places = {place: one for one in extract.exports for place in (site_place(one), removal_place(one))}
         own_ids = {places[entry.place] for entry in await live.store.get(places)}
         result = import_page(live.directory, partner, extract, own_ids, {})
@@ -64,19 +67,27 @@ class Importer:
 
         return result, (not live.is_primary or await self._write(partner, plan)) and not result.is_full
 
-    async def take_move(self, partner: Partner, relay: PartnerRelay, body: Any) -> bool:
+    async def take_move(self, partner: Partner, key: bytes, body: Any) -> bool:
         """Apply the entry that a partner's relay sends about itself. Return false if only the primary can do that.
 
-        A partner whose only relay has moved could not be found otherwise.
+        A partner whose only relay has moved, or was replaced, could not be found otherwise.
         """
         live = self.live
         sent = await self.in_thread(lambda: read_extract(body, partner.key, live.network.key))
-        own = Extract(relays=[one for one in sent.relays if one[1].key == relay.key])
+        retired = self._retired.get(partner.key, ())
+        own = Extract(relays=[one for one in sent.relays if one[1].key == key and key not in retired])
         if not import_relays(live.directory, partner, own).additions:
             return True
         if live.is_primary:
             await self._write(partner, lambda: import_relays(live.directory, partner, own))
         return live.is_primary
+
+    async def take_referral(self, partner: Partner, body: Any) -> None:
+        """Apply the entries with which a partner's retired relay refers to its successors."""
+        live = self.live
+        if live.is_primary:
+            sent = await self.in_thread(lambda: read_extract(body, partner.key, live.network.key))
+            await self._write(partner, lambda: import_relays(live.directory, partner, sent))
 
     async def _store_records(self, partner: Partner, extract: Extract, result: Import) -> dict[int, int]:
         """Store the newer records of the accepted sites, and return the version that each site has then."""

@@ -34,6 +34,7 @@ from relay.store.client import Store
 from rmb_peer.protocol.directory.entry import NETWORK_KEY_BYTES
 from rmb_peer.protocol.directory.facts import Fact
 from rmb_peer.protocol.directory.partner_facts import Partner, PartnerRelay
+from rmb_peer.protocol.directory.relay_entries import referral
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.twin_record import hex_field
 from rmb_peer.registry.credentials import proven_account
@@ -70,6 +71,7 @@ class PartnerRoutes:
         self._invitations = PartnerInvitations(redis, importer.live.writer)
         self._states = LinkStates(redis)
         self._joins = AddressRates(FAILED_JOINS_PER_MINUTE)
+        self._strangers = AddressRates(FAILED_JOINS_PER_MINUTE)
         self._requests = AddressRates(REQUESTS_PER_MINUTE)
         self._reported: dict[bytes, set[int]] = {}
         self._is_closed = False
@@ -125,11 +127,12 @@ class PartnerRoutes:
 
     async def _extract(self, request: web.Request) -> web.Response:
         """Handle `POST /network/partners/{key}/extract`."""
+        body = await self._meet(request)
         relay = self._caller(request)
         relays = sum(not one.is_retired for one in self._partners.relays[relay.partner].values())
         cost, client = 1 / min(relays, _RELAYS_COUNTED_MAX), f"partner {relay.partner.hex()}"
         _check_rate(self._requests, client, cost)
-        match body := await read_json(request):
+        match body := body or await read_json(request):
             case {"cursor": str(cursor), "wait": int(wait_s), "not_imported": list(ids)} if (
                 len(cursor) <= CURSOR_CHARS_MAX and len(ids) <= LISTED_MAX and all(type(one) is int for one in ids)
             ):
@@ -141,7 +144,7 @@ class PartnerRoutes:
             with suppress(RegistryUnavailable):  # a full Redis must not hold back withdrawals
                 await self._states.set_asked(partner.key, time.time())
             await self._note_not_imported(partner, ids)
-            if not await self._importer.take_move(partner, relay, body):
+            if not await self._importer.take_move(partner, relay.key, body):
                 wait_s = 0  # so that it tells the next relay, which may be the primary
             returned = await newer_entry(self._redis, relay, body)
         page = await self._next_page(relay, cursor, 0 if returned else min(wait_s, WAIT_S))
@@ -151,17 +154,32 @@ class PartnerRoutes:
         self._requests.charge(client, cost * (response.content_length or 0) / _BYTES_PER_REQUEST, time.monotonic())
         return response
 
-    def _caller(self, request: web.Request) -> PartnerRelay:
+    async def _meet(self, request: web.Request) -> Any:
+        """Accept a partner's new relay by the signed entry that it sends. Return the body if it was read for that."""
+        key, signer = self._keys_of(request)
+        if signer and self._partners.is_active(key) and signer not in self._partners.relays.get(key, {}):
+            _check_rate(self._strangers, request.remote or "", 1)
+            await self._importer.take_move(self._partners.known[key], signer, body := await read_json(request))
+            return body
+        return None
+
+    def _keys_of(self, request: web.Request) -> tuple[bytes, bytes]:
+        """Return the key of the network that a request names, and the key that has signed it, which may be empty."""
+        if entries := referral(self._live.directory, self._live.relay_key):
+            text = "this relay was removed from its network: use the other relays"
+            raise Rejected(503, text, entries=[entry.to_json() for entry in entries])
         key = hex_field(dict(request.match_info), "key", NETWORK_KEY_BYTES)
         try:
             signer = proven_account(request.headers.get(hdrs.AUTHORIZATION, ""), self._names(), time.time())
         except (BadRequest, InvalidSignature) as error:
             raise NotAMember(str(error)) from None
-        relay = self._partners.relays.get(key, {}).get(signer or b"")
+        return key, signer or b""
+
+    def _caller(self, request: web.Request) -> PartnerRelay:
+        key, signer = self._keys_of(request)
+        relay = self._partners.relays.get(key, {}).get(signer)
         if relay is None or relay.is_retired or key not in self._partners.known:
             raise NotAMember("this network does not know the requesting relay as that of a partner")
-        if self._live.is_retired():
-            raise RegistryUnavailable("this relay was removed from its network: use the other relays")
         return relay
 
     async def _note_not_imported(self, partner: Partner, reported: list[int]) -> None:

@@ -112,7 +112,11 @@ class PartnerStatus:
         name, state, found = self.partner.name, self.state, list[str]()
         if self.link(now_s) == "down":
             reason = f"Last error: {_quoted(state.error)}" if state.error else "Check that this relay is running"
-            found.append(f"No contact with the partner {name}, so its changes do not arrive here. {reason}")
+            found.append(
+                f"No contact with the partner {name}, so its changes do not arrive here. If neither network has a "
+                f"relay left at an address that the other knows, both run `rmb-relay partner end`, and then use "
+                f"`rmb-relay partner invite`, `join` and `share` again. {reason}"
+            )
         if self.link(now_s) == "one-way":
             found.append(
                 f"The partner {name} does not reach this relay, so its messages do not arrive here. Open this relay's "

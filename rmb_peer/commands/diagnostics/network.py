@@ -16,6 +16,10 @@ from rmb_peer.registry.base import Registry, RegistryUnavailable
 from rmb_peer.registry.network.relays import addresses_of
 from rmb_peer.registry.network_view import NetworkView, name_mismatch
 
+_STRANDED = (
+    "if the relays have moved or were replaced, run `rmb-peer join` with the output of `rmb-relay invite --address`, "
+    "and restart the gateway"
+)
 _REJOIN = "replace it in the settings: run `rmb-peer join` with the output of `rmb-relay invite --address`"
 
 
@@ -35,8 +39,10 @@ async def examine_relays(
     config: GatewayConfig, registry: Registry, view: NetworkView
 ) -> tuple[list[str], list[Finding]]:
     """Check all relays of the network; return the URLs that work, and the findings. One that works is enough."""
+    is_served = False
     with suppress(RegistryUnavailable):  # the findings show why
         await registry.excluded()
+        is_served = True
     found: list[Finding] = []
     reached: list[str] = []
     urls = [address.url for address in addresses_of(config.relay, view.directory)]
@@ -48,6 +54,8 @@ async def examine_relays(
         found = [replace(one, result="warning") if one.result == "wrong" else one for one in found]
     for url in (url for url in config.relay if url not in urls):
         found.append(doubtful("relay", f"{url} has left the network", _REJOIN))
+    if not is_served:
+        found.append(wrong("network", "no relay that this site knows serves it the directory", _STRANDED))
     return reached, found
 
 

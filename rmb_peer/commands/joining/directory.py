@@ -25,7 +25,7 @@ from rmb_peer.runtime.ownership import foreign_control
 from rmb_peer.runtime.relay_trust import BY_CA, RelayTrust
 from rmb_peer.runtime.relay_values import relay_url
 from rmb_peer.runtime.settings import CONFIG_BYTES_MAX
-from rmb_peer.runtime.site_files import CONFIG_NAME, DIRECTORY_DEFAULT, foreign_site, read_config_file
+from rmb_peer.runtime.site_files import CONFIG_NAME, DIRECTORY_DEFAULT, foreign_site, read_config_file, relay_file
 from rmb_peer.runtime.text_file import read_text_file
 from rmb_peer.store.url import SOCKET_ONLY, is_embedded, public_url
 from rmb_peer.transport.tickets import Tickets
@@ -150,6 +150,7 @@ class SiteDirectory:
             text = with_settings(with_settings(self._text, self._changes), settings)
             if self.before is None or text != read_text_file(self.file, CONFIG_BYTES_MAX):
                 _replace(self.file, text)
+                relay_file(self.file).unlink(missing_ok=True)  # its pins may be older than the invitation's
 
     def replaced_pins(self) -> list[str]:
         """Return the site's `relay-pin` entries that the invitation replaces with another key or a CA."""

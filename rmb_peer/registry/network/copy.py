@@ -8,10 +8,12 @@ from typing import Any
 
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import COMMON, Removal, Site, Suspension, fact_of
+from rmb_peer.protocol.directory.relay_entries import about_relays
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.exclusions import ACTIVE, DELETED, SUSPENDED, Exclusion, Exclusions
 from rmb_peer.registry.http import Reply
+from rmb_peer.registry.network.relay_file import read_relay_file, write_relay_file
 from rmb_peer.registry.network.stored import OWN, Position, StoredDirectory
 from rmb_peer.registry.network_view import NetworkView
 from rmb_peer.runtime.relay_trust import current_trust
@@ -42,6 +44,7 @@ class DirectoryCopy:
         self._is_prepared = False
         self._preparing = asyncio.Lock()
         self._stamped_s = 0
+        self._in_file: list[Entry] | None = None
         self._trust = current_trust()
         self._new_pins: dict[str, frozenset[str]] = {}
         """Configured TLS pins that are newer than the stored copy, each with the stored ones that it replaces.
@@ -72,7 +75,10 @@ class DirectoryCopy:
                 self._is_prepared = True
 
     async def read_from_gateway(self) -> None:
-        """Add the common channel that the site's gateway has stored, which may list other relays. It is tried once."""
+        """Add what the site's gateway has in its file and its Redis, which may list other relays. It is tried once."""
+        if self.view.relay_file is not None and self._in_file is None:
+            self._in_file = read_relay_file(self.view.relay_file, self.view.key)
+            await self.add(self._in_file)
         store, self.view.gateway_store = self.view.gateway_store, None
         if store is not None:
             from rmb_peer.registry.known_twins import open_known_twins
@@ -147,6 +153,7 @@ class DirectoryCopy:
         self.positions |= positions
         self.view.confirmed_at_s = position.at_s
         self.view.merge((), positions)
+        self._save_relays()
         if self.stored is not None:
             self._settle_pins(self.stored)
             if is_new or abs(position.at_s - self._stamped_s) >= STAMP_S:
@@ -160,6 +167,12 @@ class DirectoryCopy:
         if self.stored is not None:
             self._settle_pins(self.stored)
             await self.stored.save()
+
+    def _save_relays(self) -> None:
+        view = self.view
+        if view.relay_file and view.writes_relay_file and (entries := about_relays(view.directory)) != self._in_file:
+            self._in_file = entries
+            write_relay_file(view.relay_file, entries)
 
     def excluded(self) -> list[Exclusion]:
         """Return the removed and suspended sites."""

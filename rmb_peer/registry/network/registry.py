@@ -78,6 +78,7 @@ class NetworkRegistry(RelayHostedRegistry):
         hosts.prepare, hosts.introduce = self._copy.prepare, self._exchange.introduce
         hosts.find_more = self._copy.read_from_gateway
         trust.recheck = TlsChanges(hosts, self._copy, trust).recheck
+        hosts.referred = self._copy.add_attached
         self._changes.on_gap = self._on_gap
         view.listeners.append(self._on_facts)
 

@@ -79,6 +79,7 @@ class NetworkHosts(Hosts):
         addresses: see `addresses_of`.
         prepare: is awaited before each request, to load the stored directory.
         find_more: is awaited if no relay responds to a read, and may add relays to the directory.
+        referred: is awaited with each rejection and its sender, because a retired relay attaches its successors.
         introduce: is awaited if a relay does not know this site; returns whether the request should be repeated.
     """
 
@@ -86,6 +87,7 @@ class NetworkHosts(Hosts):
         super().__init__(http_of_relay(relays[0]), credentials, CONNECT_S_MAX, TOTAL_S_MAX)
         self.prepare: Callable[[], Awaitable[None]] = _nothing
         self.find_more: Callable[[], Awaitable[None]] = _nothing
+        self.referred: Callable[[Reply, str], Awaitable[object]] | None = None
         self.introduce: Callable[[Address], Awaitable[bool]] = _no_repair
         self._configured, self._directory = tuple(relays), directory
         self._clients: dict[tuple[str, ...], Host] = {}
@@ -127,15 +129,23 @@ class NetworkHosts(Hosts):
         addresses = self._in_order()
         if method == "POST":  # a claim is signed for one relay
             addresses = addresses[:1]
-        try:
+        if method != "GET":
             return await self._first_final(addresses, method, path, options)
-        except RegistryUnavailable:
-            if method != "GET":
-                raise
-            await self.find_more()
-            if not (more := [one for one in self.addresses if one not in addresses]):
-                raise
-        return await self._first_final(more, method, path, options)
+        asked: set[Address] = set()
+        while True:
+            asked.update(addresses)
+            try:
+                address, reply = await self._first_final(addresses, method, path, options)
+            except RegistryUnavailable:
+                if not (addresses := await self._others_than(asked)):
+                    raise
+            else:
+                if reply.status != STRANGER or not (addresses := await self._others_than(asked)):
+                    return address, reply
+
+    async def _others_than(self, asked: set[Address]) -> list[Address]:
+        await self.find_more()
+        return [one for one in self.addresses if one not in asked]
 
     async def request_at(self, address: Address, method: str, path: str, **options: Any) -> Reply:
         """Send a request to one relay."""
@@ -148,6 +158,8 @@ class NetworkHosts(Hosts):
         try:
             with failing_alone(address.url):
                 reply = await self._trust.following(relay_of_url(address.url), send)
+                if reply.status == STRANGER and self.referred is not None:
+                    await self.referred(reply, address.url)
                 if reply.status == STRANGER and method != "POST" and await self.introduce(address):
                     reply = await send()
         except RegistryUnavailable:
