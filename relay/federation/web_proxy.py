@@ -118,6 +118,7 @@ def _failure(errors: list[BaseException | None]) -> BaseException:
     reasons = ("no connection in time" if error is None else why_unreachable(error) for error in errors)
     failure = ProxyFailed(text := "; through the proxy: ".join(reasons))
     failure.strerror = text  # aiohttp shows only this
+    failure.__cause__ = errors[-1]  # a rejected certificate makes the caller ask for the relay's new pin
     return failure
 
 

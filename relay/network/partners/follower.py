@@ -15,7 +15,7 @@ from relay.network.partners.client import PartnerClient
 from relay.network.partners.extract import CURSOR_CHARS_MAX, PAGE_BYTES_MAX, WAIT_S, read_extract
 from relay.network.partners.importer import Importer
 from relay.network.partners.imports import Import
-from relay.network.partners.link_state import LISTED_MAX, LinkState, LinkStates
+from relay.network.partners.link_state import CONTACT_S_MAX, LISTED_MAX, LinkState, LinkStates
 from relay.network.partners.returned import take_returned
 from relay.registry.store import RegistryStore
 from rmb_peer.protocol.directory.facts import Relay
@@ -39,7 +39,7 @@ RETRY_S_MIN, RETRY_S_MAX = 0.1, 3.0
 AGAIN_S = 10.0
 """Seconds after which the whole extract is read again if the budget for writes has delayed a part of it."""
 
-DELAYED = "the partner changes its extract too often, so additions are delayed"
+DELAYED = "the partner changes its extract too often or shares too many sites, so additions are delayed"
 
 _PROBLEMS_MAX = 10
 _WARN_AFTER_S = 5.0
@@ -65,13 +65,14 @@ class PartnerFollower:
         self._client = client
         self._registry = registry
         self._states = states
-        self._state = replace(state, not_imported=[], over_limit=[])
+        self._state = replace(state, not_imported=[], over_limit=[], asks_every_s=0.0)
         self._reads = PageBudget(READS)
         self._interrupted = asyncio.Event()
         self._known = self._circumstances()
         self._cursor = ""
         self._basis: object = None
         self._turn = 0
+        self._asked: set[bytes] = set()
         self._again_at_s: float | None = None
         self._bad_records: dict[int, str] = {}
         self._failing_since_s: float | None = None
@@ -94,8 +95,8 @@ class PartnerFollower:
             self._interrupted.set()
 
     async def run(self) -> None:
-        """Follow until cancelled. After an error or no news, ask the next relay: this one may be cut off."""
-        pause_s = 0.0
+        """Follow until cancelled. Ask the relays in turn: one may be cut off, and each must see that it is reached."""
+        pause_s, turned_s = 0.0, time.monotonic()
         while True:
             self._interrupted.clear()
             started_s = time.monotonic()
@@ -113,8 +114,9 @@ class PartnerFollower:
                 await self._states.save(self._partner.key, self._state)
             if has_news or time.monotonic() - started_s > RETRY_S_MAX:
                 pause_s = 0.0
+            if not has_news or time.monotonic() - turned_s >= WAIT_S:
+                self._turn, turned_s = self._turn + 1, time.monotonic()
             if not has_news:
-                self._turn += 1
                 pause_s = min(max(RETRY_S_MIN, 2 * pause_s), RETRY_S_MAX / max(1, len(self._relays())))
                 await is_set_within(self._interrupted, pause_s)
 
@@ -133,6 +135,7 @@ class PartnerFollower:
         result, is_complete = await self._importer.take_page(self._partner, extract)
         if not is_complete and self._again_at_s is None:
             self._again_at_s = time.monotonic() + AGAIN_S
+        self._expect_requests(is_outdated="revision" not in body)
         self._succeeded(extract.exports, result, has_more=body.get("more") is True)
         has_news, self._cursor = cursor != self._cursor, cursor
         return has_news
@@ -145,8 +148,9 @@ class PartnerFollower:
 
     async def _request(self, relay: PartnerRelay) -> dict[str, Any]:
         live, wait_s = self._live, WAIT_S if self._again_at_s is None else int(AGAIN_S)
-        if self._state.error:
-            wait_s = 0  # to show at once that the link works again
+        self._asked.add(relay.key)
+        if self._state.error or any(one.key not in self._asked for one in self._relays()):
+            wait_s = 0  # to show at once that the link works, here and at each relay of the partner
         own = live.directory.get(Relay(live.relay_key, "").place)
         body = {"cursor": self._cursor, "wait": wait_s, "not_imported": self._state.not_imported}
         body["entries"] = [] if own is None else [own.to_json()]
@@ -168,6 +172,14 @@ class PartnerFollower:
         with suppress(RegistryUnavailable):  # the rejection is reported
             told = await fetch_relay_entries(relay.url, self._partner.key, get)
             await self._importer.take_move(self._partner, relay, {"entries": [one.to_json() for one in told.entries]})
+
+    def _expect_requests(self, *, is_outdated: bool) -> None:
+        """Note how often the partner must ask this relay. 0.4.0 stays with one relay for as long as that has news."""
+        before, now_s, relays = self._state, time.time(), len(self._live.directory.relays)
+        every_s = 0.0 if is_outdated and relays > 1 else relays * CONTACT_S_MAX
+        goes_on = every_s == before.asks_every_s and before.contact_s > now_s - CONTACT_S_MAX
+        since_s = before.since_s if goes_on else now_s
+        self._state = replace(before, asks_every_s=every_s, since_s=since_s, is_outdated=is_outdated)
 
     def _succeeded(self, ids: Iterable[int], result: Import, *, has_more: bool) -> None:
         before, now_s, seen, name = self._state, time.time(), set(ids), self._partner.name

@@ -24,7 +24,7 @@ What it still holds of such a site must not pass for that of an own site.
 _NO_RECORD = 2**64
 """A `Guest.record` that makes every cached record outdated."""
 
-S = TypeVar("S", Export, Guest)
+S = TypeVar("S", bound=Export | Guest)
 
 
 class SitePlaces(Generic[S]):
@@ -124,12 +124,14 @@ class Partners:
         places.put(fact)
         if before is None or before.twin_id == fact.twin_id:
             return None
-        self.on_displaced(displaced := before._replace(is_shared=False, is_suspended=False))
-        return displaced
+        self.on_displaced(before._replace(is_shared=False, is_suspended=False))
+        return before
 
     def _displace(self, guest: Guest) -> None:
         elsewhere = self.guest_places.chosen.get(guest.twin_id)
-        self._index_guest(elsewhere or guest._replace(record=_NO_RECORD, former=()))
+        self._index_guest(
+            elsewhere or guest._replace(record=_NO_RECORD, is_shared=False, is_suspended=False, former=())
+        )
         if elsewhere is None:
             (displaced := self._displaced[guest.partner])[guest.twin_id] = None
             if len(displaced) > DISPLACED_MAX:

@@ -14,6 +14,7 @@ from relay.federation.outbound.post_transport import open_session
 from relay.network.partners.client import PartnerClient
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime import proxies
+from rmb_peer.runtime.relay_trust import is_untrusted
 from tests.support.forward_proxy import ForwardProxy, forget_proxies
 from tests.support.named_network import named_relay
 from tests.support.partners import make_partners, share
@@ -115,5 +116,6 @@ async def test_partners_use_the_proxy_with_their_pins(tmp_path, monkeypatch, cap
         [relay] = globex.live.directory.partners.relays[acme.live.network.key].values()
         other = relay._replace(tls_pin=relay.tls_pin[:12] + "AAAAAAAA" + relay.tls_pin[20:])
         async with aclosing(PartnerClient()) as client:
-            with pytest.raises(RegistryUnavailable, match=r"through the proxy: .*pin"):
+            with pytest.raises(RegistryUnavailable, match="not the pinned one") as failed:
                 await client.post(other, "", {}, is_private=True)
+        assert is_untrusted(failed.value)

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import time
 from dataclasses import replace
 
 import aiohttp
@@ -11,13 +12,15 @@ from relay.cli import main
 from relay.federation.outbound.health import RelayHealth
 from relay.federation.outbound.outbox import OutboxView
 from relay.network import monitor
+from relay.network.partners import client, follower
 from relay.network.partners.link_state import LinkState, LinkStates
-from relay.network.partners.status import Outbox, PartnerStatus, partner_families
+from relay.network.partners.status import Outbox, PartnerStatus, partner_families, read_partners
 from relay.network.peer_state import PeerReport
 from relay.network.status import NetworkStatus
 from relay.processes.metrics_sum import MetricsSum
 from rmb_peer.monitoring.prometheus import family
 from rmb_peer.protocol.directory.partner_facts import Partner
+from rmb_peer.registry.errors import RegistryUnavailable
 from tests.support.directory import key_of
 from tests.support.named_network import named_relay
 from tests.support.partners import make_partners, partner_command, share
@@ -151,3 +154,27 @@ async def test_the_public_port_shows_no_partner_to_a_stranger(tmp_path, monkeypa
         for headers in others:
             assert await seen(headers) == [True, False, False]
         assert caplog.text.count("--public-metrics all") == bool(others)
+
+
+@pytest.mark.slow
+async def test_a_relay_that_its_partner_cannot_reach_is_not_up(tmp_path, monkeypatch):
+    monkeypatch.setattr(follower, "CONTACT_S_MAX", 1)
+    monkeypatch.setattr(follower, "WAIT_S", 0)
+    monkeypatch.setattr(follower, "RETRY_S_MAX", 0.2)
+    async with named_relay(tmp_path / "a") as acme, named_relay(tmp_path / "b", network="globex") as globex:
+        closed, post = {globex.name}, client.PartnerClient.post
+
+        async def through_firewall(self, relay, *more, **options):
+            if relay.name in closed:
+                raise RegistryUnavailable("blocked")
+            return await post(self, relay, *more, **options)
+
+        async def link():
+            [one] = await read_partners(globex.redis, globex.live.directory.partners, time.time())
+            return one.link(time.time())
+
+        monkeypatch.setattr(client.PartnerClient, "post", through_firewall)
+        await make_partners(acme, globex)
+        await until(link, equals="one-way")
+        closed.clear()
+        await until(link, equals="up")
