@@ -162,6 +162,8 @@ class PartnerFollower:
             if is_untrusted(error):
                 await self._ask_for_entry(relay)
             raise
+        if reply.status == HTTPStatus.SERVICE_UNAVAILABLE and isinstance(reply.body, dict) and "entries" in reply.body:
+            await self._importer.take_referral(self._partner, reply.body)
         if reply.status != HTTPStatus.OK or not isinstance(reply.body, dict):
             raise RegistryUnavailable(f"{relay.name} answered {reply.status}: {reply.error or 'that is no extract'}")
         return reply.body
