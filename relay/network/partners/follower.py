@@ -173,7 +173,9 @@ class PartnerFollower:
         get = partial(self._client.get_unverified, relay, is_private=self._partner.is_private, budget=self._reads)
         with suppress(RegistryUnavailable):  # the rejection is reported
             told = await fetch_relay_entries(relay.url, self._partner.key, get)
-            await self._importer.take_move(self._partner, relay, {"entries": [one.to_json() for one in told.entries]})
+            await self._importer.take_move(
+                self._partner, relay.key, {"entries": [one.to_json() for one in told.entries]}
+            )
 
     def _expect_requests(self, *, is_outdated: bool) -> None:
         """Note how often the partner must ask this relay. 0.4.0 stays with one relay for as long as that has news."""
