@@ -4,6 +4,7 @@ import os
 import ssl
 from asyncio import to_thread
 from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
 
 import pytest
 
@@ -18,6 +19,7 @@ from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.known_twins import open_known_twins
 from rmb_peer.registry.network.registry import NetworkRegistry
+from rmb_peer.registry.network.relay_entries import present_pin
 from rmb_peer.registry.urls import network_key_of
 from rmb_peer.runtime.relay_trust import RelayTrust
 from tests.support.certificates import authority_pem, issue
@@ -129,6 +131,18 @@ async def test_a_pin_that_was_set_by_hand_stays_unless_a_ca_vouches_for_the_rela
             await registry.excluded()
         assert trust.pins_of(relay.name) == [pin(2)]
     assert "names the issuer" in str([finding async for finding in examine_relay(relay.url)][-1])
+
+
+async def test_another_relay_of_the_network_cannot_change_a_pin(machine, tmp_path):
+    host = await machine("acme")
+    invitation = await host.relay.invite("--for", "shop")
+    assert await present_pin(replace(invitation, relay_key=key_of(1), tls_pin=pin(2))) == pin(2)
+    name = f"localhost:{host.port}"  # the relay that responds there is listed under another name
+    config = replace(await joined(tmp_path, invitation), relay=(f"wss://{name}",), relay_pin=(f"{name}={pin(2)}",))
+    async with running(config, tmp_path / "store") as (registry, _):
+        with pytest.raises(RegistryUnavailable, match="not the pinned one"):
+            await registry.excluded()
+        assert not registry.network().directory.relays
 
 
 def test_a_site_that_chooses_cas_follows_only_the_pins_that_it_has_configured():
