@@ -5,6 +5,7 @@ import json
 
 import pytest
 
+from rmb_peer.commands.bridge_file import BridgeFile
 from rmb_peer.durable import keys
 from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.protocol.directory.facts import Site
@@ -139,3 +140,19 @@ async def test_a_holder_that_the_directory_has_not_announced_is_not_followed(net
     shop.gateway.names.expire_names()
     with pytest.raises(TwinChanged, match="twin accept hq"):
         await shop.gateway.names.resolve("hq")
+
+
+async def test_a_bridge_follows_an_announced_holder(network, tmp_path):
+    old, shop = await network.site("hq"), await network.site("shop")
+    _, path, _, secret = shop.flags(tmp_path)
+    entry = "[[bridge.subscribe.subjects]]\nsubject = 'a'\nstream = 'A'\ntwin = 'hq'"
+    (file := tmp_path / path).write_text(f"{file.read_text()}follow-names = true\ndata = '{tmp_path}'\n{entry}")
+    bridge = BridgeFile(file, {"mnemonic": secret})
+    bridge._live.attach(shop.gateway.names._view)
+    await bridge.named.resolve()
+    assert bridge.named.read().subscribe[0].twin == old.id
+    await run(network, "rename", "hq", "hq-old")
+    new = await network.site("hq", folder="new")
+    await until(lambda: bridge.named.recheck_s == 0)
+    await bridge.named.resolve()
+    assert bridge.named.read().subscribe[0].twin == new.id
