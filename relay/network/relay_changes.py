@@ -5,7 +5,7 @@ from collections.abc import Collection, Sequence
 
 from relay.directory.relays import leaving_relays
 from relay.directory.writer import DirectoryWriter
-from relay.network.peers.client import responds
+from relay.network.peers.client import card_of
 from rmb_peer.protocol.directory.facts import COMMON, Relay, Retirement
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.registry.errors import RegistryRefused
@@ -37,7 +37,7 @@ async def promote_relay(writer: DirectoryWriter, *, force: bool) -> tuple[Relay 
     if old is not None and not force:
         if old == own:
             raise RegistryRefused("this relay is the primary already")
-        if await responds(old):
+        if await card_of(old, writer.network.key):
             raise RegistryRefused(f"the primary, {old.name}, responds: to take over from it, add --force")
     await writer.promote()
     if own is not None and old == own:  # a partner of 0.4.0 may hold the entry of a copy, and does not return it

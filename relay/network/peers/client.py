@@ -1,7 +1,9 @@
 """The HTTP client with which a relay calls another relay of its network."""
 
 import time
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from http import HTTPStatus
 from typing import Any
 
@@ -11,9 +13,10 @@ from rmb_peer.protocol.signatures import KeyType
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.http import TOTAL_S_MAX, JsonClient, Reply
+from rmb_peer.registry.network.relay_entries import fetch_relay_entries
 from rmb_peer.registry.read_limits import PageBudget
 from rmb_peer.registry.urls import WELL_KNOWN_PATH, http_of_relay, parse_registry_url
-from rmb_peer.runtime.relay_trust import RelayTrust
+from rmb_peer.runtime.relay_trust import RelayTrust, is_untrusted
 
 
 class RelaySigner:
@@ -56,22 +59,30 @@ class PeerClient(JsonClient):
         await self.close()
 
 
-async def responds(relay: Relay) -> bool:
-    """Return whether a relay responds at its address, with its key."""
-    return await card_of(relay) is not None
+async def card_of(relay: Relay, network_key: bytes, timeout_s: float = TOTAL_S_MAX) -> dict[str, Any] | None:
+    """Return a relay's `/.well-known/rmb`, if it responds at its address, with its key. Its TLS may have changed."""
+    trust = _trust_in(relay)
+    with suppress(RegistryUnavailable):
+        try:
+            card = (await _get(relay, trust, timeout_s, WELL_KNOWN_PATH)).body
+        except RegistryUnavailable as error:
+            if not is_untrusted(error):
+                return None
+            get = partial(_get, relay, trust.unverified(), timeout_s)
+            told = await fetch_relay_entries(relay.url, network_key, get)
+            card = (await get(WELL_KNOWN_PATH)).body if told.relay.key == relay.key else None
+        if isinstance(card, dict) and card.get("relay_key") == relay.key.hex():
+            return card
+    return None
 
 
-async def card_of(relay: Relay) -> dict[str, Any] | None:
-    """Return a relay's `/.well-known/rmb`, if it responds at its address, with its key."""
-    with _trust_in(relay).applied():
-        client = JsonClient(http_of_relay(relay.url))
+async def _get(relay: Relay, trust: RelayTrust, timeout_s: float, path: str) -> Reply:
+    with trust.applied():
+        client = JsonClient(http_of_relay(relay.url), connect_s=timeout_s, total_s=timeout_s)
     try:
-        card = (await client.request("GET", WELL_KNOWN_PATH)).body
-    except RegistryUnavailable:
-        return None
+        return await client.request("GET", path)
     finally:
         await client.close()
-    return card if isinstance(card, dict) and card.get("relay_key") == relay.key.hex() else None
 
 
 def _trust_in(relay: Relay) -> RelayTrust:

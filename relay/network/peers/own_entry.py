@@ -156,7 +156,8 @@ class OwnEntry:
 
     async def _must_wait(self, listed: Relay) -> bool:
         """Return whether the entry must stay as it is, because of a rival that runs or has just run."""
-        rival, now_s = await rival_at(listed, self._redis, self._process), time.monotonic()
+        rival = await rival_at(listed, self._redis, self._process, is_move=self._moved_from is not None)
+        now_s = time.monotonic()
         is_original = listed.name == self._moved_from
         if rival is not None and (is_original or rival.started_ms <= self._process.started_ms):
             self._waiting_since_s = now_s

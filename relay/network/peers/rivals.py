@@ -3,9 +3,9 @@
 import asyncio
 import time
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Any, NamedTuple
 
+from relay.directory.identity import read_network
 from relay.directory.store import DirectoryStore
 from relay.network.peers.client import card_of
 from relay.signin.invitations import Invitations
@@ -21,6 +21,9 @@ from rmb_peer.registry.errors import RegistryUnavailable
 
 ASK_S_MAX = 3.0
 """Timeout for the listed address. An address that drops packets delays each start by this."""
+
+MOVE_ASK_S_MAX = 30.0
+"""That timeout if silence would change the address: a busy or distant original must not be taken for gone."""
 
 _POLL_S = 0.1
 
@@ -55,38 +58,38 @@ async def check_not_a_copy(redis: Store, key: bytes, domains: Sequence[str]) -> 
     """
     try:
         for listed in Directory(await DirectoryStore(redis).get([Relay(key, "").place])).relays.values():
-            if domains and listed.name != normalize_relay(domains[0]) == await last_name(redis):
+            name = normalize_relay(domains[0]) if domains else listed.name
+            if listed.name != name == await last_name(redis):
                 return  # a displaced relay starts again, to wait for its entry
-            if await rival_at(listed, redis) is not None:
+            if await rival_at(listed, redis, is_move=listed.name != name) is not None:
                 raise IsCopy(listed)
     except RegistryUnavailable as error:
         raise StartFailed(f"cannot open the network: {error.detail}") from error
 
 
-async def rival_at(listed: Relay, redis: Store, own: Process | None = None) -> Process | None:
+async def rival_at(listed: Relay, redis: Store, own: Process | None = None, *, is_move: bool = False) -> Process | None:
     """Return the rival at a listed address, if one responds. `own` is this process, once it has started.
 
     Raises:
         RegistryUnavailable: Redis is unavailable.
     """
-    if (found := await _process_at(listed)) is None or found == own:
+    if (found := await _process_at(listed, redis, is_move)) is None or found == own:
         return None
     if await _sends_heartbeats(redis, found, own):
         return None
-    again = await _process_at(listed)  # the first may have been a process of this relay that was stopping
+    again = await _process_at(listed, redis, is_move)  # the first may have been a stopping process of this relay
     if again is None or again == own or (again != found and await _sends_heartbeats(redis, again, own)):
         return None
     return again
 
 
-async def _process_at(listed: Relay) -> Process | None:
-    with suppress(TimeoutError):
-        async with asyncio.timeout(ASK_S_MAX):
-            match await card_of(listed):
-                case {"process": {"name": str(name), "started_ms": int(started_ms)}}:
-                    return Process(name, started_ms)
-                case dict():
-                    return Process()
+async def _process_at(listed: Relay, redis: Store, is_move: bool) -> Process | None:
+    network = await read_network(redis)
+    match network and await card_of(listed, network.key, MOVE_ASK_S_MAX if is_move else ASK_S_MAX):
+        case {"process": {"name": str(name), "started_ms": int(started_ms)}}:
+            return Process(name, started_ms)
+        case dict():
+            return Process()
     return None
 
 

@@ -72,6 +72,23 @@ async def test_a_copy_does_not_start_beside_the_original(host):
                 pass
 
 
+@pytest.mark.parametrize("change", ["slow", "new TLS key"])
+async def test_an_original_that_is_hard_to_ask_is_not_taken_for_gone(host, monkeypatch, change):
+    original = await host("original")
+    await original.found(tls="own")
+    copy = await copy_of(original, await host("copy"))
+    if change == "slow":
+        monkeypatch.setattr(rivals, "ASK_S_MAX", 1e-6)
+    else:
+        before = original.relay.app.tls_pin
+        await original.stop()
+        await original.redis.delete(keys.TLS_KEY)
+        original.folder /= "new"
+        assert (await original.start()).app.tls_pin != before
+    with pytest.raises(StartFailed, match="copy of the relay that is running"):
+        await copy.start()
+
+
 async def test_a_process_on_the_same_redis_is_no_copy(host, monkeypatch):
     monkeypatch.setattr(rivals, "LIFE_S", 60)
     monkeypatch.setattr(own_entry, "GONE_S", 60)
