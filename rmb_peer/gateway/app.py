@@ -18,7 +18,6 @@ from rmb_peer.endpoint.candidate import Candidate
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
 from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.endpoint.sealing.prekey_store import PrekeyStore
-from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.endpoint.stored_relays import relay_finder
 from rmb_peer.endpoint.workers.pool import Workers, open_workers
 from rmb_peer.gateway.config import GatewayConfig
@@ -27,6 +26,7 @@ from rmb_peer.gateway.deadlines import Deadlines
 from rmb_peer.gateway.http import listening
 from rmb_peer.gateway.known_commands import KnownCommands
 from rmb_peer.gateway.live_rules import LiveRules
+from rmb_peer.gateway.local_twin import local_twin
 from rmb_peer.gateway.message_path import MessagePath
 from rmb_peer.gateway.name_mirror import NameMirror
 from rmb_peer.gateway.name_refresher import site_names
@@ -280,7 +280,7 @@ class Gateway:
         """Build the components, run them until `_stop` is set, and shut them down."""
         if workers is not None:
             await self._unless_stopped(workers.ready())
-        config, queues, who = self._config, store.queues, self._local_twin(twin)
+        config, queues, who = self._config, store.queues, local_twin(self._config, self._identity, twin)
         keyring = who.new_keyring()
         keeper = PrekeyStore(keyring, queues.call, twin, None if config.no_update or who.most_format < 2 else cache)
         await self._unless_stopped(keeper.start())
@@ -446,20 +446,6 @@ class Gateway:
         except TimeoutError:
             event(_LOG, logging.WARNING, "drain timed out; the remaining messages are sent at the next start")
 
-    def _local_twin(self, twin: Twin) -> LocalTwin:
-        config = self._config
-        return LocalTwin(
-            twin.id,
-            self._identity,
-            publishes_key=self._publishes_key(twin),
-            sealed_only=config.sealed_only,
-            any_schema=config.any_schema,
-            least_format=config.least_format,
-            most_format=config.most_format,
-            legacy_twins=frozenset(config.legacy_twins),
-            compression=config.compression != "off",
-        ).under(twin)
-
     async def _yield_to_older(self, store: SiteStore) -> None:
         failure = await store.older_gateway()
         if failure is not None and self._standby is not None:
@@ -506,14 +492,6 @@ class Gateway:
             yield registry
         finally:
             await registry.close()
-
-    def _publishes_key(self, twin: Twin) -> bool:
-        if twin.public_key == self._identity.public_key:
-            return True
-        if twin.account != self._identity.account:  # a working key needs no published encryption key
-            return False
-        event(_LOG, logging.WARNING, "cannot encrypt: our registry record lacks our encryption key", twin=twin.id)
-        return False
 
     def _status(self, twin: Twin) -> dict[str, str]:
         return {
