@@ -18,7 +18,6 @@ from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_USA
 from rmb_peer.commands.twin_common import twin_or_name
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.settings import read_flags, read_toml
-from rmb_peer.runtime.site_files import relay_file
 
 if TYPE_CHECKING:
     from rmb_peer.commands.diagnostics.findings import Finding
@@ -132,10 +131,9 @@ async def _findings(
         yield good("access", f"by the settings, {access_line(config)}")
     for finding in examine_rules(config):
         yield finding
-    async with site_registry(config, identity) as registry, AsyncExitStack() as stack:
+    async with site_registry(config, identity, path) as registry, AsyncExitStack() as stack:
         reached: list[str] = []
         if (view := registry.network()) is not None:
-            view.relay_file = path and relay_file(path)
             if gateway_runs(store := store_url(config)):  # its copy of the directory lists the other relays
                 await stack.enter_async_context(with_pins_of(PROG, registry, store))
             reached, about_relays = await network.examine_relays(config, registry, view)

@@ -18,7 +18,7 @@ from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.opening import open_registry
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.printable import printable
-from rmb_peer.runtime.site_files import named_config, nearby_config
+from rmb_peer.runtime.site_files import named_config, nearby_config, relay_file
 from rmb_peer.sdk.site_redis import redis_and_site
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.library import AWAY, open_redis
@@ -30,12 +30,19 @@ KEY_LOOKUP_S_MAX = 10.0
 
 
 @asynccontextmanager
-async def site_registry(config: GatewayConfig, identity: Identity | None) -> AsyncIterator[Registry]:
-    """Yield the registry that `config` names, opened with its tickets and TLS pins, and authenticated as `identity`."""
+async def site_registry(
+    config: GatewayConfig, identity: Identity | None, path: Path | None = None
+) -> AsyncIterator[Registry]:
+    """Yield the registry that `config` names, opened with its tickets and TLS pins, and authenticated as `identity`.
+
+    `path` is the configuration file, beside which the gateway saves the relays of a named network.
+    """
     tickets = Tickets(config.relay_ticket_file, config.relay)
     credentials = Credentials(None if identity is None else identity.signer, config.relay, tickets.of)
     with config.trust().applied():
         registry = open_registry(*config.registry_urls, relays=config.relay, credentials=credentials)
+        if path is not None and (view := registry.network()) is not None:
+            view.relay_file = relay_file(path)
         try:
             yield registry
         finally:
@@ -73,7 +80,7 @@ def is_foreign_key(path: Path, identity: Identity) -> bool:
         async with asyncio.timeout(KEY_LOOKUP_S_MAX):
             for reader in filter(None, (identity, own)):
                 with suppress(NotAdmitted):
-                    async with site_registry(site, reader) as registry:
+                    async with site_registry(site, reader, path) as registry:
                         return await compare(registry)
         return False
 
@@ -150,7 +157,7 @@ def twin_ids(prog: str, sites: Sequence[int | str], config: str | None) -> list[
 
     async def ask(url: str) -> list[int]:
         async with (
-            site_registry(site, _identity_of(site)) as registry,
+            site_registry(site, _identity_of(site), path) as registry,
             with_pins_of(prog, registry, url),
         ):
             return [one if isinstance(one, int) else await resolve_name(registry, one, site) for one in known]
