@@ -81,9 +81,10 @@ async def _read(flags: argparse.Namespace, relay_key: object) -> NetworkStatus |
 
 def _from_metrics(samples: Samples, well_known: dict[str, Any]) -> dict[str, Any]:
     primary, sites, problems = (samples.total(f"relay_network_{name}") for name in ("primary", "sites", "problems"))
+    found = [f"the relay's status page shows problems of the network: {problems:g}"] if problems else []
     return {
         "name": well_known["network"].get("name"),
         "role": "unknown" if primary is None else "primary" if primary else "relay",
         "site_count": None if sites is None else round(sites),
-        "problems": [f"the relay's status page shows problems of the network: {problems:g}"] if problems else [],
+        "problems": ["the relay's metrics lack the state of its network"] if problems is None else found,
     }

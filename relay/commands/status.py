@@ -59,7 +59,8 @@ totals, stored, store_may_evict, refusals, federation (per remote relay), regist
 
 exit codes:
   {EXIT_OK}  ready: the relay delivers messages
-  {EXIT_FAILED}  not ready, or a Redis shard is unavailable; the line "readiness" says why
+  {EXIT_FAILED}  not ready, or a Redis shard is unavailable; the line "readiness" says why.
+     With --check, also a problem of its network or partners, or a Redis that may evict messages
   {EXIT_USAGE}  wrong usage, or no relay responds
 """
 
@@ -72,6 +73,7 @@ def build_parser() -> argparse.ArgumentParser:
         "--admin-url", metavar="URL", help="URL of the relay's --admin-listen address, for metrics (default: --url)"
     )
     add_locator_flags(parser)
+    parser.add_argument("--check", action="store_true", help=f"exit with {EXIT_FAILED} also if it shows a problem")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     parser.add_argument(
         "--interval-s",
@@ -116,6 +118,8 @@ def main(argv: list[str]) -> int:
         _print(status)
         if network is not None:
             network.print()
+    if arguments.check and (status["store_may_evict"] or (network is not None and network.fields["problems"])):
+        return EXIT_FAILED
     return EXIT_OK if code == 200 and "unavailable_shards" not in ready else EXIT_FAILED
 
 
