@@ -79,7 +79,9 @@ class PeerFollower:
             await self.step(POLL_S)
             if self._in_contact:
                 pauses.reset()
-            if self._rejected_in_step >= REJECTED_MAX:
+            if self._live.is_retired():  # it is rejected, and only keeps its referral up to date
+                await asyncio.sleep(CHECK_S)
+            elif self._rejected_in_step >= REJECTED_MAX:
                 await asyncio.sleep(RETRY_S_MAX)
             elif not self._is_busy():
                 await asyncio.sleep(PAUSE_S if self._in_contact else pauses.next_s())

@@ -142,7 +142,7 @@ class Peers:
 
     def _others(self) -> list[Relay]:
         directory, own_key = self._live.directory, self._running.key
-        if directory.is_shared or own_key in directory.retired:  # px members get every change from their log
+        if directory.is_shared:  # px members get every change from their log
             return []
         return [one for one in directory.relays.values() if one.key != own_key]
 
