@@ -31,7 +31,7 @@ examples:
   rmb-relay relays remove 203.0.113.8:8443        at the primary; cannot be undone
 
 `remove` also takes a relay's id, which stays when the relay moves. It names the sites and partners that may know no
-other relay, and then asks if it runs on a terminal.
+other relay, and then asks if it runs on a terminal. Messages that wait there are dropped, unless you add --hand-on.
 `copy` says whether this relay has all changes of the other one. To add a relay, use `rmb-relay invite --relay`.
 {EXIT_CODES}
 {LOCATOR_HELP}"""
@@ -57,7 +57,9 @@ def build_parser() -> argparse.ArgumentParser:
         action.default = argparse.SUPPRESS
     remove.add_argument("--yes", action="store_true", help="do not ask on a terminal")
     remove.add_argument(
-        "--at-once", action="store_true", help="accept no more messages from it, not even waiting ones: after a theft"
+        "--hand-on",
+        action="store_true",
+        help=f"accept its waiting messages for {HAND_ON_S // 60} more minutes; not after a theft",
     )
     return parser
 
@@ -123,8 +125,9 @@ def _is_terminal() -> bool:
     return sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty()
 
 
-def _is_confirmed() -> bool:
-    print("Remove it? [y/N] ", end="", file=sys.stderr, flush=True)
+def _is_confirmed(hand_on: bool) -> bool:
+    loss = "" if hand_on else ", and drop its waiting messages (--hand-on keeps them)"
+    print(f"Remove it{loss}? [y/N] ", end="", file=sys.stderr, flush=True)
     is_main = threading.current_thread() is threading.main_thread()
     # With asyncio's handler, Ctrl+C would not end the input.
     before = signal.signal(signal.SIGINT, signal.default_int_handler) if is_main else None
@@ -141,24 +144,24 @@ async def _remove(flags: argparse.Namespace, network: OpenNetwork) -> None:
     writer, risk = network.writer, AtRisk([], [])
     await writer.check_primary()
     await writer.store.catch_up(directory := Directory(), COMMON)
-    found = relays_to_retire(directory, writer.relay_key, flags.name, at_once=flags.at_once)
+    found = relays_to_retire(directory, writer.relay_key, flags.name, hand_on=flags.hand_on)
     if any(relay.key in directory.relays for relay in found):
         risk = await at_risk(network.store, directory, writer.relay_key, found)
     if risk.sites or risk.partners:
         _warn(risk, found[0].name)
-        if not flags.yes and _is_terminal() and not _is_confirmed():
+        if not flags.yes and _is_terminal() and not _is_confirmed(flags.hand_on):
             raise RegistryRefused("nothing was removed")
-    await retire_relays(writer, found, at_once=flags.at_once)
+    await retire_relays(writer, found, hand_on=flags.hand_on)
     had_key = any(relay.has_key for relay in found)
     name = found[0].name
     fields = {"removed": name, "had_key": had_key, "at_risk": risk._asdict()}
     print(json.dumps(fields) if flags.json else f"{name} is removed")
     dropped = "requests and responses that still wait there are dropped: their callers get a timeout"
     handed_on = (
-        f"it may hand on its waiting messages for {HAND_ON_S // 60} minutes (after a theft, repeat this with "
-        f"--at-once). If it does not run in that time, or a relay is older than 0.5.0, {dropped}"
+        f"it may hand on its waiting messages for {HAND_ON_S // 60} minutes (after a theft, repeat this without "
+        f"--hand-on). If it does not run in that time, or a relay is older than 0.5.0, {dropped}"
     )
-    complain("relays", dropped if flags.at_once else handed_on)
+    complain("relays", handed_on if flags.hand_on else dropped)
     if had_key:
         complain(
             "relays",

@@ -1,7 +1,7 @@
 -- Adds verified entries to the directory, each if it wins over the one in its place (`facts.wins`).
 -- KEYS: as in projection.lua, then feed, digests, labels, state
--- ARGV: the number of merges that the caller has seen, or nothing to merge in any case; the orders of the void
---   entries, new and stored, separated by spaces; then for each entry its
+-- ARGV: the number of merges that the caller has seen, or nothing to merge in any case; ORDER=RANK of new and
+--   stored entries (2 if missing), separated by spaces; then for each entry its
 --   channel, its key, its order (version and signature, in hex), its labels, its JSON and its effect on the
 --   registry (labels and effect are words, separated by spaces)
 -- Returns: for each added entry its position in ARGV (from 1) and the JSON that it replaced; false after a conflict
@@ -11,11 +11,12 @@ if ARGV[1] ~= '' and ARGV[1] ~= (redis.call('HGET', state, 'merges') or '0') the
 
 local function checksum(order) return tonumber(order:sub(27, 32), 16) * 2 ^ 24 + tonumber(order:sub(33, 38), 16) end
 
-local void = {}
-for order in ARGV[2]:gmatch('%x+') do void[order] = true end
+local ranks = {}
+for order, rank in ARGV[2]:gmatch('(%x+)=(%d)') do ranks[order] = tonumber(rank) end
 
 local function wins(order, other)
-    if void[order] ~= void[other] then return void[other] end
+    local lead = (ranks[order] or 2) - (ranks[other] or 2)
+    if lead ~= 0 then return lead > 0 end
     return is_after(order, other)
 end
 
@@ -35,7 +36,7 @@ for at = 3, #ARGV, 6 do
         redis.call('ZADD', feed, 0, channel .. ' ' .. number .. ' ' .. key, 0, '* ' .. number .. ' ' .. place)
         redis.call('HSET', digests, channel, string.format('%.0f', digest % MODULUS))
         for term in terms:gmatch('%S+') do redis.call('ZADD', labels, 0, term .. ' ' .. place) end
-        if not void[order] and is_after(order:sub(1, 24), latest) then latest = order:sub(1, 24) end
+        if ranks[order] ~= 0 and is_after(order:sub(1, 24), latest) then latest = order:sub(1, 24) end
         local words = {}
         for word in effect:gmatch('%S+') do words[#words + 1] = word end
         if words[1] then project[words[1]](words[2], order, unpack(words, 3)) end

@@ -27,8 +27,8 @@ from rmb_peer.protocol.directory.facts import (
     Suspension,
     fact_of,
     is_final,
-    is_void,
     labels_of,
+    rank,
     removal_place,
     site_place,
     wins,
@@ -147,8 +147,8 @@ class DirectoryStore:
         With `seen`, return `None` and add nothing if the copy has changed since that position was read.
         """
         held = await self.get({entry.place for entry in entries if is_final(entry.place)})
-        void = " ".join(_order_of(entry) for entry in (*held, *entries) if is_void(entry))
-        arguments: list[str | bytes] = ["" if seen is None else str(seen.merges), void]
+        ranks = " ".join(f"{_order_of(entry)}={rank(entry)}" for entry in (*held, *entries) if is_final(entry.place))
+        arguments: list[str | bytes] = ["" if seen is None else str(seen.merges), ranks]
         for entry in entries:
             fact, text = fact_of(entry), orjson.dumps(entry.to_json())
             arguments += [*entry.place, _order_of(entry), " ".join(labels_of(fact)), text, _effect_of(fact)]

@@ -45,21 +45,21 @@ async def promote_relay(writer: DirectoryWriter, *, force: bool) -> tuple[Relay 
     return own, old
 
 
-def relays_to_retire(directory: Directory, own_key: bytes, word: str, *, at_once: bool) -> list[Relay]:
+def relays_to_retire(directory: Directory, own_key: bytes, word: str, *, hand_on: bool) -> list[Relay]:
     """Return the other relays with this key, id, name or alias, or raise `RegistryRefused`.
 
-    With `at_once`, those that are removed but may still send are included, unless another relay has taken their name.
+    Without `hand_on`, those that are removed but may still send are included, unless a present relay has this name.
     """
     names = {relay.name for relay in directory.relays.values()}
-    leaving = [relay for relay in leaving_relays(directory) if at_once and relay.name not in names]
+    leaving = () if hand_on or word in names else leaving_relays(directory)
     if not (found := [one for one in _meant([*directory.relays.values(), *leaving], word) if one.key != own_key]):
         raise RegistryRefused("this is the primary: first run `rmb-relay promote --force` at another relay")
     return found
 
 
-async def retire_relays(writer: DirectoryWriter, relays: Sequence[Relay], *, at_once: bool) -> None:
-    """Remove relays, or raise `RegistryRefused`. Unless `at_once`, they may hand on their waiting messages."""
-    until_s = 0 if at_once else int(time.time()) + HAND_ON_S
+async def retire_relays(writer: DirectoryWriter, relays: Sequence[Relay], *, hand_on: bool) -> None:
+    """Remove relays, or raise `RegistryRefused`. With `hand_on`, they may still send their waiting messages."""
+    until_s = int(time.time()) + HAND_ON_S if hand_on else 0
     await writer.add(*(Retirement(relay.key, until_s) for relay in relays))
 
 

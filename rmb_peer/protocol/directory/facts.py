@@ -233,10 +233,17 @@ def is_void(entry: Entry) -> bool:
     return is_final(entry.place) and fact_of(entry) is None
 
 
+def rank(entry: Entry) -> int:
+    """Return what counts before the version: 0 if void, 1 for a `Retirement` that lets its relay send, otherwise 2."""
+    if is_void(entry):
+        return 0
+    return 1 if is_final(entry.place) and isinstance(fact := fact_of(entry), Retirement) and fact.sends_until else 2
+
+
 def wins(entry: Entry, other: Entry | None) -> bool:
     """Return whether `entry` takes the place of `other`. This is a total order, so all copies decide alike."""
-    if other is not None and is_void(entry) != is_void(other):
-        return is_void(other)
+    if other is not None and rank(entry) != rank(other):
+        return rank(entry) > rank(other)
     return entry.replaces(other)
 
 

@@ -10,7 +10,7 @@ from relay.federation.outbound import mailbox_migration
 from relay.mailboxes.base import START
 from relay.network.peers.client import RelaySigner
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.directory.facts import Relay, Retirement
+from rmb_peer.protocol.directory.facts import Relay, Retirement, sign_fact
 from rmb_peer.protocol.envelope import parse_envelope
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.network.registry import NetworkRegistry
@@ -56,7 +56,7 @@ async def test_an_offline_site_is_named_is_referred_and_gets_its_messages(host, 
         for envelope in (*sent[:3], request(porto, porto)):
             await session.send(envelope.SerializeToString())
         await session.recv()
-    assert (await replace_primary(old, new))["at_risk"] == {"sites": ["faro", "porto"], "partners": []}
+    assert (await replace_primary(old, new, "--hand-on"))["at_risk"] == {"sites": ["faro", "porto"], "partners": []}
     await until(lambda: waiting_for(new.relay, faro), equals=3)
 
     await old.stop()
@@ -104,10 +104,33 @@ async def test_a_terminal_is_asked_and_a_removed_relay_can_be_cut_off(host, monk
     assert not a.live.directory.retired
 
     relays = a.app.network.peers.relays
-    for flag, may_send in (("--yes", True), ("--at-once", False)):
-        assert (await a.command("relays", "remove", b.name, flag))[0] == 0
+    for flags, may_send in ((["--yes", "--hand-on"], True), ([], False)):
+        assert (await a.command("relays", "remove", b.name, *flags))[0] == 0
         await a.live.sync()
         assert (relays.named(b.name), relays.sender(b.name) is not None) == (None, may_send)
+
+
+async def test_a_removed_relay_sends_nothing_even_with_the_network_key(host):
+    old, new = await host("old"), await host("new")
+    await old.found()
+    await replace_primary(old, new)
+    live, relays = new.relay.live, new.relay.app.network.peers.relays
+    await live.sync()
+    assert relays.sender(old.relay.name) is None
+    later = live.directory.latest._replace(sequence=live.directory.latest.sequence + 1)
+    reopened = sign_fact(live.network.signer(), Retirement(old.relay.live.relay_key, 2**40), later)
+    assert (await live.store.merge([reopened]), live.directory.merge(reopened)) == ([], False)
+
+
+async def test_a_removed_relay_refers_to_relays_that_came_later(host, monkeypatch):
+    monkeypatch.setattr("relay.network.peers.follower.CHECK_S", 0.5)
+    old, new, newest = await host("old"), await host("new"), await host("newest")
+    faro = await settle([await old.found()], "faro", 2)
+    await replace_primary(old, new)
+    await replace_primary(new, newest)
+    await until(lambda: list(old.relay.live.directory.relays), equals=[newest.relay.live.relay_key])
+    await new.stop()
+    assert await relays_found(old.relay, faro, None) == [newest.relay.name]
 
 
 async def test_partners_that_have_both_moved_begin_again_and_accept_only_current_signed_relays(host):
