@@ -1,4 +1,4 @@
-"""The part of the directory that each relay process keeps in memory: the primary, the relays, and who is excluded."""
+"""What a relay process keeps of the directory in memory: the relays, who is excluded, and spare entries for Redis."""
 
 import asyncio
 import logging
@@ -6,27 +6,48 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
 from relay.directory.identity import NetworkIdentity, keep_network, read_network
-from relay.directory.store import PAGE, DirectoryStore
+from relay.directory.store import EVERY_CHANNEL, PAGE, DirectoryStore, Position
 from relay.directory.writer import DirectoryWriter
 from relay.store.client import Store
-from rmb_peer.protocol.directory.entry import Entry
-from rmb_peer.protocol.directory.facts import COMMON
+from rmb_peer.protocol.directory.entry import DIGEST_MODULUS, Entry, Place
+from rmb_peer.protocol.directory.facts import COMMON, PRIMARY_PLACE, wins
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import is_set_within
 
 LOOK_S = 0.5
-"""Seconds between two checks for entries that other processes have stored. Each costs one Redis command."""
+"""Seconds between two checks for entries that other processes have stored. Each costs two Redis commands."""
 
 _LOG = get_logger("relay.network")
 
 
+class _Spare:
+    """The entries outside the channel `all`. At a single relay, nobody else could return all of them to Redis."""
+
+    def __init__(self) -> None:
+        self.entries: dict[Place, Entry] = {}
+        self.after = self._sum = 0
+
+    async def read(self, store: DirectoryStore) -> bool:
+        """Read one page, and return whether there may be more."""
+        numbered, self.after, more = await store.page(EVERY_CHANNEL, self.after)
+        for _, entry in numbered:
+            if entry.place.channel != COMMON and wins(entry, before := self.entries.get(entry.place)):
+                self.entries[entry.place] = entry
+                self._sum += entry.checksum - (before.checksum if before else 0)
+        return more
+
+    def matches(self, digests: dict[str, int]) -> bool:
+        """Return whether a copy with these digests has the same entries."""
+        return (sum(digests.values()) - digests.get(COMMON, 0) - self._sum) % DIGEST_MODULUS == 0
+
+
 class LiveDirectory:
-    """Follows the channel `all` in Redis. It never goes back: if Redis loses entries, they are stored again.
+    """Follows the directory in Redis. It never goes back: if Redis loses entries, they are stored again.
 
     Attributes:
-        directory: the entries, changed in place.
+        directory: the entries of the channel `all`, changed in place.
         listeners: called with the entries that were added to `directory`.
         on_stored: called when this process has added entries of any channel to Redis.
         restore_keys: called first if Redis has lost the network; stores it together with the relay's own keys.
@@ -56,6 +77,9 @@ class LiveDirectory:
         self.writer = DirectoryWriter(self.store, network, relay_key)
         self._redis = redis
         self._after = 0
+        self._spare = _Spare()
+        self._compared: Position | None = None
+        self._has_log = shared is not None
         self._is_foreign = False
         self._changed = asyncio.Event()
         self._syncing = asyncio.Lock()
@@ -75,10 +99,24 @@ class LiveDirectory:
             await is_set_within(self._changed, LOOK_S)
             self._changed.clear()
             with suppress(RegistryUnavailable):  # the registry logs the outage
-                await self.sync()
+                await self.look()
+
+    async def look(self) -> None:
+        """Like `sync`, and then read a page of the other channels, unless a px log can restore them."""
+        await self.sync()
+        async with self._syncing:
+            if self._has_log or (position := await self.store.position()) == self._compared:
+                return
+            await self._check_network()
+            if await self._spare.read(self.store):
+                self._changed.set()
+                return
+            if not self._spare.matches(await self.store.digests()) and position == await self.store.position():
+                await self._repair()
+            self._compared = position
 
     async def sync(self) -> None:
-        """Read the new entries.
+        """Read the new entries of the channel `all`.
 
         Raises:
             RegistryUnavailable: Redis is unavailable.
@@ -117,11 +155,14 @@ class LiveDirectory:
 
     async def _repair(self) -> None:
         """Exchange all entries with a Redis that went back, whose change numbers therefore repeat."""
-        self._after, lost = 0, 0
-        known = list(self.directory.entries(COMMON))
+        self._after = self._spare.after = lost = 0
+        known = [*self.directory.entries(COMMON), *self._spare.entries.values()]
+        known.sort(key=lambda entry: entry.place == PRIMARY_PLACE)  # last, because no site can join without it
         for start in range(0, len(known), PAGE):
             lost += len(await self.store.merge(known[start : start + PAGE]) or ())
         await self._read()
+        while not self._has_log and await self._spare.read(self.store):
+            pass
         if lost:
             event(_LOG, logging.WARNING, "Redis had lost entries of the directory: they are stored again", count=lost)
 

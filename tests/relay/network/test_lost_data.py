@@ -10,7 +10,8 @@ from relay import cli, own_keys
 from relay.start_failed import StartFailed
 from relay.store import keys
 from tests.relay.network.test_relays import Host, host, listing, pair  # noqa: F401
-from tests.support.services import valkey
+from tests.support.hosted_registry import signer
+from tests.support.services import put_back, snapshot, valkey
 from tests.support.waiting import until
 
 # ruff: noqa: F811
@@ -31,6 +32,22 @@ async def test_an_emptied_redis_gets_all_keys_back_with_the_directory(host, monk
         (one.folder / "tls-key.pem").unlink()
         await one.start()
         assert await one.redis.mget(OWN) == before
+
+
+@pytest.mark.parametrize("is_emptied", [True, False])
+async def test_sites_groups_and_invitations_return_without_any_gateway(host, is_emptied):
+    relay = await (await host("a")).found()
+    used, leaked = await relay.invite("--for", "porto", "--once", "--group=shops"), await relay.invite("--for=leaked")
+    earlier = await snapshot(relay.redis)
+    assert (await relay.claim(signer("porto"), used.ticket))[0] == 201
+    assert (await relay.command("invite", "--revoke", "leaked"))[0] == 0
+    unused, before = await relay.invite("--for", "faro"), await relay.live.store.digests()
+    await relay.live.look()
+    await (relay.redis.flushall() if is_emptied else put_back(relay.redis, earlier))
+    await relay.live.look()
+    assert [(await relay.claim(signer(one.ticket), one.ticket))[0] for one in (used, leaked)] == [401, 401]
+    assert await relay.live.store.digests() == before
+    assert (await relay.claim(signer("faro"), unused.ticket))[0] == 201
 
 
 async def test_a_relay_without_a_network_keeps_its_keys_too(host, monkeypatch):
