@@ -75,7 +75,7 @@ async def check_group_is_no_site(directory: DirectoryStore, group: str) -> None:
 
 
 async def succession(directory: DirectoryStore, registry: RegistryStore, name: str | None, twin: int) -> list[Fact]:
-    """Return the fact that announces a new site's name, if another site had that name before."""
+    """Return the fact that announces a site's first name, if another site had that name before."""
     if name is None:
         return []
     fact = Naming(name, twin)
@@ -129,8 +129,9 @@ class SiteChanges:
             if holder is not None:
                 raise unchanged(f"twin {holder} has the name {name}", "Rename or remove that site first")
             await check_name_is_no_group(self._directory, name)
-            freed = [Naming(former)] if (former := part.name_of(twin)) else []
-            return [site._replace(name=name), *freed, Naming(name, twin)]
+            if former := part.name_of(twin):
+                return [site._replace(name=name), Naming(former), Naming(name, twin)]
+            return [site._replace(name=name), *await succession(self._directory, self._registry, name, twin)]
 
         return (await self._change([word], facts))[0]
 

@@ -13,7 +13,7 @@ from relay.directory.contacts import ContactBook
 from relay.directory.identity import NetworkIdentity, keep_network
 from relay.registry.store import RegistryStore
 from relay.signin.invitations import InvitationRecord, Invitations, RelayDescription
-from rmb_peer.protocol.directory.facts import NEW_ID_MIN, Membership, Relay, Site
+from rmb_peer.protocol.directory.facts import NEW_ID_MIN, Membership, Naming, Relay, Site
 from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import sign_twin
@@ -73,6 +73,7 @@ async def acme(tmp_path, capsys):
 async def test_sites_are_renamed_regrouped_and_removed(acme):
     assert await acme.sites() == [("lisbon", 1, []), ("porto", 2, ["shops"]), (None, 3, [])]
     assert (await acme.run("rename 3 faro")).out == "twin 3 is now faro\n"
+    assert not await acme.writer.store.get([Naming("faro").place])  # every gateway would store it
     assert (await acme.run("rename porto oporto")).out == "porto (twin 2) is now oporto\n"
     out, _ = await acme.run("group add @shops faro oporto 3")
     assert out == "faro (twin 3) is now in @shops\noporto (twin 2) was in @shops already\n"
