@@ -64,6 +64,7 @@ class Bridge:
     Attributes:
         settings: the current settings.
         reload_failure: why the last changed settings were rejected, if they were.
+        name_problems: returns a sentence for each site name that still stands for its former holder.
         author: this bridge's public key, which subscribers name in their subscriptions.
     """
 
@@ -77,6 +78,7 @@ class Bridge:
             BadSetting: a subscription names this bridge's own key, or `standby` has no server for its lease.
         """
         self.settings, self.reload_failure = settings, ""
+        self.name_problems: Callable[[], list[str]] = list
         self._identity = identity
         self._health_is_liveness = health_is_liveness
         self._key = author_key(identity)
@@ -383,6 +385,7 @@ class Bridge:
             "rules_differ": differing_rules(members) is not None,
             "role_problems": [f"{text}; {advice}" for text, advice in member_problems(members, "bridge")],
             "group_problems": [] if is_waiting else [*map(": ".join, doubts)],
+            "name_problems": self.name_problems(),
             "twin": None if self.twin is None else self.twin.id,
             "author": self.author.hex(),
             "relay": None if is_waiting else self._carrier is not None and self._carrier.has_relay,

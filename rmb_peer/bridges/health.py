@@ -19,7 +19,7 @@ def problems(status: Status) -> list[str]:
     entries = [*status["published"], *status["subscribed"], *buckets["published"], *buckets["subscribed"]]
     relay = "no relay is connected" if status["relay"] is False else ""  # None: no relay is configured
     stores = status["nats"], status.get("positions_error"), status.get("lease_error"), status.get("standby_error")
-    reasons = [relay, *stores, *(one["last_error"] for one in entries)]
+    reasons = [relay, *stores, *status.get("name_problems", ()), *(one["last_error"] for one in entries)]
     return list(dict.fromkeys(filter(None, reasons)))
 
 

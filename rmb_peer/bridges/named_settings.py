@@ -116,6 +116,7 @@ class NamedSettings:
         self._groups = groups
         self._configured = ConfiguredNames()
         self._earlier_ids: dict[str, int] = {}
+        self._kept: set[str] = set()
         self._metered = False
         self._moved_lookups = 0
 
@@ -144,10 +145,20 @@ class NamedSettings:
 
     def earlier_id(self, name: str) -> int | None:
         """Return the last twin id that `resolve` has found for a name, even if the name is in conflict now."""
+        self._kept.add(name)
         return self._earlier_ids.get(name)
+
+    def problems(self) -> list[str]:
+        """Return a sentence for each name for which the last `read` has kept the earlier twin."""
+        return [
+            f"the bridge still uses twin {self._earlier_ids[name]} as {name}: {reason}"
+            for name, reason in self._configured.failures.items()
+            if name in self._kept and name in self._earlier_ids
+        ]
 
     def read(self) -> BridgeSettings:
         """Return the settings with the twin ids that `resolve` has found. Raise `BadSetting` if they are invalid."""
+        self._kept.clear()
         return self._parse(self._configured.ids.get)
 
     def outline(self) -> tuple[BridgeSettings, list[str]]:

@@ -67,6 +67,8 @@ class RunningBridge(WatchedBridge):
         self._read = read
         self._file = file
         self._names = names
+        if names is not None:
+            self._bridge.name_problems = names.problems
 
     async def _watch_file(self, _bridge: Bridge) -> None:
         seen, resolved_s = self._file_signature(), time.monotonic()

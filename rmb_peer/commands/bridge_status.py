@@ -79,8 +79,9 @@ def show_status(
         print(json.dumps(status | {"names": names}))
     else:
         _print(status, names)
-        for problem in (*status.get("role_problems", ()), *status.get("group_problems", ())):
-            print(printable(f"problem: {problem}"))
+        for kind in ("role_problems", "group_problems", "name_problems"):
+            for problem in status.get(kind, ()):
+                print(printable(f"problem: {problem}"))
     return EXIT_TROUBLE if problems(status) else EXIT_OK
 
 

@@ -5,6 +5,8 @@ import json
 
 import pytest
 
+from rmb_peer.bridges.health import problems
+from rmb_peer.bridges.runner import RunningBridge
 from rmb_peer.commands.bridge_file import BridgeFile
 from rmb_peer.durable import keys
 from rmb_peer.inspection.health import gateway_problems
@@ -142,17 +144,22 @@ async def test_a_holder_that_the_directory_has_not_announced_is_not_followed(net
         await shop.gateway.names.resolve("hq")
 
 
-async def test_a_bridge_follows_an_announced_holder(network, tmp_path):
+async def test_a_bridge_reports_a_former_holder_until_it_follows(network, tmp_path):
     old, shop = await network.site("hq"), await network.site("shop")
     _, path, _, secret = shop.flags(tmp_path)
     entry = "[[bridge.subscribe.subjects]]\nsubject = 'a'\nstream = 'A'\ntwin = 'hq'"
-    (file := tmp_path / path).write_text(f"{file.read_text()}follow-names = true\ndata = '{tmp_path}'\n{entry}")
+    (file := tmp_path / path).write_text(f"{file.read_text()}data = '{tmp_path}'\n{entry}")
     bridge = BridgeFile(file, {"mnemonic": secret})
     bridge._live.attach(shop.gateway.names._view)
     await bridge.named.resolve()
     assert bridge.named.read().subscribe[0].twin == old.id
+    running = RunningBridge(bridge.named.read, bridge.identity(), file, names=bridge.named)
     await run(network, "rename", "hq", "hq-old")
     new = await network.site("hq", folder="new")
     await until(lambda: bridge.named.recheck_s == 0)
-    await bridge.named.resolve()
-    assert bridge.named.read().subscribe[0].twin == new.id
+    for setting, holder in ("", old), ("follow-names = true\n", new):
+        file.write_text(setting + file.read_text())
+        assert await bridge.named.resolve()
+        running.reload()
+        assert bridge.named.read().subscribe[0].twin == holder.id
+        assert ("twin accept hq" in str(problems(running._bridge.status()))) == (holder is old)
