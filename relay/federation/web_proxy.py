@@ -5,6 +5,7 @@ is asked for an IP address that the address policy has allowed: it could resolve
 """
 
 import asyncio
+import socket
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
@@ -84,7 +85,10 @@ class TwoRoutes:
         proxy = proxy_for(host, port, secure=tls is not None)
         assert proxy is not None
         failure: OSError = ProxyFailed("it is not used for a loopback address")
-        targets = [host] if self._resolver.is_trusted(host, port) else await self._addresses()
+        try:
+            targets = [host] if self._resolver.is_trusted(host, port) else await self._addresses()
+        except socket.gaierror:
+            raise ProxyFailed(f"it gets only checked IP addresses, so add {host} to /etc/hosts") from None
         for target in [one for one in targets if not _is_loopback(one)][:_ADDRESSES_MAX]:
             try:
                 await connect_through(proxy, host, port, connection := new(), tls, address=target)
