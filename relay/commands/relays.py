@@ -31,7 +31,7 @@ examples:
   rmb-relay relays remove 203.0.113.8:8443        at the primary; cannot be undone
 
 `remove` also takes a relay's id, which stays when the relay moves. It names the sites and partners that may know no
-other relay, and then asks if it runs on a terminal. Messages that wait there are dropped, unless you add --hand-on.
+other relay, and then asks if it runs on a terminal. After a theft, add --no-hand-on.
 `copy` says whether this relay has all changes of the other one. To add a relay, use `rmb-relay invite --relay`.
 {EXIT_CODES}
 {LOCATOR_HELP}"""
@@ -58,8 +58,8 @@ def build_parser() -> argparse.ArgumentParser:
     remove.add_argument("--yes", action="store_true", help="do not ask on a terminal")
     remove.add_argument(
         "--hand-on",
-        action="store_true",
-        help=f"accept its waiting messages for {HAND_ON_S // 60} more minutes; not after a theft",
+        action=argparse.BooleanOptionalAction,
+        help=f"accept its waiting messages for {HAND_ON_S // 60} more minutes (default: if it has the network's key)",
     )
     return parser
 
@@ -144,24 +144,26 @@ async def _remove(flags: argparse.Namespace, network: OpenNetwork) -> None:
     writer, risk = network.writer, AtRisk([], [])
     await writer.check_primary()
     await writer.store.catch_up(directory := Directory(), COMMON)
-    found = relays_to_retire(directory, writer.relay_key, flags.name, hand_on=flags.hand_on)
+    found = relays_to_retire(directory, writer.relay_key, flags.name, hand_on=flags.hand_on is not False)
+    # A holder of the network's key could list itself again anyway, so only others gain anything from the delay.
+    hand_on = all(relay.has_key for relay in found) if flags.hand_on is None else flags.hand_on
     if any(relay.key in directory.relays for relay in found):
         risk = await at_risk(network.store, directory, writer.relay_key, found)
     if risk.sites or risk.partners:
         _warn(risk, found[0].name)
-        if not flags.yes and _is_terminal() and not _is_confirmed(flags.hand_on):
+        if not flags.yes and _is_terminal() and not _is_confirmed(hand_on):
             raise RegistryRefused("nothing was removed")
-    await retire_relays(writer, found, hand_on=flags.hand_on)
+    await retire_relays(writer, found, hand_on=hand_on)
     had_key = any(relay.has_key for relay in found)
     name = found[0].name
     fields = {"removed": name, "had_key": had_key, "at_risk": risk._asdict()}
     print(json.dumps(fields) if flags.json else f"{name} is removed")
     dropped = "requests and responses that still wait there are dropped: their callers get a timeout"
     handed_on = (
-        f"it may hand on its waiting messages for {HAND_ON_S // 60} minutes (after a theft, repeat this without "
-        f"--hand-on). If it does not run in that time, or a relay is older than 0.5.0, {dropped}"
+        f"it may hand on its waiting messages for {HAND_ON_S // 60} minutes (after a theft, repeat this with "
+        f"--no-hand-on). If it does not run in that time, or a relay is older than 0.5.0, {dropped}"
     )
-    complain("relays", handed_on if flags.hand_on else dropped)
+    complain("relays", handed_on if hand_on else dropped)
     if had_key:
         complain(
             "relays",

@@ -70,7 +70,7 @@ async def test_the_proxy_gets_only_checked_addresses_and_trusted_names(monkeypat
         assert await get("public.test") == await get("unknown.test", ["unknown.test"]) == 204
         with pytest.raises(AddressForbidden):
             await get("inner.test")
-        with pytest.raises(aiohttp.ClientConnectorError, match="add unknown.test to /etc/hosts"):
+        with pytest.raises(aiohttp.ClientConnectorError, match=r"add unknown\.test to /etc/hosts"):
             await get("unknown.test")
     assert [head.split()[1].decode() for head in proxy.asked] == [f"{PUBLIC}:80", "unknown.test:80"]
 

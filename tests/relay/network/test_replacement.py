@@ -56,7 +56,7 @@ async def test_an_offline_site_is_named_is_referred_and_gets_its_messages(host, 
         for envelope in (*sent[:3], request(porto, porto)):
             await session.send(envelope.SerializeToString())
         await session.recv()
-    assert (await replace_primary(old, new, "--hand-on"))["at_risk"] == {"sites": ["faro", "porto"], "partners": []}
+    assert (await replace_primary(old, new))["at_risk"] == {"sites": ["faro", "porto"], "partners": []}
     await until(lambda: waiting_for(new.relay, faro), equals=3)
 
     await old.stop()
@@ -104,16 +104,24 @@ async def test_a_terminal_is_asked_and_a_removed_relay_can_be_cut_off(host, monk
     assert not a.live.directory.retired
 
     relays = a.app.network.peers.relays
-    for flags, may_send in ((["--yes", "--hand-on"], True), ([], False)):
+    for flags, may_send in ((["--yes"], True), (["--no-hand-on"], False)):
         assert (await a.command("relays", "remove", b.name, *flags))[0] == 0
         await a.live.sync()
         assert (relays.named(b.name), relays.sender(b.name) is not None) == (None, may_send)
 
 
+@pytest.mark.parametrize("flags", [[], ["--hand-on"]])
+async def test_a_relay_without_the_key_hands_on_only_on_request(host, flags):
+    b = await (await host("b")).join(a := await (await host("a")).found(), "--without-key")
+    assert (await a.command("relays", "remove", b.name, *flags))[0] == 0
+    await a.live.sync()
+    assert (a.app.network.peers.relays.sender(b.name) is not None) == bool(flags)
+
+
 async def test_a_removed_relay_sends_nothing_even_with_the_network_key(host):
     old, new = await host("old"), await host("new")
     await old.found()
-    await replace_primary(old, new)
+    await replace_primary(old, new, "--no-hand-on")
     live, relays = new.relay.live, new.relay.app.network.peers.relays
     await live.sync()
     assert relays.sender(old.relay.name) is None
