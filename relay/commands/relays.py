@@ -167,6 +167,11 @@ async def _remove(flags: argparse.Namespace, network: OpenNetwork) -> None:
     if had_key:
         complain(
             "relays",
+            f"open invitations may name only {name}. They work while it runs with 0.5.0 or later and refers to the "
+            "others. Before you stop it, check `rmb-relay invite --list`, and replace those that are still needed",
+        )
+        complain(
+            "relays",
             "it holds the network's key, with which anyone can change the directory: erase its data and backups. "
             "If someone else has them, create a new network",
         )

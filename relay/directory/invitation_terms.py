@@ -25,6 +25,7 @@ class Terms(NamedTuple):
         salt: what 0.4.0 hashed with the ticket of a relay or partner.
         was_used: whether someone used it before it was moved into the directory.
         needs: the further limits that it has. A relay that does not know one of them admits nobody with it.
+        epoch: the epoch in which it was moved into the directory, which its entry's version does not show.
     """
 
     digest: str
@@ -39,6 +40,7 @@ class Terms(NamedTuple):
     salt: str = ""
     was_used: bool = False
     needs: tuple[str, ...] = ()
+    epoch: int = 0
 
     def is_over(self, now_s: float) -> bool:
         """Return whether the invitation has expired."""
@@ -53,9 +55,9 @@ def seal(terms: Terms, seed: bytes) -> str:
 def unseal(sealed: str, seed: bytes) -> Terms | None:
     """Decrypt terms; return `None` for an invitation that has ended or is malformed."""
     with suppress(CryptoError, ValueError, TypeError, KeyError):
-        fields: Any = orjson.loads(_box(seed).decrypt(base64.b64decode(sealed)))
+        fields: Any = {"epoch": 0} | orjson.loads(_box(seed).decrypt(base64.b64decode(sealed)))
         match terms := Terms(*(fields[name] for name in Terms._fields)):
-            case Terms(str(), str(), str(), int(), int() | None, salt=str()):
+            case Terms(str(), str(), str(), int(), int() | None, salt=str(), epoch=int()):
                 return terms._replace(groups=tuple(terms.groups), needs=tuple(terms.needs))
     return None
 

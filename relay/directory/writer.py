@@ -62,7 +62,8 @@ class DirectoryWriter:
         """Make this relay the primary, in a new epoch unless the directory has no primary yet."""
 
         async def plan() -> Sequence[Fact]:
-            return [Primary(self.network.name, self.relay_key, (await self.store.position()).latest.sequence)]
+            part, latest = Directory(await self.store.get([PRIMARY_PLACE])), (await self.store.position()).latest
+            return [Primary(self.network.name, self.relay_key, latest.sequence, part.invitations_from)]
 
         return await self._commit(plan, new_epoch=bool(await self.store.get([PRIMARY_PLACE])))
 

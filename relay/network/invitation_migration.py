@@ -34,6 +34,7 @@ async def migrate_invitations(redis: Any, writer: DirectoryWriter) -> None:
         return
     used, salt = set(await answer_of(redis.hkeys(keys.INVITED_ONCE))), await answer_of(redis.get(keys.REGISTRY_FEED))
     seed, entries, dropped = writer.network.seed, [], []
+    epoch = (await writer.store.position()).latest.epoch
     try:
         await writer.check_primary()
     except NotPrimary:
@@ -44,7 +45,7 @@ async def migrate_invitations(redis: Any, writer: DirectoryWriter) -> None:
             if seed is None:
                 dropped.append(terms.name)
             else:
-                slot = Slot(f"slot/{terms.digest[:16]}", seal(terms, seed))
+                slot = Slot(f"slot/{terms.digest[:16]}", seal(terms._replace(epoch=epoch), seed))
                 entries.append(sign_fact(Ed25519Signer(seed), slot, Version(1, 1 + terms.was_used)))
         except (ValueError, KeyError, TypeError, BadRequest):
             event(_LOG, logging.ERROR, "a damaged or oversized invitation is deleted", stored=repr(value[:200]))

@@ -25,7 +25,7 @@ from relay.store import keys
 from relay.store.answers import answer_of
 from relay.store.client import Store
 from rmb_peer.protocol.directory.entry import Version
-from rmb_peer.protocol.directory.facts import INVITATIONS, Fact, Relay, Retirement, Slot, fact_of
+from rmb_peer.protocol.directory.facts import INVITATIONS, PRIMARY_PLACE, Fact, Relay, Retirement, Slot, fact_of
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.invitation import OTHERS_MAX, OtherRelay
@@ -57,19 +57,23 @@ class InvitationSlots:
         self._seed = network.seed
         self._directory = Directory()
         self._by_digest: dict[str, Held] = {}
-        self._after = self._digest = 0
+        self._after = self._digest = self._epoch = 0
         self._reading = asyncio.Lock()
 
     async def read(self) -> dict[str, Held]:
         """Return the invitations that have not ended, by hash. Raises `RegistryUnavailable`."""
         async with self._reading:
             digest = (await self._store.digests([INVITATIONS]))[INVITATIONS]
-            if self._seed is not None and digest != self._digest:
+            epoch = Directory(await self._store.get([PRIMARY_PLACE])).invitations_from
+            if self._seed is not None and (digest, epoch) != (self._digest, self._epoch):
                 await self._read_after(self._after, self._seed)
                 if self._directory.digest(INVITATIONS) != digest:  # change numbers repeat if Redis went back
                     await self._read_after(0, self._seed)
+                for slot, held in self.slots.items():
+                    if held and max(held.version.epoch, held.terms.epoch) < epoch:
+                        self.slots[slot] = None
                 self._by_digest = {one.terms.digest: one for one in self.slots.values() if one}
-                self._digest = digest
+                self._digest, self._epoch = digest, epoch
         return self._by_digest
 
     async def _read_after(self, after: int, seed: bytes) -> None:

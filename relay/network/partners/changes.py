@@ -29,6 +29,7 @@ from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.site_names import is_site_name, twin_label
 from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.http import Reply
+from rmb_peer.registry.network.referrals import successors
 from rmb_peer.registry.network.relay_entries import send_invited
 from rmb_peer.runtime.error_text import without_wire_prefix
 
@@ -88,14 +89,18 @@ class PartnerChanges:
     ) -> tuple[Partner, bool]:
         """Accept an invitation, and return the partner and whether it is new. A repetition is safe."""
         is_private, reasons = is_private or looks_private(relay_of_url(invitation.relay)), []
-        for choice in invitation.choices():
+        choices = invitation.choices()
+        for choice in choices:
             try:
-                return await self._join_at(choice, name, is_private)
+                return await self._join_at(choice, name, is_private, choices)
             except RegistryRefused as error:
                 reasons.append(error.detail)
         raise RegistryRefused("; ".join(dict.fromkeys(reasons)))
 
-    async def _join_at(self, invitation: Invitation, name: str | None, is_private: bool) -> tuple[Partner, bool]:
+    async def _join_at(
+        self, invitation: Invitation, name: str | None, is_private: bool, choices: list[Invitation]
+    ) -> tuple[Partner, bool]:
+        """Join at one relay. If it was removed, add its successors to `choices` before raising."""
         directory, network = await self._read(), self._network
         if (ticket := invitation.partner_ticket) is None or (key := invitation.network_key) is None:
             kind = "site" if invitation.relay_ticket is None else "relay"
@@ -119,8 +124,9 @@ class PartnerChanges:
 
                 get = partial(client.get_unverified, relay, is_private=partner.is_private)
                 reply = await send_invited(invitation, send, get)
-            if reply.status != HTTPStatus.OK:
-                raise BadRequest(f"{relay.name} answered {reply.status}: {reply.error or 'it accepts no partners'}")
+                if reply.status != HTTPStatus.OK:
+                    choices += await successors(invitation, choices, get)
+                    raise BadRequest(f"{relay.name} answered {reply.status}: {reply.error or 'it accepts no partners'}")
             extract = read_acceptance(reply.body, partner, network.key)
         except RegistryUnavailable as error:
             raise unchanged(error.detail, "It is safe to repeat this command") from None

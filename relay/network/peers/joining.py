@@ -27,6 +27,7 @@ from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.signatures import Ed25519Signer
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.http import Reply
+from rmb_peer.registry.network.referrals import successors
 from rmb_peer.registry.network.relay_entries import send_invited
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.logs import event, get_logger
@@ -87,8 +88,8 @@ async def _apply(invitation: Invitation, identity: RelayIdentity, body: dict[str
         async with aclosing(PeerClient(inviter._replace(tls_pin=pin), identity)) as peer:
             return await peer.request("POST", "/network/relays", body=body, answer_bytes_max=_RESPONSE_BYTES_MAX)
 
-    reasons = []
-    for one in invitation.choices():
+    reasons, choices = [], invitation.choices()
+    for one in choices:  # a referral extends the list
         inviter = Relay(one.relay_key, one.relay)
         try:
             reply = await send_invited(one, partial(send, inviter))
@@ -97,6 +98,9 @@ async def _apply(invitation: Invitation, identity: RelayIdentity, body: dict[str
             continue
         if reply.status == HTTPStatus.OK and isinstance(reply.body, dict):
             return inviter.name, reply.body
+        if referred := [other for other in await successors(one, choices) if other.relay_key != identity.public_key]:
+            choices += referred
+            continue
         reasons.append(f"{inviter.name} answered {reply.status}: {reply.error or 'it is no relay of a network'}")
         if reply.status == HTTPStatus.FORBIDDEN:
             break

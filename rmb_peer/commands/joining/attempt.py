@@ -18,6 +18,7 @@ from rmb_peer.protocol.errors import BadRequest, LocalError, OtherError
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.registry.errors import NotAdmitted, RateLimited, RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.network.referrals import successors
 from rmb_peer.registry.network.relay_entries import present_pin
 from rmb_peer.runtime.relay_trust import PinMismatch, is_untrusted
 from rmb_peer.sdk.errors import RelayUnavailable
@@ -38,7 +39,8 @@ def accept_at_any(
 ) -> tuple[SiteDirectory, Enrolment]:
     """Like `accept`, at the invitation's relays in turn. Raises the errors of `site_for`, or `JoinFailed`."""
     failures: list[JoinFailed] = []
-    for choice in invitation.choices():
+    choices = invitation.choices()
+    for choice in choices:  # a referral extends the list
         site = site_for(choice)
         try:
             with explained(site.file.parent):
@@ -46,7 +48,10 @@ def accept_at_any(
         except JoinFailed as error:
             if error.code == EXIT_USAGE:
                 raise
-            failures.append(error)
+            with site.trust().applied():
+                choices += (referred := asyncio.run(successors(choice, choices)))
+            if not referred:
+                failures.append(error)
     is_rejected = any(isinstance(one.__context__, NotAdmitted | RegistryRefused) for one in failures)
     may_pass = not is_rejected and any(one.code == EXIT_TIMEOUT for one in failures)
     text = ". At the next relay: ".join(dict.fromkeys(map(str, failures)))

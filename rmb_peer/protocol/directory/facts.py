@@ -39,11 +39,13 @@ class Primary(NamedTuple):
     Attributes:
         relay: that relay's public key, or `EVERY_RELAY`.
         after: the latest sequence number that it had when it was promoted.
+        invitations_from: the earliest epoch whose invitations are valid; 0 means that of this entry.
     """
 
     network: str
     relay: bytes
     after: int = 0
+    invitations_from: int = 0
 
     @property
     def place(self) -> Place:
@@ -266,7 +268,8 @@ def _label(kind: str, value: str | None) -> list[str]:
 def _parse(value: Any) -> Fact | None:
     match value:
         case {"type": "primary", "network": network, "relay": relay, "after": int(after)}:
-            return Primary(check_site_name(network), read_key(relay), after)
+            epoch = value.get("invitations_from")
+            return Primary(check_site_name(network), read_key(relay), after, epoch if type(epoch) is int else 0)
         case {"type": "relay", "key": key, "url": str(url), "tls_pin": pin, "aliases": list(names), "has_key": has}:
             url = plain_relay_url(url)  # 0.4.0 signed URLs with blanks and control characters
             if all(isinstance(name, str) for name in names) and (pin is None or is_pin(pin)):

@@ -155,6 +155,13 @@ class Directory:
         """Return the groups that list a site, of those that this copy holds."""
         return sorted(group for group, members in self._groups.items() if twin_id in members)
 
+    @property
+    def invitations_from(self) -> int:
+        """The earliest epoch whose invitations are valid. A promotion by 0.4.0 states none, and ends all before it."""
+        if self.primary is None or (entry := self.get(self.primary.place)) is None:
+            return 0
+        return min(self.primary.invitations_from, entry.version.epoch) or entry.version.epoch
+
     def drops(self, old: Entry, new: Entry) -> bool:
         """Return whether `new` overrides a change that an earlier primary made and the promoted one had not seen."""
         is_unseen = self.primary is not None and old.version.sequence > self.primary.after

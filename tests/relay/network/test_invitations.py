@@ -13,6 +13,8 @@ from relay.network import invitations
 from relay.signin.invitations import InvitationRecord, ticket_digest
 from relay.store import keys
 from rmb_peer.commands import join
+from rmb_peer.protocol.directory.entry import Entry
+from rmb_peer.protocol.directory.facts import PRIMARY_PLACE
 from rmb_peer.protocol.invitation import Invitation
 from tests.relay.network.test_relays import host as host
 from tests.relay.network.test_relays import pair as pair
@@ -129,3 +131,37 @@ async def test_invitations_of_0_4_0_move_into_the_directory_once(host):
     assert [(await a.claim(signer("late"), tickets[one]))[0] for one in ("fleet", "porto")] == [401, 401]
     await second.redis.hset(keys.INVITATIONS, "00", '{"for":"of a former primary","made":1,"until":null}')
     assert (await listed(await upgrade(second))).keys() == {"porto", "used"}
+
+
+async def test_what_a_promotion_by_0_4_0_has_ended_stays_ended(pair):
+    a, b = (one.relay for one in pair)
+    ended = await a.invite("--for", "ended")
+    await in_step(a, b)
+    assert await b.app.network.members.invitations.listed()
+    value = json.dumps({"type": "primary", "network": "acme", "relay": b.live.relay_key.hex(), "after": 0})
+    version = (await b.live.store.position()).latest.promoted(0)
+    await b.live.store.merge([Entry.make(b.live.network.signer(), PRIMARY_PLACE, version, value)])
+    assert (await b.claim(signer("stranger"), ended.ticket))[0] == 401
+    await b.redis.hset(keys.INVITATIONS, ticket_digest("own", once=False).hex(), '{"for":"own","made":1,"until":null}')
+    assert (await b.claim(signer("own"), "own"))[0] == 201
+    await b.invite("--for", "new")
+    await in_step(a, b)
+    await must(a, "promote", "--force")
+    assert (await listed(a)).keys() == {"own", "new"}
+
+
+async def test_a_removed_relay_refers_the_holders_of_its_invitations(host, tmp_path):
+    a, second = await (await host("a")).found(), await host("b")
+    late, for_relay = await a.invite("--for", "late", "--once"), await a.invite("--relay")
+    for_partner = await must(a, "partner", "invite", "globex")
+    await second.join(a)
+    await in_step(a, b := second.relay)
+    await must(b, "promote", "--force")
+    _, _, warning = await b.command("relays", "remove", a.name)
+    await until(a.live.is_retired)
+    assert await to_thread(join.main, [late.text(), "--folder", str(tmp_path / "site"), "--json"]) == 0
+    assert a.name not in (tmp_path / "site/gateway.toml").read_text()
+    assert await to_thread(join.main, [late.text(), "--folder", str(tmp_path / "again"), "--json"]) == 1
+    await (await host("c")).start("--join", for_relay.text(), "--tls", "off")
+    await must(await (await host("d")).start("--network", "globex", "--tls", "off"), "partner", "join", for_partner)
+    assert "open invitations may name only" in warning
