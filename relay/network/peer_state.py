@@ -19,6 +19,8 @@ DROPPED_KEEP_S = 7 * 86_400
 DISPLACED = "a relay with this one's key has started at"
 """The beginning of `PeerReport.problem` while sites and partners are sent to a copy of this relay."""
 
+RETIRED = "this relay was removed from the network: to add it again, join with a new invitation and a new --data"
+
 _OWN = "own"
 
 

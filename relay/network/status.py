@@ -8,7 +8,7 @@ from relay.directory.store import DirectoryStore
 from relay.directory.takeovers import ADVICE, read_clones
 from relay.network.listing import ListedSite, SiteListing
 from relay.network.partners.status import PartnerStatus, read_partners
-from relay.network.peer_state import CONTACT_S_MAX, PeerReport, PeerState, PeerStates
+from relay.network.peer_state import CONTACT_S_MAX, RETIRED, PeerReport, PeerState, PeerStates
 from relay.store.client import Store
 from rmb_peer.protocol.directory.state import Directory
 
@@ -65,6 +65,8 @@ class NetworkStatus:
 
     def problems(self) -> list[str]:
         """Return one sentence for each problem. They contain untrusted text."""
+        if self.report.problem == RETIRED:  # so the other relays and the partners reject it
+            return [RETIRED]
         found = [self.report.problem] if self.report.problem else []
         for relay in self.relays:
             text = relay.cells(self.now_s)[2]

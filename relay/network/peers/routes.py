@@ -13,6 +13,7 @@ from relay.directory.application import Application, listed_as
 from relay.directory.live import LiveDirectory
 from relay.directory.writer import NotPrimary
 from relay.limits.address_rates import AddressRates
+from relay.network.peer_state import RETIRED
 from relay.network.relay_invitations import RelayInvitations
 from relay.registry.parsing import read_json
 from relay.registry.responses import Handler, Rejected, json_response, with_error_responses
@@ -30,8 +31,6 @@ REQUESTS_PER_MINUTE = 60.0
 
 OWN_ENTRY_PER_MINUTE = 600.0
 """The separate limit for `GET /network/relays`, which all sites behind one address may need at once."""
-
-RETIRED = "this relay was removed from the network: to add it again, join with a new invitation and a new --data"
 
 _LOG = get_logger("relay.network")
 

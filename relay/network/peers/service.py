@@ -16,13 +16,13 @@ from relay.directory.live import LiveDirectory
 from relay.directory.relays import NetworkRelays
 from relay.federation.identity import RelayIdentity
 from relay.network.dropped import report_dropped
-from relay.network.peer_state import PeerStates
+from relay.network.peer_state import RETIRED, PeerStates
 from relay.network.peers.client import PeerClient, RelaySigner
 from relay.network.peers.copying import PeerRecords
 from relay.network.peers.follower import PeerFollower
 from relay.network.peers.own_entry import OwnEntry
 from relay.network.peers.rivals import Process
-from relay.network.peers.routes import RETIRED, RelayRoutes
+from relay.network.peers.routes import RelayRoutes
 from relay.network.relay_invitations import RelayInvitations
 from relay.registry.parsing import read_json
 from relay.registry.responses import json_response

@@ -10,7 +10,7 @@ from relay.cli import main
 from relay.directory import contacts
 from relay.directory.contacts import RENEW_S, Contact, ContactBook, read_contacts, version_in
 from relay.network import monitor
-from relay.network.peer_state import PeerReport, PeerState, PeerStates
+from relay.network.peer_state import RETIRED, PeerReport, PeerState, PeerStates
 from relay.network.status import ListedRelay, NetworkStatus
 from relay.processes.metrics_sum import MetricsSum
 from rmb_peer.protocol.directory.facts import Relay
@@ -48,6 +48,11 @@ async def test_contacts_are_renewed_while_connected_and_survive_a_full_redis(sto
         now[0] += int(RENEW_S)
         await book.write()
         assert await read_contacts(redis, [1, 2, 3], now[0]) == {1: Contact(170, "2"), 2: Contact(110, "2")}
+
+
+def test_a_removed_relay_reports_only_its_removal():
+    relays = [ListedRelay("a", True, PeerState(10, 10, "401")), ListedRelay("b", False, PeerState())]
+    assert NetworkStatus("acme", False, relays, PeerReport({}, RETIRED, []), 7, [], 1000).problems() == [RETIRED]
 
 
 def test_a_silent_primary_is_a_problem_and_processes_do_not_add_up():
