@@ -11,10 +11,9 @@ from http import HTTPStatus
 from relay.directory.application import Application, listed_as
 from relay.directory.live import LiveDirectory
 from relay.federation.identity import RelayIdentity
-from relay.network.peer_state import DISPLACED, PeerStates
+from relay.network.peer_state import DISPLACED, RETIRED, PeerStates
 from relay.network.peers.client import PeerClient, RelaySigner
 from relay.network.peers.rivals import IsCopy, Process, last_name, rival_at
-from relay.network.peers.routes import RETIRED
 from relay.registry.mirror.pages import list_in
 from relay.signin.invitations import Invitations
 from relay.store.answers import answer_of
@@ -168,7 +167,9 @@ class OwnEntry:
             self._waiting_since_s = now_s
             if now_s - self._taken_at_s > 2 * GONE_S_MAX:
                 self._extra_wait_s = 0.0
-        wait_s = GONE_S_MAX if is_original else self._extra_wait_s + (GONE_S if rival is None else 0)
+        # An entry with this address and no rival is this relay's own, from before a restore.
+        may_return = rival is None and (self.is_displaced or listed.name != self._running.name)
+        wait_s = GONE_S_MAX if is_original else self._extra_wait_s + (GONE_S if may_return else 0)
         return now_s - self._waiting_since_s < wait_s
 
     async def _changes(self) -> Sequence[Fact]:

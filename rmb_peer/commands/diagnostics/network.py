@@ -18,7 +18,7 @@ from rmb_peer.registry.network_view import NetworkView, name_mismatch
 
 _STRANDED = (
     "if the relays have moved or were replaced, run `rmb-peer join` with the output of `rmb-relay invite --address`, "
-    "and restart the gateway"
+    "and restart the gateway. If a relay was restored, follow the advice of `rmb-relay status` there"
 )
 _REJOIN = "replace it in the settings: run `rmb-peer join` with the output of `rmb-relay invite --address`"
 

@@ -5,8 +5,10 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
+from typing import Any
 from urllib.parse import urlsplit
 
+from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.relay_entries import NONCE_BYTES, RelayEntries
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.invitation import Invitation
@@ -36,13 +38,18 @@ async def fetch_relay_entries(
         RegistryUnavailable: no relay of this network responds there, or it is older than 0.5.0.
     """
     nonce = secrets.token_bytes(NONCE_BYTES)
-    reply = await (get or partial(_get, url))(f"{REGISTRY_PATH}/network/relays?nonce={nonce.hex()}")
+    reply = await (get or partial(_request, "GET", url))(f"{REGISTRY_PATH}/network/relays?nonce={nonce.hex()}")
     if reply.status != HTTPStatus.OK:
         raise RegistryUnavailable(f"{url} does not return its signed entry: status {reply.status}")
     try:
         return RelayEntries.read(reply.body, network_key, nonce)
     except (BadRequest, InvalidSignature):
         raise RegistryUnavailable(f"{url} did not prove that it is a relay of this network") from None
+
+
+async def return_entry(url: str, entry: Entry) -> None:
+    """Give a restored relay the later entry about it, so that it signs a new one, or raise `RegistryUnavailable`."""
+    await _request("POST", url, f"{REGISTRY_PATH}/network/entries", {"entries": [entry.to_json()]})
 
 
 async def present_pin(invitation: Invitation, get: Callable[[str], Awaitable[Reply]] | None = None) -> str | None:
@@ -69,15 +76,15 @@ async def send_invited(
     return await send(pin)
 
 
-async def _get(url: str, path: str) -> Reply:
+async def _request(method: str, url: str, path: str, body: dict[str, Any] | None = None) -> Reply:
     with current_trust().unverified().applied():
         client = JsonClient(http_of_relay(url), total_s=FETCH_S_MAX, terse=True)
-    get = partial(client.request, "GET", answer_bytes_max=RESPONSE_BYTES_MAX)
+    send = partial(client.request, method, body=body, answer_bytes_max=RESPONSE_BYTES_MAX)
     try:
         if prefix := urlsplit(url).path.rstrip("/"):  # a reverse proxy may serve the relay there
             with suppress(RegistryUnavailable):
-                if (reply := await get(prefix + path)).status == HTTPStatus.OK:
+                if (reply := await send(prefix + path)).status == HTTPStatus.OK:
                     return reply
-        return await get(path)
+        return await send(path)
     finally:
         await client.close()

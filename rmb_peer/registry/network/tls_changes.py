@@ -11,7 +11,7 @@ from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.http import JsonClient
 from rmb_peer.registry.network.copy import DirectoryCopy
-from rmb_peer.registry.network.relay_entries import FETCH_S_MAX, fetch_relay_entries
+from rmb_peer.registry.network.relay_entries import FETCH_S_MAX, fetch_relay_entries, return_entry
 from rmb_peer.registry.network.relays import NetworkHosts
 from rmb_peer.registry.urls import WELL_KNOWN_PATH, http_of_relay
 from rmb_peer.runtime.logs import event, get_logger
@@ -56,6 +56,8 @@ class TlsChanges:
             told = await fetch_relay_entries(url, self._copy.view.key)
             if _has(told.relay, name):  # any other may be a removed relay, of whose removal this site has not heard
                 await self._copy.add(told.entries)
+                if (held := self._copy.view.directory.get(told.relay.place)) and held.replaces(told.entries[0]):
+                    await return_entry(url, held)
 
     async def _is_certified(self, url: str) -> bool:
         """Return whether a trusted CA vouches for the server. If none does, only the pin can ever connect to it."""

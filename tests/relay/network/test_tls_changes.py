@@ -8,26 +8,32 @@ from dataclasses import replace
 
 import pytest
 
+from relay.network.peers import own_entry
 from rmb_peer.commands import join
 from rmb_peer.commands.diagnostics.relay import examine_relay
 from rmb_peer.commands.shared.secret import read_secret
+from rmb_peer.commands.shared.site_registry import twin_ids
 from rmb_peer.gateway.config import load_site
 from rmb_peer.protocol.directory.facts import Relay
+from rmb_peer.protocol.directory.relay_entries import about_relays
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.tls_pins import pin_of_certificate
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.known_twins import open_known_twins
+from rmb_peer.registry.network import tls_changes
 from rmb_peer.registry.network.registry import NetworkRegistry
 from rmb_peer.registry.network.relay_entries import present_pin
+from rmb_peer.registry.network.relay_file import write_relay_file
 from rmb_peer.registry.urls import network_key_of
 from rmb_peer.runtime.relay_trust import RelayTrust
+from tests.relay.network.test_relays import listing
 from tests.support.certificates import authority_pem, issue
 from tests.support.directory import key_of
 from tests.support.named_network import relay_on
 from tests.support.partners import partner_command
 from tests.support.ports import server_port
-from tests.support.services import valkey
+from tests.support.services import put_back, snapshot, valkey
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -106,6 +112,52 @@ async def test_a_site_follows_its_only_relay_whether_it_runs_is_off_or_has_lost_
             with pytest.raises(RegistryUnavailable):
                 await registry.excluded()
             assert trust.pins_of(name) == []
+
+
+@pytest.mark.parametrize(("tls", "is_promoted"), [("ca", False), (2, True)])
+async def test_a_site_follows_a_relay_whose_data_is_from_before_a_change(
+    machine, tmp_path, monkeypatch, tls, is_promoted
+):
+    monkeypatch.setattr(own_entry, "LOOK_S", 0.1)
+    monkeypatch.setattr(own_entry, "GONE_S", 600)
+    monkeypatch.setattr(tls_changes, "AGAIN_S", 0.1)
+    host = await machine("acme")
+    config = await joined(tmp_path, await host.relay.invite("--for", "shop"))
+    backup = {key: value for key, value in (await snapshot(host.redis)).items() if b"lease" not in key}
+    if is_promoted:
+        await host.relay.live.writer.promote()
+
+    async def is_served():
+        try:
+            await registry.excluded()
+        except RegistryUnavailable:
+            return False
+        return True
+
+    async def asks_for_promotion():
+        return not await is_served() and "promote --force" in ((await listing(relay))["problem"] or "")
+
+    await host.restart(tls)
+    async with running(config, tmp_path / "store") as (registry, trust):
+        assert await is_served()
+        await host.stack.aclose()
+        await put_back(host.redis, backup)
+        (host.folder / "tls-key.pem").unlink(missing_ok=True)
+        relay = await host.restart()
+        if is_promoted:
+            await until(asks_for_promotion)
+            assert (await relay.command("promote", "--force"))[0] == 0
+        await until(is_served)
+        assert trust.pins_of(relay.name) == [relay.app.tls_pin]
+
+
+async def test_a_command_looks_a_name_up_at_the_relays_that_the_gateway_has_saved(machine, tmp_path):
+    host = await machine("acme")
+    await joined(tmp_path, await host.relay.invite("--for", "shop"))
+    host.port = server_port()
+    live = (await host.restart()).live
+    write_relay_file(tmp_path / "site" / "gateway.relays.json", about_relays(live.directory))
+    assert await to_thread(twin_ids, "test", ["shop"], str(tmp_path / "site")) == [await live.store.holder("shop")]
 
 
 async def test_join_follows_a_change_that_is_newer_than_its_invitation(machine, tmp_path):
