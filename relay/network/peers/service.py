@@ -16,7 +16,7 @@ from relay.directory.live import LiveDirectory
 from relay.directory.relays import NetworkRelays
 from relay.federation.identity import RelayIdentity
 from relay.network.dropped import report_dropped
-from relay.network.peer_state import RETIRED, PeerStates
+from relay.network.peer_state import PeerStates
 from relay.network.peers.client import PeerClient, RelaySigner
 from relay.network.peers.copying import PeerRecords
 from relay.network.peers.follower import PeerFollower
@@ -193,7 +193,7 @@ class Peers:
         if live.is_primary:
             return None
         if live.is_retired():
-            raise RegistryUnavailable(RETIRED)
+            raise RegistryUnavailable("this relay was removed from the network: run `rmb-peer join` to find another")
         primary = live.directory.relays.get(live.directory.primary.relay) if live.directory.primary else None
         if primary is None or PASSED_ON in request.headers:
             raise RegistryUnavailable("the relays of the network do not agree on their primary yet: try again")
