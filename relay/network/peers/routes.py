@@ -131,6 +131,7 @@ class RelayRoutes:
 
     async def _retirement(self, request: web.Request) -> web.Response:
         """Handle `GET /network/relays/{key}`, which is open to all, because a retired relay cannot authenticate."""
+        await self._live.sync()
         entries = referral(self._live.directory, _key_in(request))
         return json_response(200, {"entries": [entry.to_json() for entry in entries]})
 

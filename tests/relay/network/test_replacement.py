@@ -3,8 +3,10 @@
 import json
 import time
 
+import aiohttp
 import pytest
 
+from relay.directory.store import DirectoryStore
 from relay.federation.identity import RelayIdentity
 from relay.federation.outbound import mailbox_migration
 from relay.mailboxes.base import START
@@ -128,6 +130,15 @@ async def test_a_removed_relay_sends_nothing_even_with_the_network_key(host):
     later = live.directory.latest._replace(sequence=live.directory.latest.sequence + 1)
     reopened = sign_fact(live.network.signer(), Retirement(old.relay.live.relay_key, 2**40), later)
     assert (await live.store.merge([reopened]), live.directory.merge(reopened)) == ([], False)
+
+
+async def test_a_rejected_relay_finds_its_retirement_at_once(host):
+    """It would ask again only after 30 s, and serve its sites until then."""
+    relay, gone = await (await host("a")).found(), bytes(32)
+    retirement = sign_fact(relay.live.network.signer(), Retirement(gone), relay.live.directory.latest)
+    await DirectoryStore(relay.redis).merge([retirement])  # as a command does, unnoticed by the relay
+    async with aiohttp.request("GET", f"http://{relay.name}/registry/v1/network/relays/{gone.hex()}") as response:
+        assert retirement.to_json() in (await response.json())["entries"]
 
 
 async def test_a_removed_relay_refers_to_relays_that_came_later(host, monkeypatch):
