@@ -65,6 +65,7 @@ class Relay(Machine):
     version: int = 0
     moves: int = 0
     tls: str = "own"
+    tls_in_backup: str = "own"  # its settings are restored with its data
 
     @property
     def address(self) -> Address:
@@ -261,8 +262,12 @@ class Model:
         match action[0]:
             case "stop" | "start":
                 machine.running = action[0] == "start"
+            case "backup" if isinstance(machine, Relay):
+                machine.backup, machine.tls_in_backup = machine.version, machine.tls
             case "backup":
-                machine.backup = machine.version if isinstance(machine, Relay) else network.version
+                machine.backup = network.version
+            case "restore" if isinstance(machine, Relay):
+                machine.tls = machine.tls_in_backup
             case "move":
                 machine.moves += 1
             case "tls":

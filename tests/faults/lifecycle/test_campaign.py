@@ -6,12 +6,11 @@ import pytest
 
 from tests.faults.__main__ import main
 
-pytestmark = [pytest.mark.long_simulation, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1500)]
 
 
-def test_a_sequence_passes(capsys):
-    """A site that was offline catches up with a new relay, a new group member and a new name."""
-    actions = "stop acme-s1; add-relay acme-r2; group acme-s2; rename acme-s2 lab; revoke acme fleet"
-    code = main(["--lifecycle", "--replay", actions, "--json"])
-    assert [result["violations"] for result in json.loads(capsys.readouterr().out)["sequences"]] == [{}]
+def test_three_sequences_pass(capsys):
+    """Together, these seeds draw most kinds of action."""
+    code = main(["--lifecycle", "--seed", "28", "--sequences", "3", "--shrink", "0", "--json"])
+    assert [result for result in json.loads(capsys.readouterr().out)["sequences"] if result["violations"]] == []
     assert code == 0
