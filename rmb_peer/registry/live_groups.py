@@ -170,11 +170,11 @@ class LiveGroups:
         return (f"The settings name {named}, which cannot reach this site", reason) if reason else None
 
     def _recheck(self, guests: Iterable[int]) -> set[int]:
-        """Return those of `guests` whose label, or whose permission to cross, has changed since the last call."""
+        """Return those of `guests` whose names, or whose permission to cross, have changed since the last call."""
         assert self._view is not None
         partners, own, changed = self._view.directory.partners, self._view.twin_id, set()
         for twin in guests:
-            state = f"{partners.label(twin)} {partners.why_not(own or 0, twin)}"
+            state = f"{partners.label(twin)} {partners.guests[twin].former} {partners.why_not(own or 0, twin)}"
             if self._crossing.get(twin) != state or own is None:
                 self._crossing[twin] = state
                 changed.add(twin)

@@ -5,6 +5,7 @@ from collections.abc import Callable, Container
 from typing import TYPE_CHECKING
 
 from rmb_peer.protocol.twin import Twin
+from rmb_peer.registry.errors import TwinChanged
 from rmb_peer.registry.name_pins import NamePin, NamePins, StoredName
 from rmb_peer.runtime.logs import event, get_logger
 
@@ -42,6 +43,19 @@ class NameChanges:
             return guest.twin_id if guest.twin_id in directory.partners.shared_by(guest.partner) else None
         twin_id = directory.namings.get(name)
         return None if twin_id in directory.removed else twin_id
+
+    def loss(self, name: str, twin_id: int | None) -> TwinChanged | None:
+        """Return the error for a full name that no longer stands for the guest to which it is pinned."""
+        if self._view is None or not twin_id or not self._view.directory.partners.has_lost(twin_id, name):
+            return None
+        return TwinChanged(
+            f"{name} no longer stands for {self._view.directory.partners.label(twin_id)}, and no shared site has that "
+            "name: use the new name, or ask the partner's operator to share the site that has it now"
+        )
+
+    def has_moved(self, name: str, pinned: int | None) -> bool:
+        """Return whether a name is in conflict, or the directory has taken it from the twin to which it is pinned."""
+        return name in self.conflicts or self.announced(name) not in (None, pinned) or bool(self.loss(name, pinned))
 
     async def check(self, pins: NamePins, name: str, pin: NamePin | None, twin: Twin) -> None:
         """Like `NamePins.check`, but follow an announced holder. A relay's word is not enough: it may be outdated."""

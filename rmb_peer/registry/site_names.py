@@ -180,7 +180,7 @@ class SiteNames:
     def _is_disputed(self, name: str) -> bool:
         if name in self._ids or name in self._local_ids or name in self._groups:
             return False
-        return name in self.changes.conflicts or self.changes.announced(name) not in (None, self._pinned.get(name))
+        return self.changes.has_moved(name, self._pinned.get(name))
 
     def holders(self, name: str) -> Collection[int]:
         """Return the twins that a deny rule with this name applies to. Never blocks.
@@ -286,13 +286,15 @@ class SiteNames:
         holder = self.changes.announced(name)
         self._fresh_until.drop(name)
         self.expire(holder or 0)
-        if holder not in (None, self._ids.get(name)):
+        if holder not in (None, self._ids.get(name)) or self.changes.loss(name, self._ids.get(name)):
             self._ids.pop(name, None)
             if name in self._pinned:
                 self.changes.tell(name)
 
     def _guest_changed(self, twin_id: int) -> None:
         assert self._view is not None
+        for used in tuple(self.changes.names_of.get(twin_id, ())):
+            self._name_changed(used)
         if (name := self._view.directory.partners.full_name(twin_id)) is not None:
             self._name_changed(name)
             if self._ids.get(name) != twin_id:
@@ -355,6 +357,9 @@ class SiteNames:
         if (holder := self.changes.announced(name)) != announced:
             await self._find_twin(name)
             return
+        if loss := self.changes.loss(name, twin_id):
+            self._ids.pop(name, None)
+            raise loss
         if twin_id is not None and not is_listed and holder not in (None, twin_id):
             self._ids.pop(name, None)
             raise RegistryUnavailable(f"{name} has moved to twin {holder}, whose record is not available yet")

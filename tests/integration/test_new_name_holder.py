@@ -144,6 +144,17 @@ async def test_a_holder_that_the_directory_has_not_announced_is_not_followed(net
         await shop.gateway.names.resolve("hq")
 
 
+async def test_an_upgraded_primary_announces_an_earlier_replacement(network):
+    old, new = await network.site("hq"), await network.site("next")
+    shop = await network.site("shop", follow_names=True)
+    assert await shop.gateway.names.resolve("hq") == old.id
+    await run(network, "remove", "hq")
+    await network.primary.now.live.writer.add(Site(new.id, new.identity.account, "hq"))  # all that 0.4.0 writes
+    await network.primary.stop()
+    await network.primary.start()
+    await until(lambda: shop.gateway.names.peek_id("hq"), equals=new.id)
+
+
 async def test_a_bridge_reports_a_former_holder_until_it_follows(network, tmp_path):
     old, shop = await network.site("hq"), await network.site("shop")
     _, path, _, secret = shop.flags(tmp_path)

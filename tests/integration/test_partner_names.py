@@ -166,6 +166,27 @@ async def test_a_name_that_moves_to_another_site_must_be_accepted(net):
     await run(net.theirs, "partner", "unshare", "globex", "depot")
 
 
+async def test_a_former_name_ends_when_a_site_that_is_not_shared_takes_it(net):
+    await share_both(net)
+    await run(net.theirs, "rename", "warehouse", "store")
+    await until(lambda: error_of(net, "store@acme"), equals="")
+    assert not await error_of(net, timeout_s=PATIENCE_S)
+    await net.theirs.relay.join("warehouse")
+    await until_error(net, "warehouse@acme no longer stands for store@acme")
+    await net.client.send(WAREHOUSE, "stock.held", 1)
+    await until(lambda: net.purchasing.redis.hget(f"{STATE_PREFIX}{WAREHOUSE}", "error"))
+    assert not await net.warehouse.redis.exists("msgbus.stock.held")
+    await run(net.theirs, "remove", str(await net.theirs.relay.live.store.holder("warehouse")))
+    await run(net.theirs, "rename", "store", "warehouse")
+    await net.warehouse.pop("msgbus.stock.held")
+
+    await run(net.ours, "rename", "purchasing", "buying")
+    await net.ours.relay.join("purchasing")
+    await until_error(net, "403")
+    await run(net.ours, "remove", str(await net.ours.relay.live.store.holder("purchasing")))
+    await run(net.ours, "rename", "buying", "purchasing")
+
+
 async def test_unsharing_ends_requests_streams_and_durable_messages(net):
     async def follow(request):
         yield b"line"

@@ -14,7 +14,7 @@ from relay.network.listing import members_of
 from relay.network.partners.link_state import LinkStates
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import SITES, Fact, fact_of, group_channel
-from rmb_peer.protocol.directory.partner_facts import SHARED_MAX, Export, Guest, PartnerRelay, Share
+from rmb_peer.protocol.directory.partner_facts import SHARED_MAX, Export, Guest, PartnerRelay, Share, former_after
 from rmb_peer.protocol.directory.partners import Partners
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime.logs import event, get_logger
@@ -57,6 +57,7 @@ class Coverage:
         self._partners = partners
         self._suspended: set[int] = set()
         self._groups: dict[str, set[int]] = {}
+        self._holders: dict[str, int | None] = {}
         self._sites: dict[int, tuple[bytes, str | None] | None] = {}
 
     async def exports(self, key: bytes, shares: Iterable[Share]) -> Exports:
@@ -72,6 +73,7 @@ class Coverage:
             wanted |= await self._describe(key, left[:room])
             del left[:room]
         await self._describe(key, [one for one in left if one in before])  # to find the suspended ones
+        wanted = {twin: await self._with_former(one, before.get(twin)) for twin, one in wanted.items()}
         over_limit = sum(not self._partners.is_excluded(one) for one in left)
         return Exports(_changes(before, held, wanted, covered & self._suspended), {*wanted}, over_limit)
 
@@ -86,6 +88,13 @@ class Coverage:
         if group not in self._groups:
             self._groups[group] = {one async for ids in members_of(self._store, group) for one in ids}
         return self._groups[group]
+
+    async def _with_former(self, export: Export, before: Export | None) -> Export:
+        """Add the former names that are still free. A partner cannot see that an unshared site has taken one."""
+        if (former := () if before is None else former_after(before, export.name)) is None:
+            return export
+        self._holders |= {name: await self._store.holder(name) for name in former if name not in self._holders}
+        return export._replace(former=tuple(name for name in former if self._holders[name] in (None, export.twin_id)))
 
     async def _describe(self, key: bytes, twin_ids: list[int]) -> dict[int, Export]:
         """Return an export for each of the sites that is a member."""

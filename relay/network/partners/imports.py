@@ -14,12 +14,11 @@ from rmb_peer.protocol.directory.partner_facts import (
     Guest,
     Partner,
     PartnerRelay,
+    former_after,
 )
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.runtime.error_text import without_wire_prefix
-
-FORMER_NAMES_MAX = 4
 
 
 @dataclass(slots=True)
@@ -91,9 +90,8 @@ def import_page(
     for version, export in sorted([*extract.exports.values(), *extract.repeated], key=lambda one: one[1].is_shared):
         twin_id, is_current = export.twin_id, version > began  # otherwise it is of an earlier partnership
         is_shared, is_suspended = export.is_shared and is_current, export.is_suspended and is_current
-        stated = Guest(
-            partner.key, twin_id, export.account, export.name, (*version,), 0, is_shared, is_suspended, slot=export.slot
-        )
+        stated = Guest(partner.key, twin_id, export.account, export.name, (*version,), 0, is_shared, is_suspended)
+        stated = stated._replace(former=export.former, slot=export.slot)
         before, bound = partners.guest_places.at(stated), partners.guests.get(twin_id, stated)
         is_taken = twin_id in own_ids or (bound.partner, bound.account) != (partner.key, export.account)
         result.not_imported += [twin_id] * (is_taken and is_shared)
@@ -124,7 +122,7 @@ def _end_former_names(result: Import, known: Iterable[Guest]) -> None:
     latest = {one.place: one for one in (*known, *result.withdrawals, *result.additions) if isinstance(one, Guest)}
     held = {one.name for one in latest.values() if one.is_shared}
     for guest in latest.values():
-        if not held.isdisjoint(guest.former):
+        if guest.former and not held.isdisjoint(guest.former):
             facts = result.withdrawals if guest in result.withdrawals else result.additions
             ended = guest._replace(former=tuple(name for name in guest.former if name not in held))
             facts[:] = [ended, *(one for one in facts if one != guest)]
@@ -133,9 +131,10 @@ def _end_former_names(result: Import, known: Iterable[Guest]) -> None:
 def _restate(result: Import, before: Guest | None, stated: Guest, record: int) -> None:
     guest = stated if before is None or stated.stated > before.stated else before
     guest = guest._replace(record=max(record, before.record if before else 0))
-    if before is not None and (before.is_shared or before.is_suspended):
-        former = [name for name in (*before.former, before.name) if name and name != guest.name]
-        guest = guest._replace(former=tuple(former[-FORMER_NAMES_MAX:]))
+    if guest.former is None and guest.stated == stated.stated:
+        guest = guest._replace(former=stated.former)  # a primary of 0.4.0 has left them out
+    if guest.former is None and before is not None and (before.is_shared or before.is_suspended):
+        guest = guest._replace(former=former_after(before, guest.name))
     if guest.is_shared:
         result.accounts[guest.twin_id] = guest.account
     if guest != before:

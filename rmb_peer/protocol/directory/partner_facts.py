@@ -21,6 +21,8 @@ No entry is ever deleted. So only the first so many sites get a place of their o
 *slots*: the entry that gives a slot to a site also withdraws the site that had it.
 """
 
+FORMER_NAMES_MAX = 4
+
 PARTNER_RELAYS_MAX = 32
 """Maximum number of a partner's present relays."""
 
@@ -96,6 +98,8 @@ class Export(NamedTuple):
         account: as in the site's `Site`.
         is_suspended: whether only its suspension keeps it from being shared. Durable messages for it then wait.
         slot: see `SHARED_MAX`; `None` if the site has a place of its own.
+        former: the latest earlier names under which it was shared, unless another site has had them since. `None` if
+            they are unknown, because 0.4.0 shared the site.
     """
 
     partner: bytes
@@ -105,6 +109,7 @@ class Export(NamedTuple):
     is_shared: bool = True
     is_suspended: bool = False
     slot: int | None = None
+    former: tuple[str, ...] | None = None
 
     @property
     def place(self) -> Place:
@@ -121,7 +126,7 @@ class Guest(NamedTuple):
         stated: as in `PartnerRelay`.
         record: the version of its twin record. A site that has cached an earlier one looks it up again.
         is_suspended, slot: as in `Export`.
-        former: its latest earlier names that no other shared site has had since.
+        former: as in `Export`. If that has none, they follow from the renames that the primary has seen.
     """
 
     partner: bytes
@@ -132,7 +137,7 @@ class Guest(NamedTuple):
     record: int = 0
     is_shared: bool = True
     is_suspended: bool = False
-    former: tuple[str, ...] = ()
+    former: tuple[str, ...] | None = None
     slot: int | None = None
 
     @property
@@ -141,6 +146,13 @@ class Guest(NamedTuple):
         if self.slot is None:
             return guest_place(self.twin_id)
         return Place(COMMON, f"guest/{self.partner.hex()}/slot/{self.slot}")
+
+
+def former_after(site: Export | Guest, name: str | None) -> tuple[str, ...] | None:
+    """Return a site's former names once it has the name `name`."""
+    if name == site.name:
+        return site.former
+    return tuple(one for one in (*(site.former or ()), site.name) if one and one != name)[-FORMER_NAMES_MAX:]
 
 
 def guest_place(twin_id: int) -> Place:
@@ -170,16 +182,15 @@ def parse_partner_fact(value: Any) -> PartnerFact | None:
             shared = check_site_name(what) if isinstance(what, str) else read_id(what)
             return Share(read_key(partner), shared, is_shared)
         case {"type": "export", "is_shared": bool(is_shared)}:
-            return Export(*_site(value), is_shared, value.get("is_suspended") is True, _slot(value))
+            return Export(*_site(value), is_shared, value.get("is_suspended") is True, _slot(value), _former(value))
         case {"type": "guest", "record": int(record), "is_shared": bool(is_shared)}:
-            former = tuple(map(check_site_name, value.get("former", ())))
             return Guest(
                 *_site(value),
                 _stated(value),
                 record,
                 is_shared,
                 value.get("is_suspended") is True,
-                former,
+                _former(value),
                 _slot(value),
             )
     return None
@@ -188,6 +199,10 @@ def parse_partner_fact(value: Any) -> PartnerFact | None:
 def _site(value: dict[str, Any]) -> tuple[bytes, int, bytes, str | None]:
     name = None if value.get("name") is None else check_site_name(value["name"])
     return read_key(value.get("partner")), read_id(value.get("twin_id")), read_key(value.get("account")), name
+
+
+def _former(value: dict[str, Any]) -> tuple[str, ...] | None:
+    return None if (names := value.get("former")) is None else tuple(map(check_site_name, names))[-FORMER_NAMES_MAX:]
 
 
 def _slot(value: dict[str, Any]) -> int | None:

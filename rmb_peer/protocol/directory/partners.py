@@ -130,7 +130,7 @@ class Partners:
     def _displace(self, guest: Guest) -> None:
         elsewhere = self.guest_places.chosen.get(guest.twin_id)
         self._index_guest(
-            elsewhere or guest._replace(record=_NO_RECORD, is_shared=False, is_suspended=False, former=())
+            elsewhere or guest._replace(record=_NO_RECORD, is_shared=False, is_suspended=False, former=None)
         )
         if elsewhere is None:
             (displaced := self._displaced[guest.partner])[guest.twin_id] = None
@@ -144,13 +144,13 @@ class Partners:
             self._named[before.partner, before.name].discard(twin_id)
             if not self._named[before.partner, before.name]:
                 del self._named[before.partner, before.name]
-            for name in before.former:
+            for name in before.former or ():
                 if self._formerly.get((before.partner, name)) == twin_id:
                     del self._formerly[before.partner, name]
 
     def _index_guest(self, guest: Guest) -> None:
         self._forget_guest(guest.twin_id)
-        self._formerly |= {(guest.partner, name): guest.twin_id for name in guest.former}
+        self._formerly |= {(guest.partner, name): guest.twin_id for name in guest.former or ()}
         self.guests[guest.twin_id] = guest
         self._named[guest.partner, guest.name].add(guest.twin_id)
         if guest.is_shared:
@@ -203,6 +203,12 @@ class Partners:
         if (partner := self.named(network)) is None or (twin_id := self._formerly.get((partner.key, name))) is None:
             return None
         return None if (holder := self.holder(full_name)) and holder.is_shared else self.guests.get(twin_id)
+
+    def has_lost(self, twin_id: int, full_name: str) -> bool:
+        """Return whether a name is known to be neither the present nor a former one of a present partner's site."""
+        if (guest := self.guests.get(twin_id)) is None or guest.former is None or not self.is_active(guest.partner):
+            return False
+        return full_name.partition("@")[0] not in (guest.name, *guest.former)
 
     def full_name(self, twin_id: int) -> str | None:
         """Return a name such as `warehouse@acme`; `None` unless this is a partner's site that holds a name."""

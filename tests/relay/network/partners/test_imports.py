@@ -54,4 +54,10 @@ def test_a_former_name_is_kept_until_another_site_has_it():
     (renamed,) = imported(GUEST, exports={7: (LATER, EXPORT._replace(name="oporto"))}).additions
     assert renamed.former == ("porto",)
     taken = imported(renamed, exports={8: ((1, 12), Export(NETWORK.account, 8, key_of(8), "porto"))}).additions
-    assert [(one.name, one.former) for one in taken] == [("oporto", ()), ("porto", ())]
+    assert [(one.name, one.former) for one in taken] == [("oporto", ()), ("porto", None)]
+
+
+@pytest.mark.parametrize("former", [(), ("faro",)])
+def test_the_former_names_that_a_partner_states_replace_those_seen_here(former):
+    export = EXPORT._replace(name="oporto", former=former)
+    assert [one.former for one in imported(GUEST, exports={7: (LATER, export)}).additions] == [former]
