@@ -204,6 +204,7 @@ class RelayApp:
         gate = await self._start_federation(up, sign_in, parts)
         await keys.store_description(invitations)
         up.run(keys.run(invitations))
+        stack.push_async_callback(keys.restore_before_stop, invitations, self.network.live if self.network else None)
         occupancy: Occupancy[str] = Occupancy(config.limits.connections_per_address)
         server = self._start_server(up, invitations, sign_in, parts, gate, occupancy, certificates)
         if certificates is not None:

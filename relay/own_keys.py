@@ -5,7 +5,7 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from relay.directory.identity import NetworkIdentity, keep_network
 from relay.entrance.certificates import CertificateBad, Certificates, pin_of_file
@@ -24,8 +24,14 @@ from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.errors import reason_of
 
+if TYPE_CHECKING:
+    from relay.directory.live import LiveDirectory
+
 LOOK_S = 5.0
 """Seconds between two checks of whether Redis was emptied. In a network, the directory notices that sooner."""
+
+PING_S_MAX, RESTORE_S_MAX = 1.0, 20.0
+"""Seconds for which a stopping relay waits for a sign of life from Redis, and then for storing what Redis has lost."""
 
 _LOG = get_logger("relay")
 
@@ -82,6 +88,15 @@ class OwnKeys:
         if not await answer_of(self._redis.exists(keys.ABOUT)):
             await self._store(invitations)
             event(_LOG, logging.WARNING, "Redis had lost this relay's keys: they are stored again")
+
+    async def restore_before_stop(self, invitations: Invitations, live: "LiveDirectory | None") -> None:
+        """Check Redis a last time: if it was just emptied, only this process still has the keys and the directory."""
+        with suppress(RegistryUnavailable, TimeoutError):  # the outage is logged elsewhere
+            await asyncio.wait_for(answer_of(self._redis.exists(keys.ABOUT)), PING_S_MAX)
+            async with asyncio.timeout(RESTORE_S_MAX):
+                await self.restore(invitations)
+                if live is not None:
+                    await live.look()
 
     async def _store(self, invitations: Invitations) -> None:
         """Write the keys first, because a network without them cannot start. The description marks the end."""

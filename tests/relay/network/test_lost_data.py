@@ -50,6 +50,18 @@ async def test_sites_groups_and_invitations_return_without_any_gateway(host, is_
     assert (await relay.claim(signer("faro"), unused.ticket))[0] == 201
 
 
+async def test_a_relay_that_is_stopped_right_after_the_loss_stores_everything_first(host, monkeypatch):
+    for module in ("own_keys", "directory.live", "network.peers.own_entry"):
+        monkeypatch.setattr(f"relay.{module}.LOOK_S", 3600)
+    relay = await (one := await host("a")).found(tls="own")
+    await relay.invite("--for", "porto")
+    await relay.live.look()
+    before = await one.redis.mget(OWN), await one.redis.hgetall(keys.DIRECTORY_DIGESTS)
+    await one.redis.flushall()
+    await one.stop()
+    assert (await one.redis.mget(OWN), await one.redis.hgetall(keys.DIRECTORY_DIGESTS)) == before
+
+
 async def test_a_relay_without_a_network_keeps_its_keys_too(host, monkeypatch):
     monkeypatch.setattr(own_keys, "LOOK_S", 0.01)
     await (one := await host("a")).start("--tls", "own")
