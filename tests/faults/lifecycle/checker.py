@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from tests.faults.lifecycle.model import GROUP, PARTNER, Model, Site, network_of
+from tests.faults.lifecycle.model import GROUP, PARTNER, SETUP, Model, Site, network_of
 
 COMMANDS = ("open", "staff", "chief")
 
@@ -107,10 +107,17 @@ def undelivered(attempts: list[Attempt]) -> Iterator[Violation]:
 
 
 def backlog(model: Model, attempts: list[Attempt]) -> Iterator[Violation]:
-    """Each durable message that a steady pair sent between the actions must have arrived once."""
+    """Each durable message that a steady pair sent between the actions must have arrived once.
+
+    For a site that an action has shared for the first time, a sender that has not yet heard of it may reject the name.
+    """
     owed = [one for one in attempts if (one.probe.sender, one.probe.receiver) in model.steady_pairs()]
     yield from misdelivered(owed)
-    yield from (Violation("backlog-missing", f"{one.probe}: {one.error}") for one in owed if not one.succeeded)
+    known = Model(SETUP).steady_pairs()
+    for one in owed:
+        is_early = "shares no site named" in one.error and (one.probe.sender, one.probe.receiver) not in known
+        if not (one.succeeded or is_early):
+            yield Violation("backlog-missing", f"{one.probe}: {one.error}")
 
 
 def directory(model: Model, relay: str, sites: list[dict], twins: Mapping[str, int]) -> Iterator[Violation]:

@@ -66,6 +66,16 @@ def test_deliveries(attempts, expected):
     assert kinds([*checker.misdelivered(attempts), *checker.undelivered(attempts)]) == expected
 
 
+@pytest.mark.parametrize(
+    ("receiver", "error", "expected"),
+    [(SHOP, "shares no site named", 0), (SHOP, "", 1), (SHOP, "expired", 1), (HQ, "shares no site named", 1)],
+)
+def test_only_a_newly_shared_name_may_be_rejected(receiver, error, expected):
+    """A silent loss still counts, and so does the rejection of a name that the sender has known."""
+    attempt = Attempt(Probe(FAR, "any@acme", "open", True, receiver, True), error=error)
+    assert len(kinds(checker.backlog(after(f"group {SHOP}"), [attempt]))) == expected
+
+
 def test_backlog():
     """The loss of a site's Redis excuses a missing durable message, but that of a relay's does not."""
     lost = [Attempt(CALL._replace(durable=True))]
