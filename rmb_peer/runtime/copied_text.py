@@ -6,7 +6,7 @@ parsing is retried. Strings in ordinary quotes are never changed.
 
 import re
 import tomllib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -18,6 +18,7 @@ _TOKEN = re.compile(
     r"|(?P<fence>^```.*$)",
     re.MULTILINE,
 )
+_CLOSING = re.compile(r"""[]}]|"{3}|'{3}""")
 
 
 def parse_copied(parse: Callable[[str], T], text: str, error: type[Exception] = ValueError) -> T:
@@ -49,6 +50,21 @@ def parse_toml(text: str) -> dict[str, Any]:
         raise ValueError(str(error)) from None
     except RecursionError:
         raise ValueError("it is nested too deeply") from None
+
+
+def toml_statements(text: str) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield the lines and the parsed content of each setting, header, comment and empty line of a valid document."""
+    statement = ""
+    for line in text.removesuffix("\n").split("\n"):
+        may_end = not statement or _CLOSING.search(line)  # so that a long list is not parsed once per line
+        statement += line + "\n"
+        if may_end:
+            try:
+                found = parse_toml(statement)
+            except ValueError:
+                continue
+            yield statement, found
+            statement = ""
 
 
 def _normalize_token(token: re.Match[str]) -> str:

@@ -11,7 +11,9 @@ from rmb_peer.runtime.directory_owner import check_chosen_data
 from rmb_peer.runtime.installed_units import GATEWAY, service_data
 from rmb_peer.runtime.ownership import foreign_control
 from rmb_peer.runtime.setting_values import file_path, plain, variable
-from rmb_peer.runtime.settings import read_toml
+from rmb_peer.runtime.settings import CONFIG_BYTES_MAX, read_toml
+from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
+from rmb_peer.runtime.tunnel_tables import KINDS, Table, tables_of
 
 CONFIG_VARIABLE = "RMB_CONFIG"
 """The environment variable that names a gateway's configuration file, or its directory."""
@@ -95,8 +97,26 @@ def read_config_file(path: Path) -> dict[str, Any]:
         raise BadRequest(f"the configuration {path} {error}") from None
     if "mnemonic" in settings:
         raise BadRequest(f"{path}: put the mnemonic into a file of its own and name it with mnemonic-file")
-    settings.pop("bridge", None)  # belongs to `rmb-peer bridge`, which shares the file
+    for name in ("bridge", *KINDS):  # `rmb-peer bridge` and `rmb-peer tunnels` share the file
+        settings.pop(name, None)
     return with_resolved_paths(settings, path)
+
+
+def read_tunnel_tables(path: Path) -> list[Table]:
+    """Read the tables of `rmb-peer tunnels` from a TOML file, or from `gateway.toml` in a directory.
+
+    Raises:
+        BadRequest: the file is unreadable or invalid; the message names the line.
+    """
+    path = config_file(path)
+    try:
+        return tables_of(read_text_file(path, CONFIG_BYTES_MAX), str(path))
+    except OSError as error:
+        raise BadRequest(f"cannot read the configuration {path}: {error.strerror}") from None
+    except (NotText, TooLarge) as error:
+        raise BadRequest(f"the configuration {path} {error}") from None
+    except ValueError as error:
+        raise BadRequest(f"the configuration {path} is not TOML: {error}") from None
 
 
 def with_service_data(settings: dict[str, Any], file: Path, default: Path, purpose: str = GATEWAY) -> dict[str, Any]:

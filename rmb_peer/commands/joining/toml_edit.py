@@ -1,11 +1,11 @@
 """Changes top-level settings in the text of a TOML file, and keeps its comments and layout. No I/O."""
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.copied_text import parse_toml
+from rmb_peer.runtime.copied_text import parse_toml, toml_statements
 
 Value = str | bool | list[str]
 
@@ -22,7 +22,9 @@ def with_settings(text: str, settings: Mapping[str, Value]) -> str:
     lines = [line + "\n" for line in text.replace("\r\n", "\n").removesuffix("\n").split("\n")]
     missing = dict(settings)
     edited, start, last = [], 0, 0
-    for statement, found in _statements(lines):
+    for statement, found in toml_statements("".join(lines)):
+        if statement.lstrip().startswith("["):
+            break
         start += statement.count("\n")
         key = next(iter(found), "")
         name = key.strip().lower().replace("_", "-")
@@ -31,18 +33,6 @@ def with_settings(text: str, settings: Mapping[str, Value]) -> str:
             last = len(edited)
     edited[last:last] = [f"{name} = {_encoded(value)}\n" for name, value in missing.items()]
     return "".join(edited + lines[start:]).replace("\n", newline)
-
-
-def _statements(lines: list[str]) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield the text and the parsed content of each setting, comment and empty line before the first table."""
-    statement = ""
-    for line in lines:
-        if not statement and line.lstrip().startswith("["):
-            return
-        statement += line
-        if (found := _parsed(statement)) is not None:
-            yield statement, found
-            statement = ""
 
 
 def _changed(statement: str, key: str, value: Value) -> str:

@@ -1,0 +1,128 @@
+"""The tables `[[serve]]`, `[[forward]]` and `[proxy]` in the text of a site's settings, with their lines. No I/O.
+
+Only what the gateway needs is checked here: a service's command, and who may call it. The other keys are flags, which
+`commands/tunnelling/entries.py` gives to the parsers of the three commands.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.names import check_command
+from rmb_peer.runtime.copied_text import parse_toml, toml_statements
+from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.setting_values import plain, several
+
+KINDS = SERVE, FORWARD, PROXY = "serve", "forward", "proxy"
+
+_ALLOW_FORM = 'such as allow = ["lisbon", "@shops"], or ["*"] for all sites of your network'
+
+
+@dataclass(frozen=True, slots=True)
+class Table:
+    """One table.
+
+    Attributes:
+        kind: one of `KINDS`.
+        file: the file's name, for errors.
+        line: the line of its header.
+        values: the values by key. Keys are in lower case, with hyphens.
+        lines: the line of each key.
+        command: the command of a `[[serve]]` table; otherwise empty.
+        allow: who may call that command, in the words before the colon of a rule. If it is empty, no other site may.
+    """
+
+    kind: str
+    file: str
+    line: int
+    values: Mapping[str, Any]
+    lines: Mapping[str, int]
+    command: str = ""
+    allow: tuple[str, ...] = ()
+
+    def error(self, text: str, key: str = "") -> BadRequest:
+        """Return an error that names the line of `key`, or else that of the header."""
+        header = f"[{self.kind}]" if self.kind == PROXY else f"[[{self.kind}]]"
+        return BadRequest(f"{self.file}, line {self.lines.get(key, self.line)}: {header} {without_wire_prefix(text)}")
+
+
+def tables_of(text: str, file: str) -> list[Table]:
+    """Return the tables of a settings file, in its order.
+
+    Raises:
+        ValueError: the text is not TOML.
+        BadRequest: a table is invalid; the message names `file` and the line.
+    """
+    found = {name: value for name, value in parse_toml(text).items() if _key(name) in KINDS}
+    places = _places(text) if found else {}
+    tables = []
+    for name, value in found.items():
+        for index, values in enumerate(value if isinstance(value, list) else [value]):
+            line, lines = places[name][min(index, len(places[name]) - 1)]  # inline tables share a statement
+            tables.append(_filled(Table(_key(name), file, line, {}, lines), values))
+    tables.sort(key=lambda table: table.line)
+    by_command: dict[str, Table] = {}
+    for table in tables:
+        if table.command and (first := by_command.setdefault(table.command, table)) is not table:
+            raise table.error(f"command: the table in line {first.line} already serves {table.command}", "command")
+    return tables
+
+
+def _key(name: str) -> str:
+    return name.strip().lower().replace("_", "-").removeprefix("--")
+
+
+def _places(text: str) -> dict[str, list[tuple[int, dict[str, int]]]]:
+    """Return the tables under each top-level name, each as its first line and the lines of its keys."""
+    places: dict[str, list[tuple[int, dict[str, int]]]] = {}
+    lines: dict[str, int] | None = None
+    line = 1
+    for statement, found in toml_statements(text):
+        for name, value in found.items():
+            if not statement.lstrip().startswith("["):
+                if lines is None:
+                    places.setdefault(name, [(line, {})])
+                else:
+                    lines[_key(name)] = line
+                continue
+            lines = {}
+            if isinstance(value, dict) and value:  # such as [serve.pg]
+                places.setdefault(name, [(line, {})])[-1][1].update(dict.fromkeys(map(_key, value), line))
+            else:
+                places.setdefault(name, []).append((line, lines))
+        line += statement.count("\n")
+    return places
+
+
+def _filled(table: Table, given: object) -> Table:
+    if not isinstance(given, dict):
+        raise table.error("must be a table: write this header on a line of its own, and its keys below it")
+    values = {}
+    for name, value in given.items():
+        if (key := _key(name)) in values:
+            raise table.error(f"has the key {key[:80]!r} twice", key)
+        values[key] = value
+    table = replace(table, values=values)
+    return replace(table, command=_command(table), allow=_allowed(table)) if table.kind == SERVE else table
+
+
+def _command(table: Table) -> str:
+    command = table.values.get("command")
+    if not isinstance(command, str):
+        raise table.error('needs the name that callers use, such as command = "pg"', "command")
+    try:
+        check_command(plain(command))
+    except BadRequest as error:
+        raise table.error(str(error), "command") from None
+    return plain(command)
+
+
+def _allowed(table: Table) -> tuple[str, ...]:
+    if "allow" not in table.values:
+        raise table.error(f"must say who may call it, {_ALLOW_FORM}")
+    value = table.values["allow"]
+    items = value if isinstance(value, list) else [value]
+    if any(type(item) not in (str, int) or ":" in str(item) for item in items):
+        raise table.error(f"allow: expected sites and groups without a command, {_ALLOW_FORM}", "allow")
+    return several(map(str, items))
