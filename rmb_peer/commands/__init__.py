@@ -22,6 +22,7 @@ GROUPS = {
         "serve": "handle requests by running a program",
         "proxy": "let HTTP clients call the HTTP services of other sites",
         "forward": "let TCP clients connect to a TCP service of another site",
+        "tunnels": "run the services, forwards and proxies of the settings in one process",
         "topic": "publish or subscribe to a topic",
         "order": "send to or read a totally ordered list shared by a group of gateways",
     },

@@ -20,8 +20,9 @@ PROG = "rmb-peer check-config"
 
 _EPILOG = """\
 Accepts the flags of rmb-peer and reads the variables and files that a gateway would read: mnemonic, tickets, registry,
-and the table [bridge] with its files. Prints the settings as a configuration file; secrets are masked. A line that
-begins with # is a setting that has no value, except the last, which says who may call what.
+the table [bridge] with its files, and the tables of rmb-peer tunnels. Prints the settings as a configuration file;
+secrets are masked. A line that begins with # is a setting that has no value, except the last, which says who may call
+what.
 
 examples:
   rmb-peer check-config --config gateway.toml
@@ -52,6 +53,7 @@ def main(argv: list[str]) -> int:
 
     from rmb_peer.commands.diagnostics.access import access_line, examine_rules
     from rmb_peer.commands.diagnostics.names import examine_names
+    from rmb_peer.commands.tunnelling.entries import read_entries
     from rmb_peer.gateway.config import settled
     from rmb_peer.protocol.errors import LocalError
     from rmb_peer.runtime.settings import Settings
@@ -61,6 +63,8 @@ def main(argv: list[str]) -> int:
         run.select_config(flags, mnemonic)
         config, origins = settled(run.layers_of(flags))
         in_bridge = () if flags.get("config") is None else check_bridge(flags["config"])
+        if flags.get("config") is not None:
+            read_entries(flags["config"])
         for finding in (*examine_names(config, in_bridge), *examine_rules(config)):
             if finding.result == "warning":
                 complain(PROG, f"warning: {finding.text}: {finding.advice}")

@@ -25,7 +25,7 @@ from rmb_peer.runtime.settings import flag_type
 from rmb_peer.store.url import normal_url
 
 if TYPE_CHECKING:
-    from rmb_peer.connections.forwarder import Target
+    from rmb_peer.connections.forwarder import Forwarder, Target
 
 PROG = "rmb-peer forward"
 
@@ -79,11 +79,11 @@ def build_parser() -> argparse.ArgumentParser:
     return parser
 
 
-def parse_arguments(argv: list[str]) -> argparse.Namespace:
+def parse_arguments(argv: list[str], parser: argparse.ArgumentParser | None = None) -> argparse.Namespace:
     """Return the flags, with `listen` as host and port, and `site` as a name or id. Exit on wrong usage."""
     from rmb_peer.http.proxy.routes import parse_service
 
-    parser = build_parser()
+    parser = parser or build_parser()
     arguments = parser.parse_args(argv)
     words = [word for word in (arguments.listen, arguments.site, arguments.command) if word is not None]
     service = words if arguments.stdio else words[1:]
@@ -114,12 +114,16 @@ def main(argv: list[str]) -> int:
         complain(PROG, redis_unreachable(arguments.redis, error))
         return EXIT_FAILED
 
-    from rmb_peer.connections.forwarder import Target
     from rmb_peer.runtime.logs import setup_logging
 
     setup_logging(arguments.debug, arguments.log_format)
-    target = Target(arguments.site, arguments.command, arguments.timeout)
-    return _one_connection(arguments.redis, target) if arguments.stdio else _listen(arguments, target)
+    return _one_connection(arguments.redis, _target(arguments)) if arguments.stdio else _listen(arguments)
+
+
+def _target(arguments: argparse.Namespace) -> "Target":
+    from rmb_peer.connections.forwarder import Target
+
+    return Target(arguments.site, arguments.command, arguments.timeout)
 
 
 def _one_connection(redis_url: str, target: "Target") -> int:
@@ -136,27 +140,37 @@ def _one_connection(redis_url: str, target: "Target") -> int:
         return EXIT_FAILED
 
 
-def _listen(arguments: argparse.Namespace, target: "Target") -> int:
+def make_forwarder(arguments: argparse.Namespace, listeners: list[socket.socket]) -> "Forwarder":
+    """Return the server for the results of `parse_arguments` and `bind`."""
     from rmb_peer.connections.forwarder import Forwarder
-    from rmb_peer.runtime.open_files import raise_open_files
-    from rmb_peer.runtime.server import run_until_signalled
 
     class MeasuredForwarder(Forwarder):
         async def run(self) -> None:
             async with serve_metrics(arguments.metrics, self.metrics):
                 await super().run()
 
+    return MeasuredForwarder(arguments.redis, listeners, _target(arguments), arguments.connections_max)
+
+
+def cannot_listen(error: OSError) -> str:
+    """Return the message for an error of `bind`."""
+    return f"cannot listen on {error.filename}: {str(error.strerror).partition(' (while')[0]}. Choose another address"
+
+
+def _listen(arguments: argparse.Namespace) -> int:
+    from rmb_peer.runtime.open_files import raise_open_files
+    from rmb_peer.runtime.server import run_until_signalled
+
     raise_open_files()
     with ExitStack() as stack:
         try:
-            listeners = _bind(stack, *arguments.listen)
+            listeners = bind(stack, *arguments.listen)
         except OSError as error:
-            reason = str(error.strerror).partition(" (while")[0]
-            complain(PROG, f"cannot listen on {error.filename}: {reason}. Choose another address")
+            complain(PROG, cannot_listen(error))
             return EXIT_FAILED
         try:
             run_until_signalled(
-                lambda: MeasuredForwarder(arguments.redis, listeners, target, arguments.connections_max),
+                lambda: make_forwarder(arguments, listeners),
                 "forward",
                 ready=lambda forwarder: forwarder.listening,
             )
@@ -166,14 +180,14 @@ def _listen(arguments: argparse.Namespace, target: "Target") -> int:
     return EXIT_OK
 
 
-def _bind(stack: ExitStack, host: str, port: int) -> list[socket.socket]:
+def bind(stack: ExitStack, host: str, port: int) -> list[socket.socket]:
     """Listen on the address. Without a host or with `localhost`, that is 127.0.0.1 and, if the machine has it, ::1.
 
     Raises:
         OSError: its `filename` is the address that cannot be used.
     """
 
-    def bind(host: str, port: int) -> socket.socket:
+    def listen(host: str, port: int) -> socket.socket:
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         both = host == "::" and socket.has_dualstack_ipv6()
         try:
@@ -185,10 +199,10 @@ def _bind(stack: ExitStack, host: str, port: int) -> list[socket.socket]:
             raise
 
     if host.lower() not in ("", "localhost"):
-        return [bind(host, port)]
-    listeners = [bind("127.0.0.1", port)]
+        return [listen(host, port)]
+    listeners = [listen("127.0.0.1", port)]
     try:
-        return [*listeners, bind("::1", listeners[0].getsockname()[1])]
+        return [*listeners, listen("::1", listeners[0].getsockname()[1])]
     except OSError as error:
         if error.errno == errno.EADDRINUSE and port:  # clients of `localhost` would reach another program
             raise

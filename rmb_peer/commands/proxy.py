@@ -2,6 +2,7 @@
 
 import argparse
 import math
+from typing import TYPE_CHECKING
 
 from rmb_peer.commands.shared.command_line import (
     EXIT_FAILED,
@@ -22,6 +23,9 @@ from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.quantities import read_duration, read_integer, read_size
 from rmb_peer.runtime.settings import flag_type, path_type
 from rmb_peer.store.url import normal_url
+
+if TYPE_CHECKING:
+    from rmb_peer.http.proxy.server import Proxy
 
 PROG = "rmb-peer proxy"
 
@@ -124,19 +128,13 @@ def build_parser() -> argparse.ArgumentParser:
 def main(argv: list[str]) -> int:
     """Run `rmb-peer proxy` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
-    host, port = arguments.listen
-    address = address_text(host, port)
     try:
         token = read_token(arguments.token_file)
     except BadRequest as error:
         complain(PROG, str(error))
         return EXIT_USAGE
-    if token is None and not is_loopback_host(address):
-        complain(
-            PROG,
-            f"other machines could call as this site through {address}: add --token-file FILE "
-            "(create one with `openssl rand -hex 32`), or give only a port",
-        )
+    if problem := exposure(arguments):
+        complain(PROG, problem)
         return EXIT_USAGE
     try:
         normal_url(arguments.redis)
@@ -144,14 +142,43 @@ def main(argv: list[str]) -> int:
         complain(PROG, redis_unreachable(arguments.redis, error))
         return EXIT_FAILED
 
-    from rmb_peer.http.proxy.limits import Limits
-    from rmb_peer.http.proxy.server import Proxy
     from rmb_peer.runtime.logs import setup_logging
     from rmb_peer.runtime.open_files import raise_open_files
     from rmb_peer.runtime.server import run_until_signalled
 
     setup_logging(arguments.debug, arguments.log_format)
     raise_open_files()
+    try:
+        run_until_signalled(lambda: make_proxy(arguments, token), "proxy", ready=lambda proxy: proxy.listening)
+    except MetricsUnavailable as error:
+        complain(PROG, str(error))
+        return EXIT_FAILED
+    except OSError as error:
+        complain(PROG, f"{cannot_listen(arguments, error)} with --listen")
+        return EXIT_FAILED
+    return EXIT_OK
+
+
+def exposure(arguments: argparse.Namespace) -> str:
+    """Return an error message if the flags open the proxy to other machines without a token; else an empty string."""
+    if arguments.token_file is not None or is_loopback_host(address := address_text(*arguments.listen)):
+        return ""
+    return (
+        f"other machines could call as this site through {address}: add --token-file FILE "
+        "(create one with `openssl rand -hex 32`), or give only a port"
+    )
+
+
+def cannot_listen(arguments: argparse.Namespace, error: OSError) -> str:
+    """Return the message for an error of `Proxy.run`."""
+    return f"cannot listen on {address_text(*arguments.listen)}: {error.strerror}. Choose another address"
+
+
+def make_proxy(arguments: argparse.Namespace, token: str | None) -> "Proxy":
+    """Return the server for the parsed flags, with the token from their file."""
+    from rmb_peer.http.proxy.limits import Limits
+    from rmb_peer.http.proxy.server import Proxy
+
     limits = Limits(
         arguments.requests_max, min(arguments.body_max or BODY_BYTES_DEFAULT, BODY_BYTES_MAX),
         arguments.timeout or TIMEOUT_S_DEFAULT, arguments.client_timeout, upload_bytes=arguments.body_max or math.inf,
@@ -163,21 +190,11 @@ def main(argv: list[str]) -> int:
             async with serve_metrics(arguments.metrics, self.metrics):
                 await super().run()
 
-    def make() -> Proxy:
-        return MeasuredProxy(
-            arguments.redis, host, port, token, limits, token_file=arguments.token_file, to=arguments.to,
-            also_ipv6=isinstance(arguments.listen, _PortOnly),
-        )  # fmt: skip
-
-    try:
-        run_until_signalled(make, "proxy", ready=lambda proxy: proxy.listening)
-    except MetricsUnavailable as error:
-        complain(PROG, str(error))
-        return EXIT_FAILED
-    except OSError as error:
-        complain(PROG, f"cannot listen on {address}: {error.strerror}. Choose another address with --listen")
-        return EXIT_FAILED
-    return EXIT_OK
+    host, port = arguments.listen
+    return MeasuredProxy(
+        arguments.redis, host, port, token, limits, token_file=arguments.token_file, to=arguments.to,
+        also_ipv6=isinstance(arguments.listen, _PortOnly),
+    )  # fmt: skip
 
 
 class _PortOnly(tuple[str, int]):

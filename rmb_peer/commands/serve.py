@@ -9,6 +9,7 @@ import argparse
 import logging
 import re
 import shutil
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from rmb_peer.commands.shared.command_line import (
@@ -249,9 +250,11 @@ def build_parser() -> argparse.ArgumentParser:
     return parser
 
 
-def parse_arguments(argv: list[str]) -> tuple[argparse.Namespace, list[str]]:
+def parse_arguments(
+    argv: list[str], parser: argparse.ArgumentParser | None = None
+) -> tuple[argparse.Namespace, list[str]]:
     """Return the flags, and the program with its arguments. Exit on wrong usage."""
-    parser = build_parser()
+    parser = parser or build_parser()
     split = argv.index("--") if "--" in argv else len(argv)  # by hand: argparse versions differ on "--"
     arguments, program = parser.parse_args(argv[:split]), argv[split + 1 :]
     arguments.limits_pauses = arguments.timeout is not None
@@ -279,6 +282,11 @@ def parse_arguments(argv: list[str]) -> tuple[argparse.Namespace, list[str]]:
         parser.error("--spare-workers needs --http")
     elif arguments.host or arguments.unix_socket or arguments.pin:
         parser.error("--host, --unix-socket and --pin need --http")
+    arguments.workers_limit_load = arguments.workers is not None
+    if arguments.workers is None:
+        arguments.workers = 1 if program else HTTP_WORKERS_DEFAULT
+    if arguments.retries is None:
+        arguments.retries = RETRIES_DEFAULT if program else 0
     return arguments, program
 
 
@@ -287,11 +295,6 @@ def main(argv: list[str]) -> int:
     arguments, program = parse_arguments(argv)
     if program and not _check_program(program[0]):
         return EXIT_USAGE
-    arguments.workers_limit_load = arguments.workers is not None
-    if arguments.workers is None:
-        arguments.workers = 1 if program else HTTP_WORKERS_DEFAULT
-    if arguments.retries is None:
-        arguments.retries = RETRIES_DEFAULT if program else 0
 
     from rmb_peer.runtime.logs import setup_logging
 
@@ -305,13 +308,27 @@ def main(argv: list[str]) -> int:
 
 def _check_program(name: str) -> bool:
     """Report why a program cannot be started, and return whether it exists."""
-    reason = obstacle(name)
     if shutil.which(name) is None:
-        complain(PROG, f"program not found, or not executable: {name}" + (f": {reason}" if reason else ""))
+        complain(PROG, not_found(name))
         return False
-    if reason:  # only warn: it may be fixed later, and some systems can start it anyway
+    if reason := obstacle(name):  # only warn: it may be fixed later, and some systems can start it anyway
         complain(PROG, f"{name} probably cannot be started: {reason}")
     return True
+
+
+def not_found(name: str) -> str:
+    """Return the error message for a program that is missing."""
+    return ": ".join(filter(None, ["program not found, or not executable", name, obstacle(name)]))
+
+
+def make_service(arguments: argparse.Namespace, program: list[str]) -> "tuple[Service, Callable[[], list[str]]]":
+    """Return the service for the result of `parse_arguments`, and a function that returns its metrics."""
+    from rmb_peer.monitoring.request_counts import RequestCounts
+
+    counts = RequestCounts()
+    server = None if program else (_tcp_service if arguments.tcp else _http_service)(arguments, counts)
+    service = server or _program_service(arguments, program, counts)
+    return service, lambda: _metrics(counts, arguments.workers) + (server.metrics() if server else [])
 
 
 def _http_service(arguments: argparse.Namespace, counts: "RequestCounts") -> "HttpService":
@@ -371,19 +388,13 @@ def _serve(arguments: argparse.Namespace, program: list[str]) -> int:
     import asyncio
 
     from rmb_peer.commands.serving.open_access import warn_while_open
-    from rmb_peer.monitoring.request_counts import RequestCounts
     from rmb_peer.queues.keys import command_list
     from rmb_peer.runtime.logs import event, get_logger
     from rmb_peer.runtime.service_manager import READY, send_keepalives, tell
 
     normal_url(arguments.redis)  # validate the URL before logging "serving"
-    counts = RequestCounts()
-    server = None if program else (_tcp_service if arguments.tcp else _http_service)(arguments, counts)
-    service = server or _program_service(arguments, program, counts)
+    service, metrics = make_service(arguments, program)
     tasks = []  # the event loop cancels them when it ends
-
-    def metrics() -> list[str]:
-        return _metrics(counts, arguments.workers) + (server.metrics() if server else [])
 
     async def export_metrics() -> None:
         try:
@@ -396,7 +407,7 @@ def _serve(arguments: argparse.Namespace, program: list[str]) -> int:
 
     def begun() -> None:
         tasks.append(asyncio.create_task(send_keepalives()))
-        if server is not None:
+        if not program:
             tasks.append(asyncio.create_task(warn_while_open(arguments.redis, arguments.command)))
         if arguments.metrics is not None:
             tasks.append(asyncio.create_task(export_metrics()))

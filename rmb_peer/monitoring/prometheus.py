@@ -32,6 +32,21 @@ def sample(name: str, labels: Labels, value: float) -> str:
     return f"{name}{{{','.join(pairs)}}} {number_text(value)}" if pairs else f"{name} {number_text(value)}"
 
 
+def merged(label: str, parts: Mapping[str, Iterable[str]]) -> list[str]:
+    """Combine the lines of several servers so that each family appears once. `label` gets each server's key."""
+    families: dict[str, list[str]] = {}
+    for key, lines in parts.items():
+        pair = f'{label}="{_escaped(key)}"'
+        for line in lines:
+            if line.startswith("#"):
+                found = families.setdefault(line.split()[2], [])
+                if len(found) < 2:  # HELP and TYPE
+                    found.append(line)
+            else:
+                found.append(line.replace("{", f"{{{pair},", 1) if "{" in line else line.replace(" ", f"{{{pair}}} "))
+    return [line for found in families.values() for line in found]
+
+
 def text_of(lines: Iterable[str]) -> bytes:
     """Join metric lines into a response body, and append the process metrics (memory, CPU, open files)."""
     return ("\n".join(lines) + "\n").encode() + _of_process()()

@@ -70,15 +70,18 @@ def owner_of(path: Path) -> Owner | None:
         return _owner(place.status)
 
 
+def author_of(settings: Path) -> Owner | None:
+    """Return the user who controls an existing file; None if that is root, or if this process is not root."""
+    return (owner_of(settings) or _owner(settings.stat())) if _is_root() else None
+
+
 def check_chosen_data(settings: Path, data: Path) -> None:
     """Keep a user's settings file from choosing a directory in which root would work with its own rights.
 
     Raises:
         ValueError: it does; the message follows the file's name.
     """
-    if not _is_root():
-        return
-    author = owner_of(settings) or _owner(settings.stat())
+    author = author_of(settings)
     if author is not None and owner_of(data) is None:
         raise ValueError(
             f"can be changed by the user {author.name}, but names root's directory {str(data)!r} for its data. Give "

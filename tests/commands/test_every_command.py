@@ -86,6 +86,7 @@ AT_THE_SITE = {
     "bridge skip": ("", "OUT2"),
     "service show": ("bridge {user}", "bridge --config .*/rmb-gateway/gateway.toml"),
     "check-config": ("", 'name = "lisbon"'),
+    "tunnels": ("--check", r"\A\Z"),
 }
 
 STARTED = {"run", "bridge run", "join", "serve", "proxy", "forward"}

@@ -1,0 +1,155 @@
+"""Turns each table into a command line for the parser of `serve`, `forward` or `proxy`, whose flags are its keys."""
+
+import re
+from argparse import Action, ArgumentTypeError, Namespace
+from dataclasses import dataclass, field
+from difflib import get_close_matches
+from itertools import combinations
+from pathlib import Path
+from typing import Any, Never
+
+from rmb_peer.commands import forward, proxy, serve
+from rmb_peer.commands.shared.metrics_port import listen_address
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.runtime.address import address_text
+from rmb_peer.runtime.setting_values import plain, switch
+from rmb_peer.runtime.site_files import read_tunnel_tables
+from rmb_peer.runtime.tunnel_tables import FORWARD, PROXY, SERVE, Table
+
+_PARSERS = {SERVE: serve.build_parser, FORWARD: forward.build_parser, PROXY: proxy.build_parser}
+_OF_PROCESS = ("metrics", "redis", "redis-replicas", "config", "debug", "log-format")
+_NO_KEYS = ("help", "stdio", *_OF_PROCESS)
+_OF_SERVE = ("allow", "program")
+_FLAG = re.compile(r"(?:argument )?--([a-z][a-z-]*)")
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """A valid table. Equal entries run the same server, whatever their line, spelling or `allow`.
+
+    Attributes:
+        name: unique in its file, such as `serve pg` or `forward 15432`.
+        arguments: the parsed flags, without a Redis URL. Paths are relative to the file's directory.
+        program: the program of a `[[serve]]` table, if it has one.
+    """
+
+    name: str
+    arguments: Namespace
+    program: list[str]
+    table: Table = field(compare=False)
+
+
+def read_entries(path: Path) -> list[Entry]:
+    """Read and validate the tables of a settings file. Files and ports that they name are not tried.
+
+    Raises:
+        BadRequest: the file is unreadable or invalid; the message names the line.
+    """
+    entries = [_entry(table) for table in read_tunnel_tables(path)]
+    for first, second in combinations((entry for entry in entries if entry.table.kind != SERVE), 2):
+        if _overlap(first.arguments.listen, second.arguments.listen):
+            raise second.table.error(f"listen: the table in line {first.table.line} already uses this port", "listen")
+    return entries
+
+
+def _entry(table: Table) -> Entry:
+    def reject(message: str) -> Never:
+        words = [*_FLAG.findall(message.replace("--allow-remote", "--listen")), *message.split()]
+        raise table.error(_FLAG.sub(r"\1", message), next(filter(table.values.__contains__, words), ""))
+
+    parser: Any = _PARSERS[table.kind]()
+    parser.error, parser.completions = reject, ()  # the process selects the Redis
+    actions = {max(one.option_strings, key=len, default=one.dest).lstrip("-"): one for one in parser._actions}
+    words = _command_line(table, {key: action for key, action in actions.items() if key not in _NO_KEYS})
+    if table.kind == SERVE:
+        return Entry(f"{SERVE} {table.command}", *serve.parse_arguments([*words, *_program(table)], parser), table)
+    name = f"{table.kind} {_address(table)}"
+    if table.kind == FORWARD:
+        return Entry(name, forward.parse_arguments(words, parser), [], table)
+    arguments = parser.parse_args(words)
+    if exposure := proxy.exposure(arguments):
+        raise table.error(_FLAG.sub(r"\1", exposure), "listen")
+    return Entry(name, arguments, [], table)
+
+
+def _command_line(table: Table, actions: dict[str, Action]) -> list[str]:
+    known = [*actions, *(_OF_SERVE if table.kind == SERVE else ())]
+    for key in table.values:
+        if key not in known:
+            raise _unknown(table, key, known)
+    words = []
+    for key, action in actions.items():
+        if key in table.values:
+            try:
+                words += _words(key, action, table.values[key])
+            except ValueError as error:
+                raise table.error(f"{key}: {error}", key) from None
+        elif not action.option_strings:
+            raise table.error(f"needs the key {key}")
+    return words
+
+
+def _unknown(table: Table, key: str, known: list[str]) -> BadRequest:
+    from rmb_peer.gateway.settings import SETTINGS
+
+    if key.replace("-", "_") in SETTINGS:
+        advice = "a setting of the gateway belongs above the first table"
+    elif key in _OF_PROCESS:
+        advice = f"give --{key} to `rmb-peer tunnels`"
+    elif close := get_close_matches(key, known, n=1):
+        advice = f"did you mean {close[0]}?"
+    else:
+        advice = f"known are {', '.join(sorted(known))}"
+    return table.error(f"has the unknown key {key[:80]!r}: {advice}", key)
+
+
+def _words(key: str, action: Action, value: object) -> list[str]:
+    if action.nargs == 0:
+        return [f"--{key}"] if switch(value) else []
+    if action.option_strings:
+        values = value if isinstance(value, list) and isinstance(action.default, list) else [value]
+        return [f"--{key}={plain(_text(one))}" for one in values]
+    if (word := plain(_text(value))).startswith("-"):
+        raise ValueError("expected a value that does not start with a hyphen")
+    return [word]
+
+
+def _text(value: object) -> str:
+    if type(value) not in (str, int, float) or "\0" in str(value):
+        raise ValueError("expected one string or number")
+    return str(value)
+
+
+def _program(table: Table) -> list[str]:
+    form = 'program = ["sh", "greet.sh"]'
+    if "program" not in table.values:
+        if {"tcp", "http"}.isdisjoint(table.values):
+            raise table.error(f'needs one of tcp = "localhost:5432", http = "http://localhost:8000" and {form}')
+        return []
+    words = table.values["program"]
+    if isinstance(words, str) and len(words.split()) == 1:
+        words = words.split()
+    if not (isinstance(words, list) and words and all(type(w) in (str, int) and "\0" not in str(w) for w in words)):
+        raise table.error(f"program: expected a list of strings, such as {form}", "program")
+    return ["--", *map(str, words)]
+
+
+def _address(table: Table) -> str:
+    try:
+        host, port = listen_address(plain(str(table.values.get("listen", proxy.PORT_DEFAULT))))
+    except ArgumentTypeError as error:
+        raise table.error(f"listen: {error}", "listen") from None
+    if not port:
+        raise table.error("listen: expected a port from 1 to 65535", "listen")
+    return address_text(host, port) if host else str(port)
+
+
+def _overlap(one: tuple[str, int], other: tuple[str, int]) -> bool:
+    if one[1] != other[1]:
+        return False
+    ours, theirs = ({"127.0.0.1", "::1"} if host.lower() in ("", "localhost") else {host} for host, _ in (one, other))
+    return any(
+        "::" in (a, b) or a == b or ("0.0.0.0" in (a, b) and ":" not in a + b)  # noqa: S104
+        for a in ours
+        for b in theirs
+    )

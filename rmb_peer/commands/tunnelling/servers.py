@@ -1,0 +1,94 @@
+"""Builds the server of an entry with the code of its command, and gives all kinds one interface."""
+
+import asyncio
+import shutil
+from argparse import Namespace
+from collections.abc import Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from dataclasses import dataclass
+from functools import partial
+
+from rmb_peer.commands import forward, proxy, serve
+from rmb_peer.commands.tunnelling.entries import Entry
+from rmb_peer.monitoring.status_page.access import read_token
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.tunnel_tables import FORWARD, SERVE
+from rmb_peer.sdk.service import Service
+
+
+class Unavailable(Exception):
+    """An entry cannot run now. The text says why."""
+
+
+@dataclass(frozen=True, slots=True)
+class Server:
+    """One run of an entry.
+
+    Attributes:
+        run: serves until `stop`; may raise `Unavailable`.
+        listening: set once it has its port; None if it needs none.
+        abort: ends it at once; None if cancelling `run` does that.
+    """
+
+    run: Callable[[], Coroutine[None, None, None]]
+    stop: Callable[[], None]
+    metrics: Callable[[], list[str]]
+    listening: asyncio.Event | None = None
+    abort: Callable[[], None] | None = None
+
+
+def make_server(entry: Entry, redis_url: str, stack: ExitStack) -> Server:
+    """Build an entry's server. Close `stack` after its run.
+
+    Raises:
+        Unavailable: a port, file or program cannot be used.
+    """
+    arguments = Namespace(**vars(entry.arguments) | {"redis": redis_url})
+    if entry.table.kind == SERVE:
+        return _service(arguments, entry.program)
+    return _forwarder(arguments, stack) if entry.table.kind == FORWARD else _proxy(arguments)
+
+
+def _service(arguments: Namespace, program: list[str]) -> Server:
+    if program and shutil.which(program[0]) is None:
+        raise Unavailable(serve.not_found(program[0]))
+    service, metrics = serve.make_service(arguments, program)
+    return Server(
+        partial(_in_thread, service) if program else service.serve, service.stop, metrics, None, service.abort
+    )
+
+
+async def _in_thread(service: Service) -> None:
+    """Serve in asyncio's default loop. uvloop gives a program sockets for pipes, so it could not open /dev/stdin."""
+    with ThreadPoolExecutor(1) as thread:
+        try:
+            await asyncio.wrap_future(thread.submit(asyncio.run, service.serve()))
+        except asyncio.CancelledError:
+            service.abort()
+            raise
+
+
+def _forwarder(arguments: Namespace, stack: ExitStack) -> Server:
+    try:
+        listeners = forward.bind(stack, *arguments.listen)
+    except OSError as error:
+        raise Unavailable(forward.cannot_listen(error)) from None
+    server = forward.make_forwarder(arguments, listeners)
+    return Server(server.run, server.stop, server.metrics, server.listening)
+
+
+def _proxy(arguments: Namespace) -> Server:
+    try:
+        server = proxy.make_proxy(arguments, read_token(arguments.token_file))
+    except BadRequest as error:
+        raise Unavailable(without_wire_prefix(str(error))) from None
+
+    async def run() -> None:
+        try:
+            await server.run()
+        except OSError as error:
+            raise Unavailable(proxy.cannot_listen(arguments, error)) from None
+
+    return Server(run, server.stop, server.metrics, server.listening)
