@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from rmb_peer.commands import forward, proxy, serve
+from rmb_peer.commands import forward, proxy, serve, tunnels
 from rmb_peer.commands.shared.command_line import (
     EXIT_FAILED,
     EXIT_OK,
@@ -30,6 +30,7 @@ from rmb_peer.commands.systemd.programs import (
     PX,
     RELAY,
     SERVE,
+    TUNNELS,
     Program,
     find_running,
 )
@@ -48,6 +49,7 @@ examples:
   sudo rmb-peer service install relay                   the relay that runs in this directory, with its flags
   sudo rmb-peer service install relay --network acme --domain 203.0.113.7:8443
   sudo rmb-peer service install relay --config /etc/rmb/relay.toml --user rmb
+  sudo rmb-peer service install tunnels                 the services, forwards and proxies in its settings
   sudo rmb-peer service install serve greet -- sh greet.sh
   sudo rmb-peer service install proxy --listen 7000
   sudo rmb-peer service install forward 15432 lisbon pg
@@ -58,7 +60,7 @@ examples:
   sudo rmb-peer service remove serve greet
   sudo rmb-peer service remove forward lisbon pg
 
-relay, serve, proxy, forward and px are followed by the program's own arguments. If the same command is running by hand,
+All but gateway and bridge are followed by the program's own arguments. If the same command is running by hand,
 install stops it and starts the service in its place. Existing data stays where it is. New data goes to /var/lib/NAME
 unless the settings say otherwise. remove deletes no data.
 
@@ -103,7 +105,7 @@ def build_parser() -> argparse.ArgumentParser:
         action.add_argument(
             "--name",
             help="service name, to run several (default rmb-peer, rmb-bridge, rmb-relay, rmb-serve-COMMAND, rmb-proxy, "
-            "rmb-forward-SITE-COMMAND, rmb-px)",
+            "rmb-forward-SITE-COMMAND, rmb-tunnels, rmb-px)",
         )
         if name != "remove":
             add_config_flag(action, _select_config)
@@ -115,7 +117,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 def _select_config(arguments: argparse.Namespace) -> None:
     kind = KINDS[arguments.kind]
-    if kind in (GATEWAY, BRIDGE):
+    if kind in (GATEWAY, BRIDGE, TUNNELS):
         require_config(arguments)
     elif kind in GATEWAY_CLIENTS:
         arguments.config = named_config(arguments.config) or nearby_config()
@@ -155,7 +157,7 @@ def _install(arguments: argparse.Namespace, manager: Manager) -> None:
         raise ValueError(f"a relay's service takes either flags or --config: move the flags into {config}")
     previous = read_unit(manager.folder / f"{name}.service", unit_directories(is_root=manager.is_root)[1])
     other = _other_use(previous, program, subject, is_running=running is not None) if previous else ""
-    if other and not arguments.name and (running or program.words or kind in (PROXY, PX)):
+    if other and not arguments.name and (running or program.words or kind in (PROXY, TUNNELS, PX)):
         raise CannotServe(
             f"the service {name} runs with {other}: add a second one with another --name, or replace it with "
             f"--name {name}"
@@ -193,6 +195,9 @@ def _program(arguments: argparse.Namespace) -> tuple[Program, list[str]]:
         subject = [serve.parse_arguments(own)[0].command]
     elif kind is PROXY:
         proxy.build_parser().parse_args(own)
+    elif kind is TUNNELS:
+        if tunnels.build_parser().parse_args(own).check:
+            raise ValueError("a service must keep running: leave out --check")
     elif kind is FORWARD:
         flags = forward.parse_arguments(own)
         if flags.stdio:

@@ -228,3 +228,18 @@ def test_that_directory_is_created_with_the_rights_of_the_service(settings, tmp_
     status = (settings / "site/store").stat()
     assert (status.st_uid, status.st_mode & 0o777) == (pwd.getpwnam("nobody").pw_uid, 0o700)
     assert not (settings / "of-root").exists()
+
+
+@pytest.mark.slow
+def test_the_tunnels_reload_with_their_gateway_and_need_no_mnemonic(settings: Path, capsys) -> None:
+    (settings / "me.mnemonic").unlink()
+    file = settings / "gateway.toml"
+    file.write_text(f'{file.read_text()}redis = "unix://{settings}/none"\n[proxy]\n')
+    show = ["show", "tunnels", "--config", str(file), *AS_ME]
+    assert service.main(show) == 0
+    unit = capsys.readouterr().out
+    for line in ("-HUP $MAINPID", f"{file} --check", "PropagatesReloadTo=rmb-peer.service", "OOMPolicy=continue"):
+        assert f"{line}\n" in unit
+    file.write_text(file.read_text() + "port = 1")
+    assert service.main(show) == 1
+    assert "line 4" in capsys.readouterr().err

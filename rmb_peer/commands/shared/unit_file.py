@@ -70,7 +70,8 @@ class Unit:
         directory: its working directory; None for a state directory with the unit's name.
         gateway: the name of the gateway's unit, after which it starts.
         search_path: if it runs the user's programs, their PATH. The sandbox then only protects the machine.
-        reloads: whether SIGHUP reloads its settings.
+        reloads: whether SIGHUP reloads its settings. It shares them with `gateway`, so both reload together.
+        check: a command that makes a reload fail if the settings are invalid.
         may_finish: whether it stays stopped after exit code 0.
         data: its data directory, for the user's information.
         mounts: absolute paths whose file systems must be mounted before it starts.
@@ -90,6 +91,7 @@ class Unit:
     gateway: str | None = None
     search_path: str | None = None
     reloads: bool = True
+    check: Sequence[str] = ()
     may_finish: bool = False
     data: Path | None = None
     mounts: Sequence[str] = ()
@@ -104,6 +106,10 @@ class Unit:
         after = "" if self.gateway is None else f"After={self.gateway}.service\n"
         mounts = "".join(f"RequiresMountsFor={_value(path)}\n" for path in self.mounts)
         reload = "ExecReload=/bin/kill -HUP $MAINPID\n" if self.reloads else ""
+        if self.check:  # after the signal, so that the program's own status shows the failure too
+            reload += f"ExecReload={' '.join(map(quoted, self.check))}\n"
+        if self.reloads and self.gateway is not None:
+            after += f"PropagatesReloadTo={self.gateway}.service\nReloadPropagatedFrom={self.gateway}.service\n"
         return f"""\
 [Unit]
 Description={self.purpose}

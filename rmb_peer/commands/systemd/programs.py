@@ -27,6 +27,7 @@ RELAY = Kind("rmb-relay", installed_units.RELAY, ("rmb-relay",), low_ports=True)
 SERVE = Kind("rmb-serve", "RMB command handler", ("rmb-peer", "serve"))
 PROXY = Kind("rmb-proxy", "RMB HTTP proxy", ("rmb-peer", "proxy"), low_ports=True)
 FORWARD = Kind("rmb-forward", "RMB TCP forwarder", ("rmb-peer", "forward"), low_ports=True)
+TUNNELS = Kind("rmb-tunnels", "RMB tunnels", ("rmb-peer", "tunnels"), low_ports=True)
 PX = Kind("rmb-px", "RMB px member", ("rmb-peer", "px"))
 
 KINDS = {
@@ -36,11 +37,12 @@ KINDS = {
     "serve": SERVE,
     "proxy": PROXY,
     "forward": FORWARD,
+    "tunnels": TUNNELS,
     "px": PX,
 }
 
-GATEWAY_CLIENTS = (SERVE, PROXY, FORWARD)
-"""The programs that read their site's file only to find its gateway."""
+GATEWAY_CLIENTS = (SERVE, PROXY, FORWARD, TUNNELS)
+"""The programs that work through their site's gateway."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +79,8 @@ def find_running(program: Program, user: int) -> tuple[Program, Process | None]:
         elif is_same_file(other.config, program.config) or other.config is program.config is None:
             if other.words == program.words and (is_here or program.kind is not SERVE):
                 found.append((program, process))
+            elif program.kind is TUNNELS:
+                raise CannotServe(f"process {process.pid} runs with other flags: give the same ones, or stop it")
             elif not program.words and program.kind is not PROXY and _has_flags(other) and _names_file(process):
                 raise CannotServe(
                     f"process {process.pid} runs with {program.config} and with flags, which the service would lack: "

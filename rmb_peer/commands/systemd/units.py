@@ -15,7 +15,17 @@ from rmb_peer.commands.shared.unit_file import Unit, check_word
 from rmb_peer.commands.systemd.directories import data_of, working_directory
 from rmb_peer.commands.systemd.hand_run import Process
 from rmb_peer.commands.systemd.manager import CannotServe, account_of, rights_of
-from rmb_peer.commands.systemd.programs import BRIDGE, GATEWAY, GATEWAY_CLIENTS, PX, RELAY, SERVE, Kind, Program
+from rmb_peer.commands.systemd.programs import (
+    BRIDGE,
+    GATEWAY,
+    GATEWAY_CLIENTS,
+    PX,
+    RELAY,
+    SERVE,
+    TUNNELS,
+    Kind,
+    Program,
+)
 from rmb_peer.embedded.valkey import url_in
 from rmb_peer.px.settings import read_settings
 from rmb_peer.runtime.installed_units import installed_units, read_unit, take_flag, unit_directories
@@ -80,6 +90,7 @@ def unit_for(
         gateways = [unit for unit in installed_units(GATEWAY.purpose) if config and unit.uses(config)]
         paths = [*([] if is_own else [place]), *(unit.directory for unit in gateways), *filter(None, [data])]
         paths_text = _paths(program, account.pw_dir if account else "", paths)
+        runs_programs = kind is TUNNELS or (kind is SERVE and "--" in words)  # a reload can add one to the tunnels
         unit = Unit(
             name,
             kind.purpose,
@@ -91,8 +102,9 @@ def unit_for(
             writable=_protected(place if kind is SERVE else data) if account else None,
             directory=None if is_own else place,
             gateway=next((unit.name for unit in gateways), GATEWAY.name) if kind in GATEWAY_CLIENTS else None,
-            search_path=_search_path(running, is_root=is_root) if kind is SERVE and "--" in words else None,
-            reloads=kind not in GATEWAY_CLIENTS,
+            search_path=_search_path(running, is_root=is_root) if runs_programs else None,
+            reloads=kind is TUNNELS or kind not in GATEWAY_CLIENTS,
+            check=_tables_check(program, executable) if kind is TUNNELS else (),
             may_finish=kind is PX,  # a member that was removed from its cluster
             data=data,
             mounts=_mounts(paths_text, [place, *([program.config.parent] if program.config else [])], data),
@@ -128,7 +140,14 @@ def _validate(program: Program, executable: str, account: pwd.struct_passwd | No
     if program.kind in (GATEWAY, BRIDGE, RELAY):
         arguments = program.command()[len(program.kind.words) :]
         return _check([executable, "check-config", *arguments], account, directory)
+    if program.kind is TUNNELS:
+        _check(_tables_check(program, executable), account, directory)
     return ""
+
+
+def _tables_check(program: Program, executable: str) -> tuple[str, ...]:
+    """Return the command that validates the tunnels. Unlike `check-config`, it works without the mnemonic."""
+    return (executable, *program.command()[1:], "--check")
 
 
 def _check(words: Sequence[str], account: pwd.struct_passwd | None, directory: Path = Path("/")) -> str:
