@@ -60,8 +60,8 @@ def _fail(request: Request) -> None:
 @pytest.mark.slow
 async def test_calls_and_handlers_are_spans(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Of one trace, each within the one that caused it, also in a thread; failures have their code."""
+    sdk = pytest.importorskip("opentelemetry.sdk.trace", reason="needs opentelemetry-sdk; .ci/run runs it separately")
     trace = pytest.importorskip("opentelemetry.trace")
-    sdk = pytest.importorskip("opentelemetry.sdk.trace")
     export = pytest.importorskip("opentelemetry.sdk.trace.export")
     memory = pytest.importorskip("opentelemetry.sdk.trace.export.in_memory_span_exporter").InMemorySpanExporter()
     provider = sdk.TracerProvider()

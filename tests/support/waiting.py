@@ -21,6 +21,8 @@ GROWING_S = (0.4, 4, 40)
 
 _ANY_TRUE_VALUE = object()
 _PAUSE_S_MIN, _PAUSE_S_MAX = 0.002, 0.02
+_REST_S_MAX = 3.0
+"""In a long wait, a costly condition rests for up to three times its own duration, and at most this long."""
 
 
 async def until(
@@ -33,12 +35,15 @@ async def until(
     try:
         async with asyncio.timeout(timeout_s) as timeout:
             while True:
+                asked_s = now_s()
                 if inspect.isawaitable(value := condition()):
                     value = await value
                 if value if equals is _ANY_TRUE_VALUE else value == equals:
                     return value
                 last = f"its last result was {value!r}"
-                await asyncio.sleep(pause_s or min(_PAUSE_S_MIN + (now_s() - began_s) / 20, _PAUSE_S_MAX))
+                waited_s = now_s() - began_s
+                rest_s = min(3 * (now_s() - asked_s), (asked_s - began_s) / 4, _REST_S_MAX)
+                await asyncio.sleep(max(rest_s, pause_s or min(_PAUSE_S_MIN + waited_s / 20, _PAUSE_S_MAX)))
     except TimeoutError:
         if not timeout.expired():
             raise
