@@ -15,7 +15,7 @@ from rmb_peer.commands.shared.command_line import (
     make_parser,
     redis_unreachable,
 )
-from rmb_peer.commands.shared.connection_flags import add_connections_flag
+from rmb_peer.commands.shared.connection_flags import add_connections_flag, add_drain_flag
 from rmb_peer.commands.shared.metrics_port import MetricsUnavailable, add_metrics_flag, listen_address, serve_metrics
 from rmb_peer.connections.core.limits import CONNECTIONS_DEFAULT
 from rmb_peer.monitoring.status_page.access import is_loopback_host
@@ -73,6 +73,7 @@ def build_parser() -> argparse.ArgumentParser:
     )
     text = f"connections that may be open at the same time (default {CONNECTIONS_DEFAULT})"
     add_connections_flag(parser, text, CONNECTIONS_DEFAULT)
+    add_drain_flag(parser)
     add_metrics_flag(parser)
     add_redis_flag(parser, replicas=True)
     add_log_flags(parser)
@@ -89,8 +90,9 @@ def parse_arguments(argv: list[str], parser: argparse.ArgumentParser | None = No
     service = words if arguments.stdio else words[1:]
     if len(service) != 2 and not (len(service) == 1 and "/" in service[0]):
         parser.error("expected PORT SITE COMMAND, or --stdio SITE COMMAND")
-    if arguments.stdio and arguments.metrics:
-        parser.error("--metrics cannot be combined with --stdio")
+    for name in ("metrics", "drain"):
+        if arguments.stdio and getattr(arguments, name):
+            parser.error(f"--{name} cannot be combined with --stdio")
     try:
         arguments.site, arguments.command = parse_service("/".join(service))
         arguments.listen = None if arguments.stdio else listen_address(arguments.listen)
@@ -149,7 +151,7 @@ def make_forwarder(arguments: argparse.Namespace, listeners: list[socket.socket]
             async with serve_metrics(arguments.metrics, self.metrics):
                 await super().run()
 
-    return MeasuredForwarder(arguments.redis, listeners, _target(arguments), arguments.connections_max)
+    return MeasuredForwarder(arguments.redis, listeners, _target(arguments), arguments.connections_max, arguments.drain)
 
 
 def cannot_listen(error: OSError) -> str:
@@ -173,6 +175,7 @@ def _listen(arguments: argparse.Namespace) -> int:
                 lambda: make_forwarder(arguments, listeners),
                 "forward",
                 ready=lambda forwarder: forwarder.listening,
+                abort=(lambda forwarder: forwarder.abort()) if arguments.drain else None,
             )
         except MetricsUnavailable as error:
             complain(PROG, str(error))

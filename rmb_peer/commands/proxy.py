@@ -14,7 +14,7 @@ from rmb_peer.commands.shared.command_line import (
     make_parser,
     redis_unreachable,
 )
-from rmb_peer.commands.shared.connection_flags import add_connections_flag
+from rmb_peer.commands.shared.connection_flags import add_connections_flag, add_drain_flag
 from rmb_peer.commands.shared.metrics_port import MetricsUnavailable, add_metrics_flag, listen_address, serve_metrics
 from rmb_peer.connections.core.limits import CONNECTIONS_DEFAULT
 from rmb_peer.monitoring.status_page.access import is_loopback_host, read_token
@@ -119,6 +119,7 @@ def build_parser() -> argparse.ArgumentParser:
     )
     text = f"uploads, downloads and WebSockets that may be open beside those (default {CONNECTIONS_DEFAULT})"
     add_connections_flag(parser, text, CONNECTIONS_DEFAULT)
+    add_drain_flag(parser)
     add_metrics_flag(parser)
     add_redis_flag(parser, replicas=True)
     add_log_flags(parser)

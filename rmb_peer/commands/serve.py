@@ -22,7 +22,7 @@ from rmb_peer.commands.shared.command_line import (
     make_parser,
     redis_unreachable,
 )
-from rmb_peer.commands.shared.connection_flags import add_connections_flag
+from rmb_peer.commands.shared.connection_flags import add_connections_flag, add_drain_flag
 from rmb_peer.commands.shared.metrics_port import MetricsUnavailable, add_metrics_flag, listen_address, serve_metrics
 from rmb_peer.connections.core.limits import CONNECTIONS_DEFAULT
 from rmb_peer.queues.lease_settings import LEASE_S_DEFAULT, LEASE_S_MAX, LEASE_S_MIN, RETRIES_DEFAULT, RETRIES_MAX
@@ -69,7 +69,8 @@ examples:
   rmb-peer serve wiki --http http://localhost --unix-socket /run/wiki.sock
   rmb-peer serve pg --tcp localhost:5432
 
-With --tcp, callers can connect to that address and no other, with rmb-peer forward. Stopping serve resets them.
+With --tcp, callers can connect to that address and no other, with rmb-peer forward. Stopping serve resets the
+connections that are still open after --drain.
 
 With --http, each request is forwarded to that base URL and can reach nothing outside it; callers use rmb-peer proxy.
 The service gets the verified caller in the headers X-Rmb-Source and X-Rmb-Source-Name. Errors: 400 invalid request or
@@ -131,6 +132,7 @@ def build_parser() -> argparse.ArgumentParser:
     )
     text = f"with --tcp or --http: connections that may be open at the same time (default {CONNECTIONS_DEFAULT})"
     add_connections_flag(parser, text, None)
+    add_drain_flag(parser, "with --tcp or --http: ")
     parser.add_argument(
         "--host",
         metavar="caller|NAME",
@@ -262,8 +264,9 @@ def parse_arguments(
     for name in _HTTP_ONLY:
         if getattr(arguments, name) and arguments.http is None:
             parser.error(f"--{name.replace('_', '-')} needs --http")
-    if arguments.connections_max is not None and arguments.tcp is None and arguments.http is None:
-        parser.error("--connections-max needs --tcp or --http")
+    for name in ("connections_max", "drain"):
+        if getattr(arguments, name) and arguments.tcp is None and arguments.http is None:
+            parser.error(f"--{name.replace('_', '-')} needs --tcp or --http")
     if arguments.tcp is not None:
         others = ["http", "host", "unix_socket", "pin", "spare_workers", "schema", "pass_variable", "stream", "retries"]
         if program or any(getattr(arguments, name) for name in others):
@@ -367,7 +370,7 @@ def _tcp_service(arguments: argparse.Namespace, counts: "RequestCounts") -> "Tcp
     return TcpService(
         arguments.redis, arguments.command, (host or "localhost", port), counts, workers=arguments.workers,
         connections_max=arguments.connections_max or CONNECTIONS_DEFAULT, lease_s=arguments.lease,
-        description=arguments.description,
+        description=arguments.description, drain_s=arguments.drain,
     )  # fmt: skip
 
 

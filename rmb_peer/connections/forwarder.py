@@ -10,6 +10,8 @@ from dataclasses import dataclass
 
 from rmb_peer.connections.connection import LOCAL_RESET, Reset
 from rmb_peer.connections.connections import Connections
+from rmb_peer.connections.drain import Drain
+from rmb_peer.connections.log_line import CountedPipe, LogLine
 from rmb_peer.connections.pipes import Pipe, StandardPipe, TcpPipe, join, reset_on_close
 from rmb_peer.connections.tcp_service import PROTOCOL
 from rmb_peer.runtime.address import address_text
@@ -17,7 +19,7 @@ from rmb_peer.runtime.error_text import clock_hint, without_wire_prefix
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskSet, end_tasks
 from rmb_peer.sdk.client import Client
-from rmb_peer.sdk.errors import CallError, StoreUnavailable, UnknownTwin
+from rmb_peer.sdk.errors import STOPPED, CallError, StoreUnavailable, UnknownTwin
 
 ACCEPT_AGAIN_S = 0.5
 """Pause after a failed accept, as when no file descriptor is left."""
@@ -93,9 +95,15 @@ class Forwarder:
     """
 
     def __init__(
-        self, redis_url: str, listeners: Sequence[socket.socket], target: Target, connections_max: int
+        self,
+        redis_url: str,
+        listeners: Sequence[socket.socket],
+        target: Target,
+        connections_max: int,
+        drain_s: float = 0,
     ) -> None:
-        """The caller closes `listeners`."""
+        """`run` closes `listeners` as soon as it is stopped."""
+        self._drain = Drain(drain_s, _LOG)
         self._client, self._connections = Client(redis_url), Connections(redis_url)
         self._listeners, self._target, self._connections_max = listeners, target, connections_max
         self._joined: TaskSet[asyncio.Task[None]] = TaskSet()
@@ -103,8 +111,13 @@ class Forwarder:
         self.listening = asyncio.Event()
 
     def stop(self) -> None:
-        """Stop listening, and reset the open connections."""
+        """Stop listening, and reset the connections that are still open after `drain_s`."""
         self._stopped.set()
+
+    def abort(self) -> None:
+        """Stop listening, and reset the open connections at once."""
+        self.stop()
+        self._drain.abort()
 
     def metrics(self) -> list[str]:
         """Return the metrics as Prometheus text lines."""
@@ -119,6 +132,10 @@ class Forwarder:
             self.listening.set()
             try:
                 await self._stopped.wait()
+                await end_tasks(tasks)
+                for listener in self._listeners:
+                    listener.close()
+                await self._drain.wait(lambda: len(self._joined))
             finally:
                 await end_tasks(tasks)
                 await end_tasks(self._joined)
@@ -141,21 +158,22 @@ class Forwarder:
                 event(_LOG, logging.WARNING, "cannot accept a connection", reason=error.strerror)
                 await asyncio.sleep(ACCEPT_AGAIN_S)
                 continue
-            pipe = TcpPipe(accepted)
+            pipe, line = TcpPipe(accepted), LogLine(_LOG, self._target.site, self._target.command, client=address[0])
             if len(self._joined) < self._connections_max:
-                self._joined.keep(asyncio.create_task(self._join(pipe, address[0])))
+                self._joined.keep(asyncio.create_task(self._join(pipe, line)))
                 continue
             pipe.close(cleanly=False)
             self._connections.counts["rejected"] += 1
             text = f"{len(self._joined)} connections are open: close some, or raise --connections-max"
-            event(_LOG, logging.WARNING, "connection failed", client=address[0], code=429, reason=text)
+            line.write(Reset(429, text), "connection failed")
 
-    async def _join(self, pipe: TcpPipe, client: str) -> None:
-        cleanly = False
+    async def _join(self, pipe: TcpPipe, line: LogLine) -> None:
+        failure: Reset | None = Reset(STOPPED, "the forward was stopped")
         try:
-            await _forward(pipe, self._connections, self._client, self._target)
-            cleanly = True
+            await _forward(CountedPipe(pipe, line), self._connections, self._client, self._target)
+            failure = None
         except Reset as error:
-            event(_LOG, error.log_level, "connection failed", client=client, code=error.code, reason=str(error))
+            failure = error.with_traceback(None)
         finally:
-            pipe.close(cleanly=cleanly)
+            pipe.close(cleanly=failure is None)
+            line.write(failure, "connection failed")

@@ -1,7 +1,6 @@
 """`serve --tcp`: a service that joins each caller's connection to one TCP address."""
 
 import asyncio
-import logging
 import os
 import socket
 from collections.abc import Coroutine
@@ -11,10 +10,12 @@ from aiohappyeyeballs import start_connection
 from rmb_peer.connections.admission import Admission
 from rmb_peer.connections.connection import Connection, Reset
 from rmb_peer.connections.connections import Connections
+from rmb_peer.connections.drain import Drain
+from rmb_peer.connections.log_line import CountedPipe, LogLine
 from rmb_peer.connections.pipes import TcpPipe, join, reset_on_close
 from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.protocol.shares import share_of
-from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.logs import get_logger
 from rmb_peer.runtime.server import run_tuned
 from rmb_peer.runtime.tasks import TaskSet, end_tasks
 from rmb_peer.sdk.errors import STOPPED, ServiceError
@@ -26,6 +27,7 @@ from rmb_peer.transport.localhost import service_addresses
 PROTOCOL = "tcp"
 CONNECT_S_MAX = 10.0
 
+_STOPPED = STOPPED, "the service was stopped"
 _LOG = get_logger("serve")
 
 
@@ -43,10 +45,12 @@ class TcpService(Service):
         connections_max: int,
         lease_s: float,
         description: str | None = None,
+        drain_s: float = 0,
     ) -> None:
         super().__init__(redis_url, lease_s=lease_s, retries=0)
         self._address = address
         self._counts = counts
+        self._drain = Drain(drain_s, _LOG)
         self._admission = Admission(connections_max)
         self._connections = Connections(self._url)
         self._joined: TaskSet[asyncio.Task[None]] = TaskSet()
@@ -59,28 +63,35 @@ class TcpService(Service):
     def _run_loop(self, main: Coroutine[None, None, None]) -> None:
         run_tuned(main)
 
+    def _abort(self) -> None:
+        super()._abort()
+        self._drain.abort()
+
     async def serve(self) -> None:
-        """Serve until `stop` is called, then reset the open connections."""
+        """Serve until `stop` is called, then reset the connections that are still open after `drain_s`."""
         async with self._connections:
             try:
                 await super().serve()
+                await self._drain.wait(lambda: len(self._joined))
             finally:
-                self._connections.reset_all(STOPPED, "the service was stopped")
+                self._connections.reset_all(*_STOPPED)
                 await asyncio.sleep(0)  # a task that is cancelled before its first step would not close its socket
                 await end_tasks(self._joined)
 
     async def _accept(self, request: Request) -> Payload:
+        line = LogLine(_LOG, request.source_name or request.twin, request.command, source=request.twin, uid=request.uid)
         try:
             with self._counts.request():
-                return await self._open(request)
+                return await self._open(request, line)
         except ServiceError as error:
             self._counts.errors[error.code] += 1
-            event(
-                _LOG, logging.WARNING, "connection rejected", source=request.source, code=error.code, reason=error.text
-            )
+            line.write(Reset(error.code, error.text), "connection rejected")
+            raise
+        except asyncio.CancelledError:
+            line.write(Reset(*_STOPPED), "connection rejected")
             raise
 
-    async def _open(self, request: Request) -> Payload:
+    async def _open(self, request: Request, line: LogLine) -> Payload:
         end, pipe = await self._connections.check(request, PROTOCOL), None
         share = share_of(request.twin, request.source_name)
         self._admission.enter(share)
@@ -90,7 +101,7 @@ class TcpService(Service):
         except BaseException:
             self._leave(share, pipe, cleanly=False)
             raise
-        self._joined.keep(asyncio.create_task(self._join(pipe, connection, share)))
+        self._joined.keep(asyncio.create_task(self._join(pipe, connection, share, line)))
         return response
 
     def _leave(self, share: int, pipe: TcpPipe | None, *, cleanly: bool) -> None:
@@ -115,13 +126,13 @@ class TcpService(Service):
             cause = os.strerror(error.errno) if error.errno else "no connection"
             raise ServiceError(502, f"the TCP service is not reachable ({cause}); check that it is running") from None
 
-    async def _join(self, pipe: TcpPipe, connection: Connection, share: int) -> None:
-        end, cleanly = connection.end, False
+    async def _join(self, pipe: TcpPipe, connection: Connection, share: int, line: LogLine) -> None:
+        failure: Reset | None = Reset(*_STOPPED)
         try:
-            await join(pipe, connection, "the TCP service")
-            cleanly = True
+            await join(CountedPipe(pipe, line), connection, "the TCP service")
+            failure = None
         except Reset as error:
-            level = error.log_level
-            event(_LOG, level, "connection reset", uid=end.uid, source=end.twin, code=error.code, reason=str(error))
+            failure = error.with_traceback(None)
         finally:
-            self._leave(share, pipe, cleanly=cleanly)
+            self._leave(share, pipe, cleanly=failure is None)
+            line.write(failure)

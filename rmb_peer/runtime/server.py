@@ -33,6 +33,7 @@ def run_until_signalled(
     reload: Callable[[S], None] | None = None,
     *,
     ready: Callable[[S], asyncio.Event] | None = None,
+    abort: Callable[[S], None] | None = None,
 ) -> None:
     """Build a server inside an event loop and run it until SIGINT or SIGTERM; a second signal ends it at once.
 
@@ -43,13 +44,19 @@ def run_until_signalled(
         log_name: the logger for received signals.
         reload: reloads the server's settings on SIGHUP; if None, SIGHUP is ignored.
         ready: returns the event after which systemd is told that the server is ready, unless the server tells it.
+        abort: called at a second signal instead of ending the process; the server must then return at once.
     """
 
     async def serve() -> None:
         reuse_memory()
         server = make()
         collect_seldom()
-        watch_signals(log_name, server.stop, None if reload is None else partial(reload, server))
+        watch_signals(
+            log_name,
+            server.stop,
+            None if reload is None else partial(reload, server),
+            hurry=None if abort is None else partial(abort, server),
+        )
         reporting = None if ready is None else asyncio.create_task(report_ready(ready(server)))
         try:
             async with kept_alive():

@@ -21,6 +21,9 @@ START_S = 300
 At boot, all services of a slow machine share its processor. If they timed out, they would start again together.
 """
 
+STOP_S = 60
+"""Seconds that systemd waits for the service to stop. `extend_stop` resets this timeout while connections finish."""
+
 REGISTRY_WAIT_S = 5.0
 """Maximum seconds that waiting for the twin registry at startup delays the "ready" notification to systemd.
 
@@ -47,6 +50,11 @@ def extend_start() -> None:
     Call this repeatedly during a slow startup, such as while Redis loads its data.
     """
     tell(f"EXTEND_TIMEOUT_USEC={START_S * 1_000_000}")
+
+
+def extend_stop() -> None:
+    """Ask systemd to wait at least `STOP_S` seconds from now before it kills a service that is stopping."""
+    tell(f"EXTEND_TIMEOUT_USEC={STOP_S * 1_000_000}")
 
 
 @contextmanager

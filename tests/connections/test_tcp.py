@@ -62,17 +62,17 @@ class Setup:
         self.stack.callback(server.close)
         self.server_port = server.sockets[0].getsockname()[1]
 
-    async def serve(self, port=None, command="db", connections_max=1000, host="127.0.0.1"):
+    async def serve(self, port=None, command="db", connections_max=1000, host="127.0.0.1", drain_s=0):
         self.service = TcpService(
             self.far.store.url, command, (host, port or self.server_port), RequestCounts(), workers=4,
-            connections_max=connections_max, lease_s=30,
+            connections_max=connections_max, lease_s=30, drain_s=drain_s,
         )  # fmt: skip
         await self.stack.enter_async_context(serving(self.service))
 
-    async def forward(self, command="db", site=None):
+    async def forward(self, command="db", site=None, drain_s=0):
         listener = self.stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         target = Target(self.far.twin, command, PATIENCE_S)
-        self.forwarder = Forwarder((site or self.near).store.url, [listener], target, 1000)
+        self.forwarder = Forwarder((site or self.near).store.url, [listener], target, 1000, drain_s)
         self.stack.push_async_callback(asyncio.wait_for, asyncio.create_task(self.forwarder.run()), PATIENCE_S)
         self.stack.callback(self.forwarder.stop)
         self.port = listener.getsockname()[1]
@@ -133,6 +133,39 @@ async def is_reset(*ends):
     for reader, _ in ends:
         with pytest.raises(ConnectionResetError):
             await asyncio.wait_for(reader.read(), PATIENCE_S)
+
+
+@pytest.mark.parametrize("ending", ["finished", "second signal", "time is over"])
+async def test_connections_drain_and_leave_one_line_at_each_end(setup, caplog, ending):
+    def lines(word):
+        return [one for one in caplog.records if one.msg.startswith(word)]
+
+    caplog.set_level("INFO", "rmb")
+    drain_s = 0.01 if ending == "time is over" else 3600
+    await setup.serve(drain_s=drain_s)
+    await setup.forward(drain_s=drain_s)
+    client, server = await setup.pair()
+    client[1].write(b"!")
+    await server[0].readexactly(1)
+    setup.service.stop()
+    setup.forwarder.stop()
+    if ending != "time is over":
+        await until(lambda: len(lines("waiting for open connections")) == 2)
+        socket.create_server(("127.0.0.1", setup.port)).close()
+    if ending == "finished":
+        for (_, writer), (reader, _) in ((client, server), (server, client)):
+            writer.write_eof()
+            assert await reader.read() == b""
+    else:
+        if ending == "second signal":
+            setup.service.abort()
+        await is_reset(client, server)
+    await until(lambda: len(lines("connection ")) == 2)
+    found = {
+        tuple(map(one.fields.get, ("site", "command", "sent_bytes", "received_bytes"))) for one in lines("connection ")
+    }
+    assert found == {("porto", "db", 5, 6), (str(setup.far.twin), "db", 6, 5)}
+    assert len(lines("connection closed")) == (2 if ending == "finished" else 0)
 
 
 @pytest.fixture(params=["socket", "lists"])

@@ -76,7 +76,7 @@ def _forwarder(arguments: Namespace, stack: ExitStack) -> Server:
     except OSError as error:
         raise Unavailable(forward.cannot_listen(error)) from None
     server = forward.make_forwarder(arguments, listeners)
-    return Server(server.run, server.stop, server.metrics, server.listening)
+    return Server(server.run, server.stop, server.metrics, server.listening, server.abort)
 
 
 def _proxy(arguments: Namespace) -> Server:
