@@ -99,11 +99,11 @@ async def operate(relay: Node, *words: str):
     return json.loads(out)
 
 
-async def join_gateway(stack: AsyncExitStack, folder: Path, relay: Node, *flags: str) -> Node:
+async def join_gateway(stack: AsyncExitStack, folder: Path, relay: Node, *flags: str, name: str = "lisbon") -> Node:
     """Invite a site and run `rmb-peer join`. The caller starts the gateway."""
     folder.mkdir(parents=True)
     server, redis = await stack.enter_async_context(valkey(folder))
-    _, out, _ = await relay.operator.command("invite", "--json", "--for", "lisbon", "--once")
+    _, out, _ = await relay.operator.command("invite", "--json", "--for", name, "--once")
     ended = await run_peer("join", json.loads(out)["invitation"], "--folder", str(folder / "site"), "-r", server.url)
     assert ended.code == 0, ended.err
     program = Program("rmb_peer", "--config", str(folder / "site" / "gateway.toml"), "--log-format", "json", *flags)
