@@ -10,7 +10,6 @@ from rmb_peer.commands.shared.command_line import (
     EXIT_FAILED,
     EXIT_OK,
     EXIT_USAGE,
-    add_config_flag,
     add_log_flags,
     add_redis_flag,
     complain,
@@ -63,7 +62,6 @@ def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer tunnels`."""
     parser = make_parser(PROG, "Run the services, forwards and proxies of a site's settings in one process.", _EPILOG)
     parser.add_argument("--check", action="store_true", help="only validate the tables, and print their names")
-    add_config_flag(parser, require_config)
     add_metrics_flag(parser)
     add_redis_flag(parser, replicas=True)
     add_log_flags(parser)
@@ -84,14 +82,15 @@ def main(argv: list[str]) -> int:
     from rmb_peer.runtime.open_files import raise_open_files
     from rmb_peer.runtime.server import run_tuned
 
-    file = arguments.config.absolute()
     try:
+        require_config(arguments)
+        file = arguments.config.absolute()
         if arguments.check:
             for entry in _read(file):
                 print(printable(entry.name))
             return EXIT_OK
         runner = Runner(arguments.redis, lambda: _read(file))
-    except BadRequest as error:
+    except (BadRequest, ValueError) as error:
         complain(PROG, printable(str(error)))
         return EXIT_USAGE
     os.chdir(file.parent)

@@ -99,6 +99,7 @@ def test_commands_reject_an_invalid_table(file, command, capsys):
 def test_the_way_of_saving_changes_no_entry_and_no_line(file, encoding):
     before = [(entry, entry.table.lines) for entry in read_entries(file)]
     text = VALID.replace('"ssh"', "\u201cssh\u201d").replace("pass-", "  Pass_").replace("2222", '"2222"')
+    text = text.replace('User", "X', "User, X").replace("false", '""')
     file.write_text(text.replace("[[forward]]", " [[ Forward ]]"), encoding, newline="\r\n")
     assert [(entry, entry.table.lines) for entry in read_entries(file)] == before
 

@@ -58,6 +58,7 @@ KEEPS_RUNNING = {
     r"^rmb-peer serve": ("service", "serving"),
     r"^rmb-peer proxy": ("proxy", "listening"),
     r"^rmb-peer forward": ("forward", "listening"),
+    r"^rmb-peer tunnels$": ("tunnels", "entry is running"),
     r"topic listen(?!.*--count)|client\.topic": ("reader", "from lisbon"),
     r"order listen(?!.*--count)|client\.order": ("reader", "12A"),
     r"^tail -f .* topic say": ("writer", has_logs),

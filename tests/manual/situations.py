@@ -8,6 +8,7 @@ import json
 import re
 import secrets
 import shutil
+import tomllib
 from dataclasses import dataclass
 from typing import Any
 
@@ -113,6 +114,11 @@ async def there_is_an_aws_profile(reader, code):
 @before(r"token-file", source="^rmb-peer proxy")
 async def there_is_a_token(reader, code):
     reader.write("proxy.token", "5e" * 32)
+
+
+@before(r"^rmb-peer tunnels")
+async def the_settings_have_the_tables_of_the_guide(reader, code):
+    reader.write_config("gateway.toml", tomllib.loads(next(iter(examples_of("docs/guides/tunnels.md"))).code))
 
 
 @before(r"^rmb-peer bao ", once=True)

@@ -12,7 +12,7 @@ from rmb_peer.commands import forward, proxy, serve
 from rmb_peer.commands.shared.metrics_port import listen_address
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.address import address_text
-from rmb_peer.runtime.setting_values import plain, switch
+from rmb_peer.runtime.setting_values import plain, several, switch
 from rmb_peer.runtime.site_files import read_tunnel_tables
 from rmb_peer.runtime.tunnel_tables import FORWARD, PROXY, SERVE, Table
 
@@ -104,11 +104,14 @@ def _unknown(table: Table, key: str, known: list[str]) -> BadRequest:
 
 
 def _words(key: str, action: Action, value: object) -> list[str]:
+    if action.option_strings and value == "":
+        return []
     if action.nargs == 0:
         return [f"--{key}"] if switch(value) else []
+    if isinstance(action.default, list):
+        return [f"--{key}={one}" for one in several(map(_text, value if isinstance(value, list) else [value]))]
     if action.option_strings:
-        values = value if isinstance(value, list) and isinstance(action.default, list) else [value]
-        return [f"--{key}={plain(_text(one))}" for one in values]
+        return [f"--{key}={plain(_text(value))}"]
     if (word := plain(_text(value))).startswith("-"):
         raise ValueError("expected a value that does not start with a hyphen")
     return [word]
