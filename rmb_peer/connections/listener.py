@@ -7,7 +7,7 @@ import os
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
@@ -23,10 +23,12 @@ from rmb_peer.connections.channels import (
     Receiver,
     SocketChannel,
 )
+from rmb_peer.connections.connection import Send
 from rmb_peer.connections.switch import Switch
 from rmb_peer.queues.keys import CONNECTION_ADVERT
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskGroup, is_set_within
+from rmb_peer.runtime.tunnel_reports import REPORT
 from rmb_peer.store.full import call_despite_full
 from rmb_peer.store.library import AWAY
 
@@ -52,6 +54,8 @@ class Listener:
         self._strangers: dict[SocketChannel, None] = {}
         self._socket_problem: str | None = None
         self._dropped, self._dropped_s = 0, -math.inf
+        self.on_report: Callable[[Hashable, bytes], None] = lambda _program, _report: None
+        """Gets each report of `rmb-peer tunnels`, and no bytes when any program's socket has closed."""
         self.is_known = asyncio.Event()
         """Set after the first attempt to tell programs of this gateway."""
 
@@ -103,13 +107,19 @@ class Listener:
             self._switch.review()
 
     def _from_list(self, sender: bytes, message: memoryview) -> None:
-        self._switch.from_program(sender, partial(self._lists.send, sender), message)
+        self._from_program(sender, partial(self._lists.send, sender), message)
+
+    def _from_program(self, program: Hashable, send: Send, message: memoryview) -> None:
+        if message[:1] == REPORT:
+            self.on_report(program, bytes(message[1:]))
+        else:
+            self._switch.from_program(program, send, message)
 
     def _accept(self, tasks: asyncio.TaskGroup) -> SocketChannel:
         def admit() -> Receiver:
             self._strangers.pop(channel, None)
             channel.send(self._tokens[1], b"")
-            return partial(self._switch.from_program, channel, channel.send)
+            return partial(self._from_program, channel, channel.send)
 
         if len(self._strangers) >= STRANGERS_MAX:
             oldest = next(iter(self._strangers))
@@ -126,6 +136,7 @@ class Listener:
                 await channel.closed.wait()
             if channel.was_admitted:
                 self._switch.program_ended(channel)
+                self.on_report(channel, b"")
         finally:
             self._strangers.pop(channel, None)
             channel.close()

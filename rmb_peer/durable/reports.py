@@ -75,6 +75,7 @@ class Reports:
 
     Attributes:
         evictions: must be refreshed before `push_of`.
+        allowed_as: that of the gate's `Policy`.
     """
 
     def __init__(
@@ -86,6 +87,7 @@ class Reports:
         message_bytes_max: Callable[[], int],
     ) -> None:
         self.evictions = Evictions(queue.store)
+        self.allowed_as: Callable[[int, str], Sequence[str]] = lambda _twin, _command: ()
         self._queue = queue
         self._store = queue.store
         self._quota = quota
@@ -113,6 +115,7 @@ class Reports:
             source_name=self._names.peek_name(source),
             one_way=message.one_way,
             key=message.key.decode(errors="replace") or None,
+            allowed_as=self.allowed_as(source, message.command),
         )
         request = Message(
             uid=message.uid,

@@ -1,6 +1,6 @@
 """Who may call what at an endpoint. Each program gives its `Gate` one `Policy`."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
@@ -22,6 +22,7 @@ class Policy:
             purpose.
         may_continue: returns whether a twin may keep its stream or connection to a local service's command.
         is_undecided: returns whether the denial of a twin's command (`None`: of all) may be due to outdated groups.
+        allowed_as: returns the words of a command's `[[serve]]` table that let a twin call it; none without a table.
     """
 
     check: Callable[["Arrival"], None] | None
@@ -30,6 +31,7 @@ class Policy:
     advise: Callable[[int, str, str], str | None]
     may_continue: Callable[[int, str], bool] = lambda twin, command: False
     is_undecided: Callable[[int, str | None], bool] = lambda twin, command: False
+    allowed_as: Callable[[int, str], Sequence[str]] = lambda twin, command: ()
 
 
 def _deny(request: "Arrival") -> None:

@@ -287,6 +287,7 @@ class Inbound:
             traceparent=traceparent_of(envelope.traceparent),
             credit_list=credit_list,
             received_s=_received_s(arrival),
+            allowed_as=self._endpoint.gate.policy.allowed_as(arrival.source.twin, command),
         )
         return Delivery(command_list(command), value, marks, arrival.ttl_s + LIST_SPARE_S, None, arrival.source.twin)
 

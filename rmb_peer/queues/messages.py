@@ -3,6 +3,7 @@
 Output is compact, with keys in the order of the specification and absent optional values written as null.
 """
 
+from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -194,6 +195,7 @@ def incoming_request(
     credit_list: str | None = None,
     empty_dat: bool = False,
     received_s: int | None = None,
+    allowed_as: Sequence[str] = (),
 ) -> bytes:
     """Serialise a received request as the JSON that a service pops (spec rmb 5.3).
 
@@ -203,6 +205,7 @@ def incoming_request(
     A small JSON payload is repeated in `json`. `one_way` and `key` are those of a durable message.
     `credit_list` is given if the caller accepts a response in parts.
     `received_s` is the local time. It is written if the sender's clock is ahead, since the lifetime counts from it.
+    `allowed_as` has the words of the command's `[[serve]]` table that allow the caller.
     """
     fields: dict[str, Any] = {
         "ver": API_VERSION,
@@ -221,6 +224,8 @@ def incoming_request(
         fields["received"] = received_s  # `overdue_search.lua` relies on the order of the fields up to here
     if source_name is not None:
         fields["src_name"] = source_name
+    if allowed_as:
+        fields["allowed_as"] = allowed_as
     if one_way:
         fields["one_way"] = True
     if key is not None:

@@ -89,7 +89,7 @@ class Request:
     message.
 
     `credit_list` is set if the caller accepts a response in parts. `credit` is then the first limit on those parts, and
-    later limits arrive on that list.
+    later limits arrive on that list. `allowed_as` has the words of a `[[serve]]` table that allow the caller.
     """
 
     return_to: ReturnTo
@@ -107,6 +107,7 @@ class Request:
     key: str | None = None
     credit_list: str | None = None
     credit: Credit = FIRST_CREDIT
+    allowed_as: tuple[str, ...] = ()
 
     @property
     def stream(self) -> bool:
@@ -291,6 +292,7 @@ def read_request(entry: bytes) -> Request:
             sealed=sealed if isinstance(sealed := fields.get("sealed"), bool) else None,
             source_name=_source_name(fields),
             one_way=fields.get("one_way") is True,
+            allowed_as=tuple(map(str, words)) if isinstance(words := fields.get("allowed_as"), list) else (),
             key=_text(fields.get("key")),
             credit_list=json_fields.text(credit, "list") if isinstance(credit, dict) else None,
             credit=credit_of(credit) if isinstance(credit, dict) else FIRST_CREDIT,

@@ -77,6 +77,8 @@ class Service:
         self._spare_workers = 0
         self._stopping = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._rejection: Callable[[Entry], tuple[int, str] | None] = lambda _: None
+        """Returns the error for a request that must not run. `rmb-peer tunnels` sets it."""
         self.aborted = False
 
     def command(
@@ -270,6 +272,8 @@ class Service:
             Address.parse(entry.return_to.source)
         except ValueError as error:
             return LeaseResult("", b"", f"malformed request: invalid `src`: {error}")
+        if (rejection := self._rejection(entry)) is not None:
+            return _error(entry.return_to, now_s, *rejection)
         report(LeaseEvent(LeaseStep.IN_SERVICE, entry.return_to.reference, command.name, lease.worker))
         part = None
         if entry.stream:

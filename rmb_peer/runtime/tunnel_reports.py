@@ -1,0 +1,65 @@
+"""What `rmb-peer tunnels` and its gateway know of each other; see "Tables" in connections/DESIGN.md. No I/O."""
+
+import hashlib
+from dataclasses import dataclass
+from typing import NamedTuple
+
+import orjson
+
+REPORT = b"\xff"
+"""The first byte of a report on the gateway's local socket or list. No `Kind` of a connection's message has it."""
+
+OWN_SITE = "(own)"
+"""The word in `allowed_as` for a request from the serving site itself, which may always call."""
+
+TEXT_CHARS_MAX = 400
+
+
+@dataclass(frozen=True, slots=True)
+class Outline:
+    """What a gateway needs of the tables in a file.
+
+    Attributes:
+        names: the names of all entries.
+        allow: each served command, with who may call it. The file's groups are replaced by their members.
+        digest: the same for files with the same tables; empty if there are none.
+    """
+
+    names: tuple[str, ...] = ()
+    allow: tuple[tuple[str, tuple[str, ...]], ...] = ()
+    digest: str = ""
+
+
+class Report(NamedTuple):
+    """The state of one process of `rmb-peer tunnels`.
+
+    Attributes:
+        load: random, and new after each reload.
+        digest: that of its tables.
+        failure: why its last reload was rejected; empty if it was not.
+        states: by entry, why it is not running; empty if it is.
+    """
+
+    load: str
+    digest: str
+    failure: str
+    states: dict[str, str]
+
+    @property
+    def client_name(self) -> str:
+        """The name that the process gives its Redis connection for as long as this report is true."""
+        return f"rmb-tunnels-{hashlib.sha256(self.encode()).hexdigest()[:24]}"
+
+    def encode(self) -> bytes:
+        """Return the bytes that follow `REPORT`."""
+        states = {name: text[:TEXT_CHARS_MAX] for name, text in self.states.items()}
+        return orjson.dumps([self.load, self.digest, self.failure[:TEXT_CHARS_MAX], states])
+
+    @classmethod
+    def decode(cls, data: bytes) -> "Report":
+        """Parse the result of `encode`, or raise `ValueError`."""
+        match orjson.loads(data):
+            case [str(load), str(digest), str(failure), dict(states), *_]:
+                texts = {name: str(text)[:TEXT_CHARS_MAX] for name, text in states.items()}
+                return cls(load, digest, failure[:TEXT_CHARS_MAX], texts)
+        raise ValueError("malformed report")
