@@ -51,6 +51,8 @@ class Peer:
         self.budget = budget
         self.connections = 0
         self.waiting: dict[Connection, None] = {}
+        self.merging: dict[Connection, None] = {}
+        """Those that wait because too many small parts are in flight."""
         self._is_granting = False
 
     def let_write(self) -> None:
@@ -58,11 +60,21 @@ class Peer:
         if self._is_granting:  # a connection has ended in its turn
             return
         self._is_granting = True
-        while self.waiting and self.budget.may_send:
-            connection = next(iter(self.waiting))
-            del self.waiting[connection]
+        while queue := self._queue_with_room():
+            connection = next(iter(queue))
+            del queue[connection]
             connection.take_turn()
         self._is_granting = False
+
+    def _queue_with_room(self) -> "dict[Connection, None] | None":
+        if self.merging and self.budget.may_send_small():
+            return self.merging
+        return self.waiting if self.waiting and self.budget.may_send else None
+
+    def leave_queues(self, connection: "Connection") -> None:
+        """Record that a connection no longer waits."""
+        self.waiting.pop(connection, None)
+        self.merging.pop(connection, None)
 
 
 class Connection:
@@ -80,6 +92,8 @@ class Connection:
         self._readable, self._writable = SingleWaiterEvent(), SingleWaiterEvent()
         self._ended = asyncio.Event()
         self._unwritten = b""
+        self._merged_bytes = 0
+        """How many of the unwritten bytes `write` does not wait for, so that the next ones can join them."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = math.inf
         self._is_closed = False
@@ -91,7 +105,7 @@ class Connection:
     def part_bytes(self) -> int:
         """How many bytes to pass to `write` at a time. It is less if many connections wait, which bounds memory."""
         share_bytes = limits.PEER_BYTES // (2 + 2 * self._peer.connections) if self._peer.waiting else math.inf
-        return int(max(limits.SMALL_BYTES, min(self._peer.budget.part_bytes, share_bytes)))
+        return int(max(limits.SMALL_BYTES, min(self._core.part_bytes, share_bytes)))
 
     @property
     def progress(self) -> int:
@@ -116,6 +130,7 @@ class Connection:
             if self._core.at_end:
                 return b""
             self._check()
+            self._set_timer()
             self._readable.clear()
             await self._readable.wait()
         self._counts["received bytes"] += len(data)
@@ -125,14 +140,16 @@ class Connection:
     async def write(self, data: bytes) -> None:
         """Send bytes, waiting while the path is full or the other end does not read.
 
+        A few bytes may be sent after it has returned, in one part with those of later calls.
+
         Raises:
             Reset: the connection has failed.
         """
         for start in range(0, len(data), limits.PART_BYTES_MAX):
             self._check()
-            self._unwritten = data[start : start + limits.PART_BYTES_MAX]
+            self._unwritten += data[start : start + limits.PART_BYTES_MAX]
             self.take_turn()
-            while self._unwritten:
+            while len(self._unwritten) > self._merged_bytes:
                 self._writable.clear()
                 await self._writable.wait()
                 self._check()
@@ -140,6 +157,7 @@ class Connection:
     def write_end(self) -> None:
         """Half-close. The other end reads the end of the stream after all bytes, and can still write."""
         if not self._ended.is_set():
+            self._write_part(self._merged_bytes)
             self._core.write_end()
             self._flush()
 
@@ -147,7 +165,7 @@ class Connection:
         """Wait until the other end has all written bytes, the connection has ended, or the timeout."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
-                while self._core.unacknowledged_bytes and not self._ended.is_set():
+                while (self._merged_bytes or self._core.unacknowledged_bytes) and not self._ended.is_set():
                     self._writable.clear()
                     await self._writable.wait()
 
@@ -166,6 +184,9 @@ class Connection:
         if self._is_closed:
             return
         self._is_closed = True
+        if self._merged_bytes and not self._ended.is_set():
+            self._write_part(self._merged_bytes)
+            self._flush()
         if not self._ended.is_set():
             self._core.fail(code, text)
             self._finish(tell=True)
@@ -206,22 +227,31 @@ class Connection:
 
     def take_turn(self) -> None:
         """Send the bytes that wait, if there is room. If only the path lacks it, queue for it."""
-        if not self._unwritten or self._ended.is_set():
-            return
-        now_s = time.monotonic()
-        if not (size_bytes := min(len(self._unwritten), self._core.room_bytes(now_s))):
-            return
-        if self._core.path_takes(size_bytes):
-            self._peer.waiting.pop(self, None)
-            self._counts["sent bytes"] += size_bytes
-            self._core.write(self._unwritten[:size_bytes], now_s)
-            self._unwritten = self._unwritten[size_bytes:]
-            self._writable.set()
+        while self._unwritten and not self._ended.is_set():
+            room_bytes = max(self._merged_bytes, self._core.room_bytes(time.monotonic()))  # they had room before
+            if not (size_bytes := min(len(self._unwritten), room_bytes)):
+                return
+            if self._core.must_merge(size_bytes):
+                self._merged_bytes = size_bytes
+                self._writable.set()
+                if not self._core.has_small_part:  # otherwise it queues once that is acknowledged
+                    self._peer.merging[self] = None
+                return
+            if not self._core.path_takes(size_bytes):
+                self._peer.waiting[self] = None
+                return
+            self._write_part(size_bytes)
             self._flush()
-        else:
-            self._peer.waiting[self] = None
 
     # ------------------------------------------------------------------------------------------------------------------
+
+    def _write_part(self, size_bytes: int) -> None:
+        if size_bytes:
+            self._peer.leave_queues(self)
+            self._counts["sent bytes"] += size_bytes
+            self._core.write(self._unwritten[:size_bytes], time.monotonic())
+            self._unwritten, self._merged_bytes = self._unwritten[size_bytes:], 0
+            self._writable.set()
 
     def _flush(self) -> None:
         for frame in self._core.frames(time.monotonic()):
@@ -256,5 +286,5 @@ class Connection:
             self._timer.cancel()
         for flag in (self._ended, self._readable, self._writable):
             flag.set()
-        self._peer.waiting.pop(self, None)
+        self._peer.leave_queues(self)
         self._peer.let_write()

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import time
 from collections import Counter, deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -12,7 +13,7 @@ from weakref import WeakValueDictionary
 
 from rmb_peer.connections.connection import Connection, Peer, Reset
 from rmb_peer.connections.core import frames
-from rmb_peer.connections.core.budget import PeerBudget, Usage
+from rmb_peer.connections.core.budget import PeerBudget, RecentPaths, Usage
 from rmb_peer.connections.core.frames import End, Key, Kind, Side
 from rmb_peer.connections.gateway_link import GatewayLink
 from rmb_peer.monitoring import prometheus
@@ -55,6 +56,7 @@ class Connections:
         self._opening: dict[Key, Opening] = {}
         self._peers: dict[int, Peer] = {}
         self._usage = Usage()
+        self._paths = RecentPaths()
         self._shares: WeakValueDictionary[int, Usage] = WeakValueDictionary()
         self._last_messages: deque[tuple[bytes, bytes]] = deque(maxlen=_COMPLETED_MAX)
 
@@ -172,7 +174,8 @@ class Connections:
     def _add(self, end: End, share: int | None = None) -> Connection:
         if (peer := self._peers.get(end.twin)) is None:
             shared = self._shares.setdefault(share or end.twin, Usage())
-            peer = self._peers[end.twin] = Peer(PeerBudget(self._usage, shared))
+            path = self._paths.get(end.twin, time.monotonic())
+            peer = self._peers[end.twin] = Peer(PeerBudget(self._usage, shared, path))
         peer.connections += 1
         self._open[end.key] = Connection(end, peer, self._link.send, self.counts, partial(self._remove, end, peer))
         return self._open[end.key]
@@ -183,6 +186,7 @@ class Connections:
         peer.connections -= 1
         if not peer.connections:
             self._peers.pop(end.twin).budget.close()
+            self._paths.keep(end.twin, peer.budget.path, time.monotonic())
 
     def _register_all(self) -> None:
         for opening in self._opening.values():

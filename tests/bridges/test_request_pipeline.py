@@ -1,7 +1,6 @@
 """A flow's requests on a simulated link, in virtual time: live latency, use of the link, and the order of responses."""
 
 import asyncio
-import selectors
 from dataclasses import replace
 
 import pytest
@@ -10,26 +9,9 @@ from rmb_peer.bridges.core.pacing import Batching
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.receive_window import WINDOW_BYTES, ReceiveWindow
 from rmb_peer.bridges.request_pipeline import RequestPipeline
+from tests.support.virtual_time import simulate
 
 QUESTION = MessagesRequest("tests", bytes(32), (">",), "S", wait_s=15)
-
-
-class Skipping(selectors.DefaultSelector):
-    now_s = 0.0
-
-    def select(self, timeout=None):
-        self.now_s += timeout
-        return []
-
-
-def simulate(work):
-    selector = Skipping()
-    loop = asyncio.SelectorEventLoop(selector)
-    loop.time = lambda: selector.now_s
-    try:
-        return loop.run_until_complete(work)
-    finally:
-        loop.close()
 
 
 async def delays(rtt_s, bytes_per_s, count, size_bytes, every_s):

@@ -7,7 +7,7 @@ from itertools import count
 import pytest
 
 from rmb_peer.connections.core import limits
-from rmb_peer.connections.core.budget import PeerBudget, Usage
+from rmb_peer.connections.core.budget import PeerBudget, RecentPaths, Usage
 from rmb_peer.connections.core.duplex import BROKEN, OVERRUN, SILENT, Duplex
 from rmb_peer.connections.core.frames import End, Kind, Side, message_head, parse_frame, parse_message, reset_frame
 from rmb_peer.protocol.pb.stream_pb2 import ConnectionFrame
@@ -106,6 +106,12 @@ def test_paused_readers_hold_little_and_stall_no_other_connection(monkeypatch):
     assert not any(end.error for pair in pairs for end in pair)
 
 
+def test_the_estimate_of_a_path_is_kept_for_a_while():
+    (paths := RecentPaths()).keep(7, path := PeerBudget(Usage()).path, 0)
+    assert PeerBudget(Usage(), path=paths.get(7, limits.PATH_KEPT_S)).path is path
+    assert paths.get(8, 0) is paths.get(7, limits.PATH_KEPT_S + 1) is None
+
+
 def test_a_sender_that_ignores_the_window_is_reset(monkeypatch):
     """Empty parts count too, because parsing them takes memory."""
     monkeypatch.setattr(limits, "PEER_BYTES", 2**20)
@@ -173,7 +179,7 @@ def test_the_formats_byte_for_byte():
     (frame,) = end.frames(0)
     assert (
         frame.SerializeToString().hex(" ")
-        == "0a 0c 10 07 1a 06 0a 02 68 69 20 01 1a 00 12 0a 10 80 08 18 80 80 80 04 20 78 20 80 80 80 04 28 01"
+        == "0a 0c 10 07 1a 06 0a 02 68 69 20 01 1a 00 12 0a 10 80 08 18 80 80 80 04 20 78 20 80 80 21 28 01"
     )
     assert reset_frame(499, "x").hex(" ") == "1a 06 08 f3 03 12 01 78"
     local = End(Side.SERVICE, bytes(range(16)), 258, "u", "pg")

@@ -6,6 +6,7 @@ import struct
 
 import pytest
 
+from rmb_peer.connections.core.limits import BUFFERED_BYTES
 from rmb_peer.connections.pipes import TcpPipe
 from tests.support.waiting import PATIENCE_S
 
@@ -20,3 +21,9 @@ async def test_a_reset_that_a_write_has_consumed_is_no_clean_end():
             own.send(b"x")
         with pytest.raises(OSError, match="not connected"):
             await pipe.read(1)
+
+
+async def test_the_sockets_to_a_client_that_reads_nothing_accept_little():
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()) as own:
+        TcpPipe(own)
+        assert own.send(bytes(2**23)) < 2 * BUFFERED_BYTES

@@ -47,7 +47,7 @@ def test_a_sender_that_turns_out_to_be_a_guest_frees_what_it_has_used():
 
 def test_unread_bytes_of_one_site_close_the_windows_of_the_other():
     total, shared = Usage(), Usage()
-    PeerBudget(total, shared).add(unread=limits.PEER_BYTES)
+    PeerBudget(total, shared).add(unread=int(limits.WITH_RESERVE * limits.PEER_BYTES))
     assert PeerBudget(total, shared).window_bytes(0) == limits.WINDOW_BYTES_MIN < PeerBudget(total).window_bytes(0)
 
 

@@ -2,9 +2,30 @@
 
 from rmb_peer.connections.core import limits
 from rmb_peer.protocol.path_estimate import PathEstimate
+from rmb_peer.runtime.lru import Lru
 
 _SLACK_S = 3 * limits.ACK_DELAY_S
 """Added to the window's duration, because on a short path the delays in the programs exceed the round trip."""
+
+
+def _with_slack(path: PathEstimate) -> int:
+    return path.window_bytes + int(_SLACK_S * (path.bytes_per_s or 0))
+
+
+class RecentPaths:
+    """The estimates for peers without a connection, so that the next one need not start slowly."""
+
+    def __init__(self) -> None:
+        self._paths: Lru[int, tuple[PathEstimate, float]] = Lru(limits.PATHS_KEPT_MAX)
+
+    def keep(self, twin: int, path: PathEstimate, now_s: float) -> None:
+        """Record that the last connection to `twin` has ended."""
+        self._paths.put(twin, (path, now_s))
+
+    def get(self, twin: int, now_s: float) -> PathEstimate | None:
+        """Return the estimate, unless it is too old."""
+        kept = self._paths.get(twin)
+        return kept[0] if kept is not None and now_s - kept[1] <= limits.PATH_KEPT_S else None
 
 
 class Usage:
@@ -27,9 +48,11 @@ class PeerBudget:
     the total. Call `close` after its last connection.
     """
 
-    def __init__(self, total: Usage, shared: Usage | None = None) -> None:
+    def __init__(self, total: Usage, shared: Usage | None = None, path: PathEstimate | None = None) -> None:
         """The budgets of one partner's sites have the same `shared`, and count as one peer."""
-        self.path = PathEstimate(limits.PATH_BYTES_MIN, limits.PATH_BYTES_MAX)
+        self.path = path or PathEstimate(limits.PATH_BYTES_MIN, limits.PATH_BYTES_MAX)
+        self.small_parts = PathEstimate(limits.SMALL_PARTS_MIN, limits.SMALL_PARTS_MAX)
+        """The same path, measured in small parts: each has the size 1."""
         self._own, self._shared, self._total = Usage(), shared or Usage(), total
         total.peers += not self._shared.peers
         self._shared.peers += 1
@@ -52,7 +75,7 @@ class PeerBudget:
     @property
     def path_bytes(self) -> int:
         """How many bytes may be in flight."""
-        return min(limits.PATH_BYTES_MAX, self.path.window_bytes + int(_SLACK_S * (self.path.bytes_per_s or 0)))
+        return min(limits.PATH_BYTES_MAX, _with_slack(self.path))
 
     @property
     def part_bytes(self) -> int:
@@ -68,14 +91,37 @@ class PeerBudget:
         has_memory = self._own.unacknowledged < (limits.PATH_BYTES_MIN if is_crowded else limits.PEER_BYTES)
         return has_memory and self.path.in_flight_bytes < self.path_bytes
 
+    def may_send_small(self, *, is_first: bool = True) -> bool:
+        """Return whether the path has room for another small part. `is_first`: its connection has none in flight."""
+        count = self.small_parts.in_flight_bytes
+        return (is_first and count < limits.SMALL_PARTS_FIRST) or count < _with_slack(self.small_parts)
+
     @property
     def is_overrun(self) -> bool:
         """Whether far more is unread than the windows allow."""
         own, total = self._shared.unread // limits.OVERRUN, self._total.unread // limits.OVERRUN
         return own > limits.PEER_BYTES or (total > limits.TOTAL_BYTES and own > self._share_bytes)
 
-    def window_bytes(self, unread_bytes: int) -> int:
-        """Return how much a connection may have unread: half of what the others leave. It has `unread_bytes` now."""
+    @property
+    def start_bytes(self) -> int:
+        """What a reader may get before it has consumed anything. It is more while little is unread."""
+        return limits.BUFFERED_BYTES + max(limits.WINDOW_BYTES_MIN, self._free_bytes(0.25) // 16)
+
+    def window_bytes(self, unread_bytes: int, consumed_bytes: int = 0) -> int:
+        """Return the most that a connection may have unread, which has `unread_bytes` now.
+
+        That is half of what the others leave, or else a small share of the reserve, so that it lasts for many. The last
+        reserve is given in proportion to `consumed_bytes`, so that readers that pause early take little of it.
+        """
+        return max(
+            (self._free_bytes(1) + unread_bytes) // 2,
+            (self._free_bytes(limits.WITH_RESERVE) + unread_bytes) // 12,
+            min((self._free_bytes(limits.WITH_LAST_RESERVE) + unread_bytes) // 4, consumed_bytes // 8),
+            limits.WINDOW_BYTES_MIN,
+        )
+
+    def _free_bytes(self, factor: float) -> int:
+        """Return the room for unread bytes below a multiple of the limits."""
         own = self._shared.unread
-        free_bytes = min(limits.PEER_BYTES - own, max(limits.TOTAL_BYTES - self._total.unread, self._share_bytes - own))
-        return max(limits.WINDOW_BYTES_MIN, (free_bytes + unread_bytes) // 2)
+        in_total = max(factor * limits.TOTAL_BYTES - self._total.unread, factor * self._share_bytes - own)
+        return int(min(factor * limits.PEER_BYTES - own, in_total))

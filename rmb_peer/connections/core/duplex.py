@@ -5,6 +5,7 @@ from collections import deque
 
 from rmb_peer.connections.core import limits
 from rmb_peer.connections.core.budget import PeerBudget
+from rmb_peer.connections.core.unread import Unread
 from rmb_peer.protocol.path_estimate import Transfer
 from rmb_peer.protocol.pb.stream_pb2 import ConnectionFrame, StreamAck, StreamPart, StreamParts
 from rmb_peer.streaming.core.limits import PROBE_S_MAX, TEXT_CHARS_MAX, WINDOW_BYTES, WINDOW_PARTS
@@ -41,11 +42,13 @@ class Duplex:
         self._wrote_end = self._has_end = False
         self._transfers: deque[tuple[int, float, Transfer]] = deque()
         """For each part on the path: the number of parts up to it, and when it counts as lost."""
-        self._unread: deque[bytes] = deque()
+        self._small_parts: dict[int, Transfer] = {}
+        """The small ones among them, by the same number."""
+        self._unread = Unread()
         self._early: dict[int, tuple[StreamParts, int]] = {}
         self._gap_s = math.inf
         self._heard_s = self._ack_at_s = self._acked_s = now_s
-        self._bytes_since_ack = self._unread_bytes = self._read_bytes = 0
+        self._bytes_since_ack = self._unread_bytes = 0
         self._own_window = self._other_window = 0, limits.WINDOW_BYTES_FIRST
         """The latest windows of this end's reader and of the other's: their numbers, and their ends."""
         self._busy_s, self._resent_s = now_s, -math.inf
@@ -59,6 +62,16 @@ class Duplex:
     def unacknowledged_bytes(self) -> int:
         """The written bytes that the other end has not confirmed."""
         return self._written_bytes - self._sending.acknowledged.bytes
+
+    @property
+    def part_bytes(self) -> int:
+        """The size of the next part. The first ones are smaller, because each end holds one if the reader pauses."""
+        return min(self._budget.part_bytes, max(limits.PART_BYTES_MIN, self._written_bytes // 12))
+
+    @property
+    def has_small_part(self) -> bool:
+        """Whether a small part is in flight."""
+        return bool(self._small_parts)
 
     @property
     def is_complete(self) -> bool:
@@ -92,6 +105,10 @@ class Duplex:
         """Return whether the path has room for a part."""
         return self.unacknowledged_bytes + size_bytes <= limits.SMALL_BYTES or self._budget.may_send
 
+    def must_merge(self, size_bytes: int) -> bool:
+        """Return whether a part is too small to be worth a frame at this moment."""
+        return size_bytes <= limits.SMALL_BYTES and not self._budget.may_send_small(is_first=not self._small_parts)
+
     def write(self, data: bytes, now_s: float) -> None:
         """Add at most `room_bytes`."""
         self._add(data)
@@ -99,6 +116,8 @@ class Duplex:
         path = self._budget.path
         lost_s = now_s + path.timeout_s(len(data), 2 * PROBE_S_MAX)
         self._transfers.append((self._written_parts, lost_s, path.start(len(data), now_s)))
+        if len(data) <= limits.SMALL_BYTES:
+            self._small_parts[self._written_parts] = self._budget.small_parts.start(1, now_s)
         self._budget.add(unacknowledged=len(data))
 
     def write_end(self) -> None:
@@ -113,16 +132,17 @@ class Duplex:
         self._sending.add("", (self._written_parts, 0), StreamPart(more=bool(data)), None, kept_bytes=len(data))
 
     def read(self, now_s: float) -> bytes:
-        """Return the oldest unread part; empty if there is none."""
-        if not self._unread:
-            return b""
-        data = self._unread.popleft()
-        self._hold(-len(data))
-        self._read_bytes += len(data)
-        self._receiving.on_stored(self._receiving.take(), len(self._unread), now_s)
-        if now_s - self._acked_s >= limits.READ_REPORT_S:
-            self._receiving.on_parts(StreamParts())  # like a probe, this makes an acknowledgement due
-        self._owe_ack(now_s, len(data))
+        """Return the oldest unread part; empty if there is none. The previous one now counts as consumed."""
+        data, consumed_bytes = self._unread.take(now_s)
+        if data:
+            self._receiving.on_stored(self._receiving.take(), len(self._unread), now_s)
+            if now_s - self._acked_s >= limits.READ_REPORT_S:
+                self._receiving.on_parts(StreamParts())  # like a probe, this makes an acknowledgement due
+        if data or consumed_bytes:
+            self._hold(-consumed_bytes)
+            self._owe_ack(now_s, consumed_bytes)
+            if self._unread.consumed_bytes >= self._own_window[1]:  # both the reader and the writer wait
+                self._ack_at_s = now_s
         return data
 
     def on_frame(self, frame: ConnectionFrame, size_bytes: int, now_s: float) -> None:
@@ -158,7 +178,10 @@ class Duplex:
         sending.grant(WINDOW_BYTES)
         self._budget.add(unacknowledged=before.bytes - sending.acknowledged.bytes)
         while self._transfers and self._transfers[0][0] <= sending.acknowledged.parts:
-            self._budget.path.finish(self._transfers.popleft()[2], now_s)
+            number, _, transfer = self._transfers.popleft()
+            self._budget.path.finish(transfer, now_s)
+            if number in self._small_parts:
+                self._budget.small_parts.finish(self._small_parts.pop(number), now_s)
         if sending.credit.error is not None:
             self.fail(*BROKEN)
         elif sending.retransmitted > retransmitted:
@@ -200,7 +223,7 @@ class Duplex:
                 self.fail(*BROKEN)
                 return
             if payload:
-                self._unread.append(payload)
+                self._unread.add(payload, now_s)
                 self._hold(len(payload))
                 size_bytes += len(payload)
         if batch.parts:
@@ -225,6 +248,8 @@ class Duplex:
         if self._sending.credit.error is not None:
             self.fail(*UNACKNOWLEDGED)
             return []
+        if frames and not frames[0].parts.parts and self._is_probe_early(now_s):
+            frames.clear()
         has_small_frame = bool(frames) and self.unacknowledged_bytes <= limits.SMALL_BYTES
         if now_s >= self._ack_at_s or has_small_frame or self.is_complete:
             if (report := self._report(now_s)) is not None and has_small_frame:
@@ -232,6 +257,12 @@ class Duplex:
             elif report is not None:
                 frames.insert(0, report)
         return frames
+
+    def _is_probe_early(self, now_s: float) -> bool:
+        """Return whether the parts in flight are probably in a queue, which a probe would only lengthen."""
+        if not self._transfers:
+            return False
+        return now_s - self._transfers[0][2].started_s < min(PROBE_S_MAX, self._budget.small_parts.timeout_s(0, 0))
 
     def _with_payloads(self, parts: StreamParts) -> ConnectionFrame:
         frame = ConnectionFrame(parts=parts)
@@ -245,10 +276,13 @@ class Duplex:
         due = self._receiving.ack(now_s, limits.SILENCE_S, WINDOW_BYTES)
         if due is not None:
             self._acked_s = now_s
-        window_bytes, (number, old_end) = self._budget.window_bytes(self._unread_bytes), self._own_window
-        if due is None and self._read_bytes + window_bytes - old_end < window_bytes // 4:
+        number, old_end = self._own_window
+        bytes_max = self._budget.window_bytes(self._unread_bytes, self._unread.consumed_bytes)
+        window_bytes = self._unread.window_bytes(self._budget.start_bytes, bytes_max, now_s)
+        end = self._unread.consumed_bytes + window_bytes
+        if due is None and end - old_end < window_bytes // 4:
             return None
-        self._own_window = number, end = number + 1, self._read_bytes + window_bytes
+        self._own_window = number, end = number + 1, end
         return ConnectionFrame(ack=None if due is None else due.ack, window_end=end, window_number=number)
 
     def final_ack(self) -> ConnectionFrame:
@@ -278,3 +312,5 @@ class Duplex:
         """Let the peer's other connections use the path. The duration of these parts says nothing about it."""
         while self._transfers:
             self._budget.path.abandon(self._transfers.popleft()[2])
+        while self._small_parts:
+            self._budget.small_parts.abandon(self._small_parts.popitem()[1])

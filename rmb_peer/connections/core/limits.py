@@ -6,17 +6,38 @@ PART_BYTES_MIN, PART_BYTES_MAX = 20 * 1024, 250_000
 SMALL_BYTES = 4096
 """Bytes that a connection may have in flight outside its peer's window, so that keystrokes wait for no download."""
 
+SMALL_PARTS_MIN, SMALL_PARTS_FIRST, SMALL_PARTS_MAX = 16, 256, 4096
+"""Range of the number of parts of up to `SMALL_BYTES` in flight to one peer, since relays also limit messages.
+
+For a connection that has none in flight, the limit is at least `SMALL_PARTS_FIRST`.
+"""
+
+PATH_KEPT_S, PATHS_KEPT_MAX = 60.0, 1024
+"""For how long after its last connection the estimate of a peer's path is used again, and for how many peers."""
+
 PATH_BYTES_MIN, PATH_BYTES_MAX = 128 * 1024, 12 * 2**20
 """Range of the bytes that a program has in flight to one peer."""
 
 PEER_BYTES, TOTAL_BYTES = 16 * 2**20, 32 * 2**20
 """Limits on a program's unacknowledged bytes, and likewise on its unread ones: for one peer, and for all."""
 
+WITH_RESERVE, WITH_LAST_RESERVE = 1.75, 2.25
+"""Multiples of those limits up to which readers still get more than the least window: all, and those that read on."""
+
 OVERRUN = 3
 """Multiple of those limits at which a connection with more than its first window unread is reset."""
 
 WINDOW_BYTES_MIN, WINDOW_BYTES_FIRST, IDLE_S = 16 * 1024, 64 * 1024, 2.0
 """A reader's least window, and the one that a writer assumes at the start and after a pause of `IDLE_S`."""
+
+BUFFERED_BYTES = 272 * 1024
+"""About what the sockets to a client accept even if it reads nothing. These first bytes earn no window."""
+
+LATE_S, BACKLOG_S = 0.1, 0.5
+"""Seconds of waiting for its reader after which a part is late, and seconds of late parts before a window shrinks."""
+
+GROWTH_FIRST = 7
+"""The bytes of window that a consumed byte earns until its reader first falls behind. After that, it earns one."""
 
 ACK_DELAY_S, ACK_BYTES = 0.02, 2 * 2**20
 """An acknowledgement waits so long for data that it can accompany, unless it covers so many bytes."""
