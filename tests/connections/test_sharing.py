@@ -193,7 +193,7 @@ def test_other_readers_leave_a_download_its_rate(count, size, bytes_per_s):
 def test_a_steady_reader_gets_its_rate_and_holds_little(bytes_per_s):
     async def read():
         assert await link.download(60 * bytes_per_s, bytes_per_s, then_pause=True) < 66
-        assert link.usage[0].unread < bytes_per_s
+        assert link.usage[0].unread < bytes_per_s + limits.PART_BYTES_MAX  # a second, and the part being read
 
     link = Link(0.3)
     link.run(read())
