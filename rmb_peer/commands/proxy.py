@@ -90,6 +90,16 @@ def build_parser() -> argparse.ArgumentParser:
         "--token-file", metavar="FILE", type=path_type, help="file with the token that every client must send"
     )
     parser.add_argument(
+        "--allow-origin",
+        metavar="ORIGIN",
+        type=_origin,
+        action="append",
+        default=[],
+        help="accept requests with exactly this Origin, such as file://, and pass it on; a web page of that origin "
+        "can then use the proxy. May be repeated",
+    )
+    parser.add_argument("--via", action="store_true", help="add the header Via to requests")
+    parser.add_argument(
         "--timeout",
         metavar="SECONDS",
         type=timeout,
@@ -117,7 +127,7 @@ def build_parser() -> argparse.ArgumentParser:
         default=REQUESTS_DEFAULT,
         help=f"requests that may run at the same time (default {REQUESTS_DEFAULT})",
     )
-    text = f"uploads, downloads and WebSockets that may be open beside those (default {CONNECTIONS_DEFAULT})"
+    text = f"uploads, downloads, long polls and WebSockets beside those (default {CONNECTIONS_DEFAULT})"
     add_connections_flag(parser, text, CONNECTIONS_DEFAULT)
     add_drain_flag(parser)
     add_metrics_flag(parser)
@@ -150,7 +160,12 @@ def main(argv: list[str]) -> int:
     setup_logging(arguments.debug, arguments.log_format)
     raise_open_files()
     try:
-        run_until_signalled(lambda: make_proxy(arguments, token), "proxy", ready=lambda proxy: proxy.listening)
+        run_until_signalled(
+            lambda: make_proxy(arguments, token),
+            "proxy",
+            ready=lambda proxy: proxy.listening,
+            abort=(lambda proxy: proxy.abort()) if arguments.drain else None,
+        )
     except MetricsUnavailable as error:
         complain(PROG, str(error))
         return EXIT_FAILED
@@ -194,7 +209,8 @@ def make_proxy(arguments: argparse.Namespace, token: str | None) -> "Proxy":
     host, port = arguments.listen
     return MeasuredProxy(
         arguments.redis, host, port, token, limits, token_file=arguments.token_file, to=arguments.to,
-        also_ipv6=isinstance(arguments.listen, _PortOnly),
+        also_ipv6=isinstance(arguments.listen, _PortOnly), origins=arguments.allow_origin, adds_via=arguments.via,
+        drain_s=arguments.drain,
     )  # fmt: skip
 
 
@@ -205,6 +221,12 @@ class _PortOnly(tuple[str, int]):
 def _listen(text: str) -> tuple[str, int]:
     host, port = listen_address(text)
     return (host, port) if host else _PortOnly(("127.0.0.1", port))
+
+
+def _origin(text: str) -> str:
+    if text in ("", "null") or "*" in text:
+        raise argparse.ArgumentTypeError("expected one exact origin, such as file://; any web page can send null")
+    return text
 
 
 def _service(text: str) -> tuple[int | str, str]:

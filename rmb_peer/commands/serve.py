@@ -357,7 +357,7 @@ def _http_service(arguments: argparse.Namespace, counts: "RequestCounts") -> "Ht
         description=arguments.description, spare_workers=arguments.spare_workers, unix_socket=arguments.unix_socket,
         pins=arguments.pin, counts=counts, connections_max=arguments.connections_max or CONNECTIONS_DEFAULT,
         workers_limit_load=arguments.workers_limit_load, limits_pauses=arguments.limits_pauses,
-        no_stream_status=arguments.no_stream_status or BAD_GATEWAY,
+        no_stream_status=arguments.no_stream_status or BAD_GATEWAY, drain_s=arguments.drain,
     )  # fmt: skip
 
 

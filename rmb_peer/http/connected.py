@@ -1,25 +1,31 @@
-"""The exchanges of `serve --http` that run on a connection, and so need no worker: uploads, downloads, WebSocket."""
+"""The exchanges of `serve --http` that run on a connection, and so need no worker."""
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Coroutine
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
+
+from aiohttp import ClientResponse
 
 from rmb_peer.connections.admission import Admission
 from rmb_peer.connections.connection import Connection, Reset
 from rmb_peer.connections.connections import NOT_SUPPORTED, Connections
 from rmb_peer.connections.core.frames import End, decode_opening
+from rmb_peer.connections.log_line import LogLine
+from rmb_peer.http.interim import PendingHead
 from rmb_peer.http.messages import OPTIONAL_PROTOCOL, PROTOCOL, UPGRADE, BadHttpMessage, decode_request, encode_response
-from rmb_peer.http.raw_io import read_head, tunnel, write_all
+from rmb_peer.http.raw_io import NO_TUNNEL, can_tunnel, read_head, tunnel, write_all
 from rmb_peer.http.upstream import Upstream
 from rmb_peer.protocol.shares import share_of
-from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.logs import get_logger
 from rmb_peer.runtime.tasks import TaskSet, end_tasks
-from rmb_peer.sdk.errors import ServiceError
+from rmb_peer.sdk.errors import STOPPED, ServiceError
 from rmb_peer.sdk.handling import Request
 from rmb_peer.sdk.payloads import Payload
+
+SERVICE_STOPPED = STOPPED, "the service was stopped"
 
 _LOG = get_logger("serve")
 
@@ -38,6 +44,7 @@ class ConnectedExchanges:
         self._admission = Admission(connections_max)
         self.tasks: TaskSet[asyncio.Task[None]] = TaskSet()
         self.websockets = 0
+        self._lines: dict[Connection, LogLine] = {}
 
     @property
     def is_preferred(self) -> bool:
@@ -58,7 +65,7 @@ class ConnectedExchanges:
         share = share_of(request.twin, request.source_name)
         with self._upstream.errors(request):
             connection, response = self._accept(end, share)
-        self._start(connection, share, self._exchange(connection, request))
+        self._start(connection, request, share, self._exchange(connection, request))
         return response
 
     def take_over(self, request: Request, offer: str | None, rest: AsyncGenerator[bytes, None]) -> bool:
@@ -70,7 +77,7 @@ class ConnectedExchanges:
             connection, _ = self._accept(end, share)
         except ServiceError:
             return False
-        self._start(connection, share, self._send_all(connection, request, rest))
+        self._start(connection, request, share, self._send_all(connection, request, rest))
         return True
 
     def _accept(self, end: End, share: int) -> tuple[Connection, Payload]:
@@ -81,61 +88,83 @@ class ConnectedExchanges:
             self._admission.leave(share)
             raise
 
-    def _start(self, connection: Connection, share: int, work: Coroutine[None, None, None]) -> None:
+    def _start(self, connection: Connection, request: Request, share: int, work: Coroutine[None, None, None]) -> None:
+        site = request.source_name or request.twin
+        self._lines[connection] = LogLine(_LOG, site, request.command, source=request.twin, uid=request.uid)
         self.tasks.keep(asyncio.create_task(self._run(connection, share, asyncio.create_task(work))))
 
     async def _run(self, connection: Connection, share: int, work: asyncio.Task[None]) -> None:
         """A reset by the caller cancels the work, and a failure of the work resets the connection."""
         tasks = [work, asyncio.create_task(connection.wait_ended())]
+        failure: Reset | None = Reset(*SERVICE_STOPPED)
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
             for task in tasks:
                 if task in done:
                     task.result()
+            failure = None
         except ServiceError as error:
+            failure = Reset(error.code, error.text)
             connection.close(error.code, error.text)
         except Reset as error:
-            end, level = connection.end, error.log_level
-            event(_LOG, level, "connection reset", uid=end.uid, source=end.twin, code=error.code, reason=str(error))
+            failure = error.with_traceback(None)
         finally:
             connection.close()
             self._admission.leave(share)
+            self._lines.pop(connection).write(failure)
             await end_tasks(tasks)
             await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _exchange(self, connection: Connection, request: Request) -> None:
-        service = self._upstream
+        service, line = self._upstream, self._lines[connection]
+
+        async def read() -> bytes:
+            data = await connection.read()
+            line.received_bytes += len(data)
+            return data
+
         async with AsyncExitStack() as stack:
             stack.enter_context(service.counts.request())
             stack.enter_context(service.errors(request))
             try:
                 async with asyncio.timeout(service.timeout_s):
-                    message = decode_request(await read_head(connection.read), exact=True)
+                    message = decode_request(await read_head(read), exact=True)
             except TimeoutError:
                 raise BadHttpMessage(f"its first line did not arrive within {service.timeout_s:g} s") from None
             upstream = service.base.upstream_request(replace(message, body=b""), request.twin, request.source_name)
             if message.upgrade:
                 if upstream.method != "GET" or message.length:
                     raise BadHttpMessage("a WebSocket must be opened by GET without a body")
+                if not can_tunnel():
+                    raise ServiceError(NOT_SUPPORTED, NO_TUNNEL)
                 upstream = replace(upstream, headers=(*upstream.headers, *UPGRADE), upgrade=True)
             elif message.length:
                 upstream = replace(upstream, headers=(*upstream.headers, ("Content-Length", str(message.length))))
             load = await stack.enter_async_context(AsyncExitStack())
             await load.enter_async_context(service.load(share_of(request.twin, request.source_name)))
-            upload = _Upload(connection, message.body, message.length, service.timeout_s)
+            upload = _Upload(read, message.body, message.length, service.timeout_s)
             has_body = not message.upgrade and message.length != 0
             pool = service.pools.session(request.source, upstream, is_streamed=has_body)
             session = await stack.enter_async_context(pool)
-            async with upload.limit():
-                body = upload.parts() if has_body else None
-                response = await stack.enter_async_context(await service.send(session, upstream, body))
+            pending: PendingHead[ClientResponse] = PendingHead()
+
+            async def send() -> ClientResponse:
+                body, on_interim = upload.parts() if has_body else None, pending.add if message.late else None
+                sent = await service.send(session, upstream, body, on_interim=on_interim)
+                return await stack.enter_async_context(sent)
+
+            pending.start(send)
+            async with aclosing(pending), upload.limit():
+                async for data in pending.interim():
+                    await self._write(connection, data)
+                response = await pending.final()
             head = replace(service.head_of(response, upstream), connections=self.prefers_uploads)
             write_head = partial(self._write, connection, encode_response(head))
             if head.status == 101 and response.connection is not None and response.connection.protocol is not None:
                 await load.aclose()
                 self.websockets += 1
                 try:
-                    await tunnel(response.connection.protocol, connection, message.body, write_head)
+                    await tunnel(response.connection.protocol, connection, message.body, write_head, line=line)
                 finally:
                     self.websockets -= 1
                 return
@@ -158,6 +187,7 @@ class ConnectedExchanges:
 
     async def _write(self, connection: Connection, data: bytes) -> None:
         timeout_s = self._upstream.timeout_s
+        self._lines[connection].sent_bytes += len(data)
         try:
             await write_all(connection, data, timeout_s)
         except TimeoutError:
@@ -168,8 +198,10 @@ class ConnectedExchanges:
 class _Upload:
     """A request body that arrives on a connection. While it makes progress, the service need not respond."""
 
-    def __init__(self, connection: Connection, first: bytes, length: int | None, timeout_s: float) -> None:
-        self._connection, self._first, self._length, self._timeout_s = connection, first, length, timeout_s
+    def __init__(
+        self, receive: Callable[[], Awaitable[bytes]], first: bytes, length: int | None, timeout_s: float
+    ) -> None:
+        self._receive, self._first, self._length, self._timeout_s = receive, first, length, timeout_s
         self._limit: asyncio.Timeout | None = None
         self._failure: Exception | None = None
         self._waiting_since_s: float | None = None
@@ -214,7 +246,7 @@ class _Upload:
 
     async def _read(self) -> bytes:
         self._waiting_since_s = time.monotonic()
-        data = await self._connection.read()
+        data = await self._receive()
         self._waiting_since_s = None
         self._reschedule(self._timeout_s)
         return data

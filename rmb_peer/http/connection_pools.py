@@ -7,8 +7,9 @@ import re
 import socket
 import ssl
 from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -17,21 +18,25 @@ from typing import Any, cast
 import aiohttp
 from aiohttp.abc import ResolveResult
 from aiohttp.client_proto import ResponseHandler
-from aiohttp.http import HttpProcessingError
+from aiohttp.http import HttpProcessingError, RawResponseMessage
 
 from rmb_peer.http.header_bytes import keep_header_bytes
-from rmb_peer.http.internals import has_private
-from rmb_peer.http.messages import HEAD_BYTES_MAX, HttpRequest
+from rmb_peer.http.internals import has_private, overrides_fit, takes
+from rmb_peer.http.messages import CONTINUE, HEAD_BYTES_MAX, HttpRequest, is_interim
 from rmb_peer.http.sized_reads import ReadBudget, SizedReads
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskSet
 from rmb_peer.transport.localhost import is_localhost, service_addresses
+from rmb_peer.transport.tcp import limit_unsent
 
 IDLE_POOLS_MAX = 256
 """Maximum number of pools without a running request. Beyond it, the caller with the most loses its oldest."""
 
 LOGIN_IDLE_S = 60.0
 """How long the connection of a login is kept without a request. The next step of a handshake may wait for a worker."""
+
+ON_INTERIM: ContextVar[Callable[[RawResponseMessage], None] | None] = ContextVar("on_interim", default=None)
+"""Gets the interim responses to the requests of the current task, apart from 100."""
 
 _HEAD_END = re.compile(rb"\n\r?\n|^\r?\n")  # the second, if the previous read has ended within it
 _CONNECTION_LOGINS = ("ntlm", "negotiate", "nego2", "kerberos", "pku2u")
@@ -55,22 +60,24 @@ class _Pool:
 class _Handler(ResponseHandler):
     """Keeps the responses that aiohttp would discard.
 
-    These are one with stray bytes after it, and one that the service sent before a write of an upload failed. The
-    second is read from the socket, which is impossible with TLS.
+    These are interim ones, one with stray bytes after it, and one that the service sent before a write of an upload
+    failed. The last is read from the socket, which is impossible with TLS.
     """
 
-    _awaits_head = False
+    _awaits_head = _awaits_close = False
 
     def __init__(self, reads: ReadBudget) -> None:
         super().__init__(asyncio.get_running_loop())
         self._reads = reads
+        self._on_interim = ON_INTERIM.get()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
+        limit_unsent(cast(asyncio.Transport, transport))  # otherwise slow reading looks like none
         SizedReads(cast(asyncio.Transport, transport), self._reads, lambda: self._payload)
 
     def set_response_params(self, **options: Any) -> None:
-        self._awaits_head = True
+        self._awaits_head, self._on_interim = True, ON_INTERIM.get()
         super().set_response_params(**options)
 
     def data_received(self, data: bytes) -> None:
@@ -84,8 +91,12 @@ class _Handler(ResponseHandler):
         super().data_received(data[start:])
 
     def feed_data(self, data: Any, size: int = 0) -> None:
-        if data[0].code >= 200 or data[0].code == 101:
-            self._awaits_head = False
+        head = data[0]
+        if not is_interim(head.code):
+            self._awaits_head, self._on_interim = False, None
+            self._awaits_close = not head.chunked and "Content-Length" not in head.headers
+        elif head.code > CONTINUE and self._on_interim is not None:
+            self._on_interim(head)
         super().feed_data(data, size)
 
     def set_exception(self, exc: BaseException, *cause: BaseException) -> None:
@@ -98,9 +109,17 @@ class _Handler(ResponseHandler):
                 self._payload.set_exception(exc)
         super().set_exception(exc, *cause)
 
+    def eof_received(self) -> None:
+        self._awaits_close = False
+        super().eof_received()
+
     def connection_lost(self, exc: BaseException | None) -> None:
+        """aiohttp would take a reset for the end of a body without a length (RFC 9112, 8)."""
         if isinstance(exc, ConnectionError):
             self._read_rest()
+        is_closed = exc is None or isinstance(exc, BrokenPipeError)  # the second is a reset after an orderly close
+        if self._awaits_close and not is_closed and self._payload is not None and not self._payload.is_eof():
+            self._payload.set_exception(aiohttp.ClientPayloadError())
         super().connection_lost(exc)
 
     def _read_rest(self) -> None:
@@ -109,6 +128,14 @@ class _Handler(ResponseHandler):
             with suppress(OSError, AttributeError, ValueError):  # the socket may be closed already
                 if data := os.read(transport.get_extra_info("socket").fileno(), 4 * HEAD_BYTES_MAX):
                     self.data_received(data)
+
+
+def _handler_fits(reads: ReadBudget) -> bool:
+    return (
+        takes(ResponseHandler, "__init__", 1)
+        and overrides_fit(_Handler, "set_response_params", "feed_data", "set_exception")
+        and has_private(_Handler(reads), "_parser", "_payload")
+    )
 
 
 class _Resolver(aiohttp.ThreadedResolver):
@@ -218,7 +245,7 @@ class ConnectionPools:
             if self._unix_socket is None
             else aiohttp.UnixConnector(str(self._unix_socket), limit=0, **reuse)
         )
-        if has_private(connector, "_factory") and has_private(_Handler(self.reads), "_parser", "_payload"):
+        if has_private(connector, "_factory") and _handler_fits(self.reads):
             connector._factory = partial(_Handler, self.reads)  # type: ignore[assignment]
         return aiohttp.ClientSession(
             connector=connector,

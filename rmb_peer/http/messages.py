@@ -23,6 +23,9 @@ PROTOCOL = "http"
 OPTIONAL_PROTOCOL = "http-optional"
 """The same for a request that could also be sent as one message. A service that prefers this rejects it."""
 
+CONTINUE = 100
+"""The status of a first part that only says that the head follows on the offered connection."""
+
 UPGRADE = (("Connection", "Upgrade"), ("Upgrade", "websocket"))
 SOURCE_HEADER = "X-Rmb-Source"
 SOURCE_NAME_HEADER = "X-Rmb-Source-Name"
@@ -61,6 +64,7 @@ class HttpRequest:
         origin: the client's `Origin`, which the proxy has found to be its own.
         bare: the client's path ended with the prefix, so that the slash in `target` was added.
         offer: the id of a connection on which the caller accepts the response's body.
+        late: the caller accepts the response's head there too, and interim responses on any connection.
         length: on a connection, the size of the body if it is known.
         upgrade: on a connection, the client asks for a WebSocket.
     """
@@ -75,6 +79,7 @@ class HttpRequest:
     origin: str | None = field(default=None, kw_only=True)
     bare: bool = field(default=False, kw_only=True)
     offer: str | None = field(default=None, kw_only=True)
+    late: bool = field(default=False, kw_only=True)
     length: int | None = field(default=None, kw_only=True)
     upgrade: bool = field(default=False, kw_only=True)
 
@@ -86,7 +91,8 @@ class HttpResponse:
     Attributes:
         reason: the phrase after the status.
         connections: the service prefers a connection for large or slow request bodies.
-        accepted: the request's uid, if the rest of the body follows on the offered connection.
+        accepted: the request's uid, if the rest of the response follows on the offered connection.
+        upgrade: the protocols that a response with status 426 demands.
     """
 
     status: int
@@ -95,12 +101,13 @@ class HttpResponse:
     reason: str | None = field(default=None, kw_only=True, compare=False)
     connections: bool = field(default=False, kw_only=True, compare=False)
     accepted: str | None = field(default=None, kw_only=True)
+    upgrade: str | None = field(default=None, kw_only=True)
 
 
 def encode_request(request: HttpRequest) -> bytes:
     """Return the payload for a request."""
     head: dict[str, object] = {"method": request.method, "target": request.target, **_header_fields(request.headers)}
-    optional = ("client", "host", "prefix", "origin", "bare", "offer")
+    optional = ("client", "host", "prefix", "origin", "bare", "offer", "late")
     head |= {key: value for key in optional if (value := getattr(request, key))}
     if request.length is not None:
         head["length"] = request.length
@@ -112,7 +119,9 @@ def encode_request(request: HttpRequest) -> bytes:
 def encode_response(response: HttpResponse) -> bytes:
     """Return the payload for a response, or for its first part."""
     head: dict[str, object] = {"status": response.status, **_header_fields(response.headers)}
-    head |= {key: value for key in ("reason", "connections", "accepted") if (value := getattr(response, key))}
+    head |= {
+        key: value for key in ("reason", "connections", "accepted", "upgrade") if (value := getattr(response, key))
+    }
     return orjson.dumps(head) + b"\n" + response.body
 
 
@@ -135,27 +144,34 @@ def decode_request(payload: bytes, *, exact: bool = False) -> HttpRequest:
     return HttpRequest(
         method, target, _headers(head, exact), body, client=_optional_text(head, "client"), host=host,
         prefix=_optional_text(head, "prefix") or "", origin=_optional_text(head, "origin"),
-        bare=head.get("bare") is True, offer=_optional_text(head, "offer"),
+        bare=head.get("bare") is True, offer=_optional_text(head, "offer"), late=head.get("late") is True,
         length=length if type(length) is int and length >= 0 else None, upgrade=head.get("upgrade") == "websocket",
     )  # fmt: skip
 
 
-def decode_response(payload: bytes, *, upgrade: bool = False, exact: bool = False) -> HttpResponse:
-    """Parse a response, or its first part. With `upgrade`, the status may be 101.
+def decode_response(
+    payload: bytes, *, upgrade: bool = False, exact: bool = False, interim: bool = False
+) -> HttpResponse:
+    """Parse a response, or its first part. With `upgrade`, the status may be 101; with `interim`, another 1xx.
 
     Raises:
         BadHttpMessage: the payload is malformed.
     """
     head, body = _split(payload)
     status = head.get("status")
-    if not isinstance(status, int) or not (200 <= status <= 999 or (upgrade and status == 101)):
+    if not isinstance(status, int) or not (upgrade if status == 101 else (100 if interim else 200) <= status <= 999):
         raise BadHttpMessage("`status` must be a final HTTP status, from 200 to 999")
     accepted = _optional_text(head, "accepted")
     return HttpResponse(
         status, _headers(head, exact), body, reason=_optional_text(head, "reason"),
-        connections=head.get("connections") is True,
+        connections=head.get("connections") is True, upgrade=_optional_text(head, "upgrade"),
         accepted=accepted if accepted and len(accepted) <= UID_CHARS_MAX else None,
     )  # fmt: skip
+
+
+def is_interim(status: int) -> bool:
+    """Return whether another head follows one with this status."""
+    return status < 200 and status != 101
 
 
 def is_host(text: str) -> bool:

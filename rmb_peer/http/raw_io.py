@@ -10,9 +10,18 @@ from aiohttp import web
 from aiohttp.client_proto import ResponseHandler
 
 from rmb_peer.connections.connection import Connection
+from rmb_peer.connections.log_line import CountedPipe, LogLine
 from rmb_peer.connections.pipes import join, reset_on_close
+from rmb_peer.http.internals import takes
 from rmb_peer.http.messages import HEAD_BYTES_MAX, BadHttpMessage
 from rmb_peer.http.sized_reads import set_protocol
+
+NO_TUNNEL = "the installed version of aiohttp cannot carry a WebSocket: upgrade rmb-peer"
+
+
+def can_tunnel() -> bool:
+    """Return whether `tunnel` works with this version of aiohttp."""
+    return takes(ResponseHandler, "set_parser", 2) and takes(web.RequestHandler, "set_parser", 1)
 
 
 async def read_head(read: Callable[[], Awaitable[bytes]]) -> bytes:
@@ -60,11 +69,13 @@ async def tunnel(
     connection: Connection,
     early: bytes,
     write_head: Callable[[], Awaitable[None]] | None = None,
+    *,
+    line: LogLine | None = None,
 ) -> None:
     """Copy both directions between the socket of `handler` and a connection, and close both.
 
     `early` are the bytes that have been read from the connection already. `write_head` runs first, while the
-    socket's bytes are held back.
+    socket's bytes are held back. `line` counts the bytes after `early`.
 
     Raises:
         Reset: either side has failed.
@@ -74,7 +85,7 @@ async def tunnel(
         if write_head is not None:
             await write_head()
         pipe.send(early)
-        await join(pipe, connection, "the WebSocket's other end")
+        await join(pipe if line is None else CountedPipe(pipe, line), connection, "the WebSocket's other end")
         cleanly = True
     finally:
         pipe.close(cleanly=cleanly)

@@ -14,11 +14,14 @@ import aiohttp
 from rmb_peer.connections.connections import Connections
 from rmb_peer.connections.core import frames
 from rmb_peer.connections.core.limits import CONNECTIONS_DEFAULT
+from rmb_peer.connections.drain import Drain
 from rmb_peer.http.base_url import BaseUrl
-from rmb_peer.http.connected import ConnectedExchanges
+from rmb_peer.http.connected import SERVICE_STOPPED, ConnectedExchanges
 from rmb_peer.http.connection_pools import ConnectionPools
+from rmb_peer.http.interim import PendingHead
 from rmb_peer.http.load import Load
 from rmb_peer.http.messages import (
+    CONTINUE,
     SCHEMA,
     HttpResponse,
     decode_request,
@@ -28,10 +31,11 @@ from rmb_peer.http.upstream import BAD_GATEWAY, DROPPED, Upstream
 from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.protocol.shares import share_of
 from rmb_peer.runtime.former_names import keep_former_names
+from rmb_peer.runtime.logs import get_logger
 from rmb_peer.runtime.relay_trust import pinned_context
 from rmb_peer.runtime.server import run_tuned
 from rmb_peer.runtime.tasks import end_tasks
-from rmb_peer.sdk.errors import STOPPED, ServiceError
+from rmb_peer.sdk.errors import ServiceError
 from rmb_peer.sdk.handling import Request
 from rmb_peer.sdk.payloads import Payload
 from rmb_peer.sdk.service import Service
@@ -44,6 +48,12 @@ PART_BYTES = 256 * 1024
 GATHER_S = 0.05
 """How long a body may take to end before it is streamed instead of sent as one part."""
 
+LATE_S, LATE_BUSY_S = 1.0, 0.05
+"""How long a worker waits for a head before the exchange moves to a connection, which costs further messages.
+
+The second applies while more than half of the workers are waiting.
+"""
+
 IDLE_CONNECTION_S = 1.0
 """How long an idle connection is reused.
 
@@ -55,7 +65,7 @@ HEARTBEAT_S_MIN, HEARTBEAT_S_MAX = 0.5, 10.0
 """Range of the interval between the empty parts that keep a quiet event stream from timing out."""
 
 STOP_S = 10.0
-"""Seconds that exchanges on connections get to finish when the service stops."""
+"""Seconds that bodies on connections get to finish when the service stops, even with a shorter `drain_s`."""
 
 
 class _First(NamedTuple):
@@ -87,6 +97,7 @@ class HttpService(Service):
         workers_limit_load: bool = True,
         limits_pauses: bool = True,
         no_stream_status: int = BAD_GATEWAY,
+        drain_s: float = 0,
     ) -> None:
         """Configure the service.
 
@@ -110,9 +121,13 @@ class HttpService(Service):
             limits_pauses: whether `timeout_s` also limits the pauses in a body of unknown length on a connection.
                 With `workers_limit_load`, it always does.
             no_stream_status: the error code for a response that needs a stream, if the caller accepts none.
+            drain_s: how long exchanges on connections, including WebSockets, may continue after `stop`.
         """
         super().__init__(redis_url, lease_s=lease_s, retries=retries)
         self._timeout_s = timeout_s
+        self._drain = Drain(drain_s, get_logger("serve"))
+        self._workers = workers
+        self._waiting_workers = self._late_heads = 0
         self._no_stream_status = no_stream_status
         self._whole_bytes_max = whole_bytes_max
         tls = pinned_context(base.origin, set(pins)) if pins else None
@@ -134,6 +149,10 @@ class HttpService(Service):
     def _run_loop(self, main: Coroutine[None, None, None]) -> None:
         run_tuned(main)
 
+    def _abort(self) -> None:
+        super()._abort()
+        self._drain.abort()
+
     async def serve(self) -> None:
         """Serve until `stop` is called, then close the connections to the HTTP server."""
         connected = self._connected
@@ -141,10 +160,14 @@ class HttpService(Service):
             try:
                 await super().serve()
                 until_s = time.monotonic() + STOP_S
+                await self._drain.wait(lambda: len(connected.tasks))
+                while self._late_heads and not self.aborted:  # as if they still had their workers
+                    await asyncio.wait(connected.tasks, timeout=0.1)
+                    until_s = time.monotonic() + STOP_S
                 while len(connected.tasks) > connected.websockets and not self.aborted and time.monotonic() < until_s:
                     await asyncio.wait(connected.tasks, timeout=0.1)
             finally:
-                self._connections.reset_all(STOPPED, "the service was stopped")
+                self._connections.reset_all(*SERVICE_STOPPED)
                 await asyncio.sleep(0)  # a task that is cancelled before its first step would not clean up
                 await end_tasks(connected.tasks)
 
@@ -152,8 +175,23 @@ class HttpService(Service):
         if request.schema == frames.SCHEMA:
             return await self._connected.open(request)
         taken_over = asyncio.Event()
-        exchange = self._exchange(request, taken_over)
-        first = await anext(exchange)
+        pending: PendingHead[_First | bytes] = PendingHead()
+        exchange = self._exchange(request, taken_over, pending)
+        pending.start(exchange.__anext__)
+        self._waiting_workers += 1
+        try:
+            late_s = LATE_BUSY_S if self._waiting_workers > self._workers / 2 else LATE_S
+            is_late = not await pending.is_next_within(late_s) and self._connected.prefers_uploads
+            if is_late and self._connected.take_over(request, pending.offer, self._late_parts(pending, exchange)):
+                taken_over.set()
+                return Payload(encode_response(HttpResponse(CONTINUE, accepted=request.uid)), SCHEMA)
+            first = await pending.final()
+        except BaseException:
+            await pending.aclose()
+            await exchange.aclose()
+            raise
+        finally:
+            self._waiting_workers -= 1
         assert isinstance(first, _First)
         response = replace(first.response, connections=self._connected.prefers_uploads)
         rest = cast(AsyncGenerator[bytes, None], exchange)
@@ -166,11 +204,29 @@ class HttpService(Service):
             return _parts(encode_response(response), rest)
         return Payload(encode_response(response), SCHEMA)
 
-    async def _exchange(self, request: Request, taken_over: asyncio.Event) -> AsyncGenerator[_First | bytes, None]:
+    async def _late_parts(
+        self, pending: PendingHead[_First | bytes], exchange: AsyncGenerator[_First | bytes, None]
+    ) -> AsyncGenerator[bytes, None]:
+        """Yield a whole response, with its heads."""
+        async with aclosing(exchange), aclosing(pending):
+            self._late_heads += 1
+            try:
+                async for data in pending.interim():
+                    yield data
+            finally:
+                self._late_heads -= 1
+            yield encode_response(replace(cast(_First, await pending.final()).response, connections=True))
+            async for data in cast(AsyncIterator[bytes], exchange):
+                yield data
+
+    async def _exchange(
+        self, request: Request, taken_over: asyncio.Event, pending: PendingHead[_First | bytes]
+    ) -> AsyncGenerator[_First | bytes, None]:
         """Yield the first part, then the rest of the body. Closing the generator closes an unfinished connection."""
         service = self._upstream
         with service.counts.request(), service.errors(request):
             message = decode_request(request.payload, exact=True)
+            pending.offer = message.offer if message.late and request.stream else None
             upstream = service.base.upstream_request(message, request.twin, request.source_name)
             async with (
                 service.load(share_of(request.twin, request.source_name)),
@@ -179,7 +235,8 @@ class HttpService(Service):
             ):
                 deadline = asyncio.get_running_loop().time() + self._timeout_s
                 async with asyncio.timeout_at(deadline):
-                    response = await stack.enter_async_context(await service.send(session, upstream))
+                    response = await service.send(session, upstream, on_interim=pending.add)
+                    await stack.enter_async_context(response)
                 head = service.head_of(response, upstream)
                 content = response.content
                 if response.content_type == "text/event-stream" and not content.is_eof():

@@ -4,15 +4,15 @@ import asyncio
 import logging
 import os
 import re
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 
 import aiohttp
-from aiohttp.http import HttpProcessingError
+from aiohttp.http import HttpProcessingError, RawResponseMessage
 from yarl import URL
 
 from rmb_peer.http.base_url import CALLER, BaseUrl
-from rmb_peer.http.connection_pools import ConnectionPools
+from rmb_peer.http.connection_pools import ON_INTERIM, ConnectionPools
 from rmb_peer.http.header_bytes import as_received
 from rmb_peer.http.load import Load
 from rmb_peer.http.messages import (
@@ -81,10 +81,19 @@ class Upstream:
             self._load.leave(twin, is_spare)
 
     async def send(
-        self, session: aiohttp.ClientSession, upstream: HttpRequest, body: AsyncIterator[bytes] | None = None
-    ) -> aiohttp.ClientResponse:
+        self, session: aiohttp.ClientSession, upstream: HttpRequest, body: AsyncIterator[bytes] | None = None,
+        *, on_interim: Callable[[HttpResponse], None] | None = None,
+    ) -> aiohttp.ClientResponse:  # fmt: skip
         """Send the request. If the connection breaks, aiohttp repeats an idempotent one once, unless it has `body`."""
         was_sent = False
+
+        def interim(message: RawResponseMessage) -> None:
+            received = response_headers(read_headers(message.raw_headers, exact=True))
+            headers = self.base.with_relative_locations(received, upstream=upstream)
+            if not _fits(head := HttpResponse(message.code, headers, reason=_if_printable(message.reason))):
+                event(_LOG, logging.WARNING, "dropped an interim response that is too large", url=str(self.base))
+            elif on_interim is not None:
+                on_interim(head)
 
         async def attempt(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
             nonlocal was_sent
@@ -101,15 +110,19 @@ class Upstream:
                 raise
 
         async def send(request: HttpRequest) -> aiohttp.ClientResponse:
-            return await session.request(
-                request.method,
-                self._origin.with_path(request.target, encoded=True),  # with the query, which then is not normalised
-                headers=as_received(_one_spelling(request.headers)),
-                data=body or request.body or None,
-                allow_redirects=False,
-                server_hostname=self._tls_name,
-                middlewares=(attempt,),
-            )
+            previous = ON_INTERIM.set(interim)
+            try:
+                return await session.request(
+                    request.method,
+                    self._origin.with_path(request.target, encoded=True),  # so the query is not normalised
+                    headers=as_received(_one_spelling(request.headers)),
+                    data=body or request.body or None,
+                    allow_redirects=False,
+                    server_hostname=self._tls_name,
+                    middlewares=(attempt,),
+                )
+            finally:
+                ON_INTERIM.reset(previous)
 
         response = await send(upstream)
         self.pools.note(response)
@@ -138,9 +151,11 @@ class Upstream:
                 cause = "it redirects to a path outside the base URL; give serve a wider one, or --pass-redirects"
                 raise ServiceError(BAD_GATEWAY, DROPPED.format(cause))
             event(_LOG, logging.INFO, "removed response headers that point outside the base URL", url=str(self.base))
-        reason = response.reason if response.reason and response.reason.isprintable() else None
-        head = HttpResponse(response.status, headers, reason=reason)
-        if len(headers) > HEADERS_MAX or len(encode_response(head)) > HEAD_BYTES_MAX - _ADDED_BYTES:
+        upgrade = ", ".join(response.headers.getall("Upgrade", ())) if response.status == 426 else None
+        head = HttpResponse(
+            response.status, headers, reason=_if_printable(response.reason), upgrade=_if_printable(upgrade)
+        )
+        if not _fits(head):
             cause = (
                 f"it has more than {HEADERS_MAX} headers, or more than {HEAD_BYTES_MAX - _ADDED_BYTES} bytes of them"
             )
@@ -180,6 +195,14 @@ class Upstream:
 
 class _UploadEnded(aiohttp.ClientConnectionError):
     """The connection of an upload has ended without a response."""
+
+
+def _if_printable(text: str | None) -> str | None:
+    return text if text and text.isprintable() else None
+
+
+def _fits(head: HttpResponse) -> bool:
+    return len(head.headers) <= HEADERS_MAX and len(encode_response(head)) <= HEAD_BYTES_MAX - _ADDED_BYTES
 
 
 def _is_websocket(response: aiohttp.ClientResponse) -> bool:

@@ -7,10 +7,16 @@ from pathlib import Path
 
 import aiohttp
 import pytest
-from aiohttp import http_writer
+from aiohttp import http_writer, web
+from aiohttp.client_proto import ResponseHandler
+from aiohttp.http_parser import HttpRequestParserPy
 from multidict import CIMultiDict
 
-from rmb_peer.http import header_bytes
+from rmb_peer.http import header_bytes, internals
+from rmb_peer.http.connection_pools import _handler_fits
+from rmb_peer.http.proxy.connections import Connections
+from rmb_peer.http.raw_io import can_tunnel
+from rmb_peer.http.sized_reads import ReadBudget
 from tests.support.ports import server_port
 from tests.support.programs import Program, running
 from tests.support.scripted_http import scripted_http
@@ -40,6 +46,29 @@ def test_line_ends_are_still_rejected(header):
     headers = header_bytes.as_received([("A", "\udce9"), ("Ä", "é"), header])
     assert outcome(http_writer._serialize_headers, headers[:2]).endswith(b"A: \xe9\r\n" + "Ä: é\r\n\r\n".encode())
     assert outcome(http_writer._serialize_headers, headers) is ValueError
+
+
+@pytest.mark.parametrize(
+    ("owner", "name"),
+    [
+        (None, None),
+        (ResponseHandler, "set_parser"),
+        (ResponseHandler, "feed_data"),
+        (web.RequestHandler, "set_parser"),
+        (web.RequestHandler, "finish_response"),
+        (HttpRequestParserPy, "parse_headers"),
+    ],
+)
+async def test_only_a_changed_signature_causes_a_warning(owner, name, monkeypatch, request, caplog):
+    for cached in (internals.takes, internals._override_fits, internals._warn):
+        cached.cache_clear()
+        request.addfinalizer(cached.cache_clear)
+    if owner is not None:
+        monkeypatch.setattr(owner, name, lambda self, first, *, further: None)
+    assert can_tunnel() is (name != "set_parser")
+    assert _handler_fits(ReadBudget()) is (name != "feed_data")
+    assert (Connections(None, 1, 1)()._requests is None) is (name == "parse_headers")
+    assert caplog.text.count("with this version of aiohttp") == (owner is not None)
 
 
 @pytest.mark.slow

@@ -91,4 +91,4 @@ def _proxy(arguments: Namespace) -> Server:
         except OSError as error:
             raise Unavailable(proxy.cannot_listen(arguments, error)) from None
 
-    return Server(run, server.stop, server.metrics, server.listening)
+    return Server(run, server.stop, server.metrics, server.listening, server.abort)

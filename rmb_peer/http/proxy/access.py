@@ -71,7 +71,9 @@ def check_origin(method: str, headers: Mapping[str, str], route: Route) -> None:
     """
     if not _is_own(method, headers, route):
         raise ProxyError(
-            403, "Another web page caused this request. To open the URL yourself, enter it in the address bar."
+            403,
+            "Another web page caused this request. To open the URL yourself, enter it in the address bar. "
+            "For a program that sends an Origin of its own, start with --allow-origin.",
         )
 
 

@@ -4,9 +4,10 @@ import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager, suppress
 
-from rmb_peer.connections.connection import Connection, Reset
+from rmb_peer.connections.connection import LOCAL_RESET, Connection, Reset
 from rmb_peer.connections.connections import NOT_SUPPORTED, Connections
 from rmb_peer.connections.core.limits import SILENCE_S
+from rmb_peer.connections.log_line import LogLine
 from rmb_peer.http.messages import OPTIONAL_PROTOCOL, PROTOCOL
 from rmb_peer.http.proxy.errors import ProxyError, failed_call, failed_connection, redis_failed
 from rmb_peer.http.proxy.limits import Limits
@@ -34,11 +35,13 @@ class ServiceConnections:
 
     Attributes:
         count: the number of exchanges that run on a connection.
+        interruption: the code and reason that are logged for a cancelled exchange.
     """
 
     def __init__(self, redis_url: str, limits: Limits) -> None:
         self.connections = Connections(redis_url)
         self.count = 0
+        self.interruption = LOCAL_RESET, "the client has ended the connection"
         self._limits = limits
         self._supporting: Lru[tuple[int | str, str], bool] = Lru(SERVICES_MAX)
         self._lingering: TaskSet[asyncio.Task[None]] = TaskSet()
@@ -119,11 +122,15 @@ class Transfer:
     """One exchange on a connection. The request is sent while the response is read, which may therefore come early.
 
     Attributes:
-        timeout_s: limit for each wait for the response, once the request has arrived.
+        timeout_s: limit for each wait for the response, once the service has stopped reading the request.
         unread: bytes of the response that `read` returns first.
+        line: the connection's log line, which `aclose` writes.
+        failure: the reason in that line if the exchange has failed.
     """
 
-    def __init__(self, owner: ServiceConnections, connection: Connection, timeout_s: float) -> None:
+    def __init__(self, owner: ServiceConnections, connection: Connection, timeout_s: float, line: LogLine) -> None:
+        self.line = line
+        self.failure: Reset | None = None
         self.connection = connection
         self.timeout_s: float | None = timeout_s
         self.unread = b""
@@ -137,12 +144,17 @@ class Transfer:
         self.connection.write_end()
         self._is_sent = True
 
+    def end_response(self) -> None:
+        """Note that the response is complete without a further `read`."""
+        self._is_received = True
+
     def start_request(self, parts: AsyncIterator[bytes]) -> None:
         """Send a request in the background. If `parts` raises `ProxyError`, so does `read`."""
         self._sending = asyncio.create_task(self._send(parts))
 
     async def write(self, data: bytes) -> None:
         """Send bytes, or raise `ProxyError`."""
+        self.line.sent_bytes += len(data)
         try:
             await self.connection.write(data)
         except Reset as error:
@@ -155,20 +167,24 @@ class Transfer:
             return data
         while True:
             is_timed = self._sending is None or self._sending.done()
+            progress = self.connection.progress
             try:
                 async with asyncio.timeout(self.timeout_s):
                     data = await self.connection.read()
             except Reset as error:
                 raise self._failure or failed_connection(error.code, str(error)) from None
             except TimeoutError:
-                if is_timed:
+                is_reading = self._sending is not None and self.connection.progress > progress
+                if is_timed and not is_reading:
                     raise failed_connection(504, f"the service sent nothing for {self.timeout_s:g} s") from None
             else:
+                self.line.received_bytes += len(data)
                 self._is_received = not data
                 return data
 
     async def aclose(self) -> None:
         """End the exchange. The service gets a reset unless both directions are complete."""
+        self.line.write(self.failure or (None if self._is_received else Reset(*self._owner.interruption)))
         if self._is_sent and self._is_received:
             self._owner.close_later(self.connection)
         else:
@@ -180,6 +196,7 @@ class Transfer:
         connection, timeout_s = self.connection, self._write_timeout_s
         try:
             async for data in parts:
+                self.line.sent_bytes += len(data)
                 await write_all(connection, data, timeout_s)
             self.end_request()
             await connection.drain(SILENCE_S)

@@ -15,7 +15,8 @@ from aiohttp import StreamReader, http_exceptions, web
 from aiohttp.abc import AbstractStreamWriter
 
 from rmb_peer.http.header_bytes import keep_header_bytes
-from rmb_peer.http.internals import has_private
+from rmb_peer.http.internals import overrides_fit
+from rmb_peer.http.messages import HttpResponse
 from rmb_peer.http.proxy.errors import ProxyError
 from rmb_peer.http.proxy.half_close import HalfClosed
 from rmb_peer.http.proxy.request_parser import replace_parser
@@ -52,7 +53,8 @@ class Connections(web.Server):
         """Serve with `handle`, which is cancelled if its client disconnects. `exempt` connections are not counted."""
         super().__init__(handle, handler_cancellation=True)
         keep_header_bytes()
-        has_private(web.StreamResponse, "_prepare_headers")
+        overrides_fit(StreamedResponse, "_prepare_headers")
+        overrides_fit(_Connection, "finish_response", "handle_error", "log_exception")
         self._reads = ReadBudget()
         self._count_max = count_max
         self._exempt = exempt
@@ -79,6 +81,17 @@ class Connections(web.Server):
         self.set_busy(handler)
         self._open.pop(handler, None)
 
+    def stop_reuse(self) -> None:
+        """Close the idle connections, and each other one after its response."""
+        for handler, transport in self._open.items():
+            cast(_Connection, handler).is_last = True
+            if handler in self._idle:
+                transport.close()
+
+    def count_busy(self) -> int:
+        """Return the number of connections on which a request is being forwarded."""
+        return len(self._open) - len(self._idle)
+
     def set_busy(self, handler: web.RequestHandler) -> None:
         """Stop a connection's idle timer."""
         if (timer := self._idle.pop(handler, None)) is not None:
@@ -103,7 +116,7 @@ class _Connection(web.RequestHandler):
         )  # fmt: skip
         self._requests = replace_parser(self, READ_BYTES, HEADER_BYTES_MAX)
         self._responses = 0
-        self.is_responding = self._is_half_closed = False
+        self.is_responding = self.is_last = self._is_half_closed = False
 
     def last_body(self) -> StreamReader | None:
         return None if self._requests is None else self._requests.last_body
@@ -120,7 +133,7 @@ class _Connection(web.RequestHandler):
 
     async def finish_response(self, request: web.BaseRequest, resp: web.StreamResponse, start_time: Any) -> Any:
         self.is_responding = True
-        if request.content.exception() is not None:
+        if self.is_last or request.content.exception() is not None:
             resp.force_close()
         result = await super().finish_response(request, resp, start_time)
         self.is_responding = False
@@ -173,6 +186,8 @@ class StreamedResponse(web.StreamResponse):
     async def prepare(self, request: web.BaseRequest) -> AbstractStreamWriter | None:
         if isinstance(request.protocol, _Connection):
             request.protocol.is_responding = True
+            if request.protocol.is_last:
+                self.force_close()
         return await super().prepare(request)
 
     async def _prepare_headers(self) -> None:
@@ -212,6 +227,15 @@ async def while_reading(request: web.BaseRequest, timeout_s: float) -> AsyncIter
         raise ProxyError(408, f"The client did not read for {timeout_s:g} s (--client-timeout).") from None
     finally:
         timer.cancel()
+
+
+async def send_interim(request: web.BaseRequest, head: HttpResponse, timeout_s: float) -> None:
+    """Send an interim response, unless the client uses HTTP/1.0, or has gone."""
+    lines = [f"HTTP/1.1 {head.status} {head.reason or ''}", *(f"{name}: {value}" for name, value in head.headers)]
+    if request.version >= (1, 1):
+        with suppress(ConnectionError):
+            async with while_reading(request, timeout_s):
+                await request.writer.write("\r\n".join([*lines, "", ""]).encode(errors="surrogateescape"))
 
 
 def client_id(request: web.BaseRequest) -> str:

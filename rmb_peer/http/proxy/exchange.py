@@ -12,8 +12,10 @@ from aiohttp import web
 from aiohttp.http import HttpProcessingError, StreamWriter
 
 from rmb_peer.connections.connection import Connection, Reset
+from rmb_peer.connections.log_line import LogLine
 from rmb_peer.http.header_bytes import as_received
 from rmb_peer.http.messages import (
+    CONTINUE,
     HEAD_BYTES_MAX,
     HEADERS_MAX,
     SCHEMA,
@@ -24,6 +26,7 @@ from rmb_peer.http.messages import (
     decode_response,
     encode_request,
     has_transfer_coding,
+    is_interim,
     read_headers,
 )
 from rmb_peer.http.proxy.access import is_browser, without_token
@@ -32,13 +35,14 @@ from rmb_peer.http.proxy.connections import (
     StreamedResponse,
     WholeResponse,
     client_id,
+    send_interim,
     truncate,
     while_reading,
 )
 from rmb_peer.http.proxy.errors import ProxyError, failed_call, redis_failed
 from rmb_peer.http.proxy.limits import Limits, MemoryShare
 from rmb_peer.http.proxy.routes import Route
-from rmb_peer.http.raw_io import read_head, tunnel
+from rmb_peer.http.raw_io import NO_TUNNEL, can_tunnel, read_head, tunnel
 from rmb_peer.http.references import with_references
 from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.protocol.envelope import FAIL_FAST
@@ -77,6 +81,9 @@ class Exchange:
     services: ServiceConnections
     free_slot: Callable[[], None]
     """Stops counting the exchange as a running request."""
+    keeps_origin: bool = field(default=False, kw_only=True)
+    """The client's `Origin` is not the proxy's own, so the service must judge it."""
+    adds_via: bool = field(default=False, kw_only=True)
     _body: bytearray = field(default_factory=bytearray)
     _is_continued: bool = False
 
@@ -86,6 +93,8 @@ class Exchange:
         Raises:
             ProxyError: the request failed before its response was started.
         """
+        if self._hops_left() == 0:
+            return WholeResponse(headers={"Server": "rmb-peer"})
         message, length, limit = self._message(token), self.request.content_length, self.limits.body_bytes
         self._check_size(length or 0)
         is_repeatable = message.target.partition("?")[0] == "/"  # `serve` may have to follow a redirect with the body
@@ -140,7 +149,9 @@ class Exchange:
             with _expecting_http():
                 if first is None or first.schema != SCHEMA:
                     raise BadHttpMessage(f"its schema is not {SCHEMA}")
-                response = decode_response(first.payload, exact=True)
+                response = decode_response(first.payload, exact=True, interim=opening is not None)
+                if is_interim(response.status) and response.accepted is None:
+                    raise BadHttpMessage("`status` must be a final HTTP status")
             if opening is None or response.accepted is None:
                 return await self._respond(response, partial(_next_payload, parts) if first.more else None)
             connection = connections.establish(opening, first.twin, response.accepted, route.command)
@@ -149,6 +160,8 @@ class Exchange:
             transfer.unread, response = response.body, replace(response, body=b"")
             del first  # neither this nor `parts` may keep the first bytes for the whole download
             await parts.aclose()
+            if is_interim(response.status):
+                response = await self._final_head(transfer)
             return await self._respond_from(transfer, response)
 
     async def _on_connection(self, connection: Connection, message: HttpRequest) -> web.StreamResponse:
@@ -157,22 +170,39 @@ class Exchange:
                 await transfer.write(encode_request(message))
             else:
                 transfer.start_request(self._upload(encode_request(message)))
-            with _expecting_http():
-                response = decode_response(await read_head(transfer.read), upgrade=message.upgrade, exact=True)
+            response = await self._final_head(transfer, upgrade=message.upgrade)
             if response.status == 101:
-                return await self._switch(connection, response)
+                return await self._switch(transfer, response)
             if message.upgrade:
                 transfer.end_request()
             return await self._respond_from(transfer, response)
 
+    async def _final_head(self, transfer: Transfer, *, upgrade: bool = False) -> HttpResponse:
+        """Pass on the interim responses, and return the one that follows them."""
+        while True:
+            with _expecting_http():
+                head = decode_response(await read_head(transfer.read), upgrade=upgrade, exact=True, interim=True)
+            transfer.unread = head.body
+            if not is_interim(head.status):
+                return head if head.status == 101 else replace(head, body=b"")
+            if head.status != CONTINUE:
+                headers = self.route.response_headers(head.headers, is_browser(self.request.headers))
+                kept = tuple(header for header in headers if header[0].lower() != "content-length")
+                await send_interim(self.request, replace(head, headers=kept), self.limits.client_timeout_s)
+
     @asynccontextmanager
     async def _transfer(self, connection: Connection) -> AsyncIterator[Transfer]:
         self.free_slot()
+        line = LogLine(_LOG, self.route.site, self.route.command, client=self.request.remote)
         with self.services.counted():
-            async with aclosing(Transfer(self.services, connection, self.limits.timeout_s)) as transfer:
-                yield transfer
+            async with aclosing(Transfer(self.services, connection, self.limits.timeout_s, line)) as transfer:
+                try:
+                    yield transfer
+                except ProxyError as error:
+                    transfer.failure = Reset(error.status, error.text)
+                    raise
 
-    async def _switch(self, connection: Connection, message: HttpResponse) -> web.StreamResponse:
+    async def _switch(self, transfer: Transfer, message: HttpResponse) -> web.StreamResponse:
         headers = self.route.response_headers(message.headers, is_browser(self.request.headers))
         response = StreamedResponse(status=101, reason=message.reason, headers=[*as_received(headers), *UPGRADE])
         response.headers.setdefault("Server", "rmb-peer")
@@ -181,24 +211,37 @@ class Exchange:
         try:
             await response.prepare(self.request)
             await response.write_eof()
-            await tunnel(self.request.protocol, connection, message.body)
+            await tunnel(self.request.protocol, transfer.connection, message.body, line=transfer.line)
+            transfer.end_response()
         except (Reset, ConnectionError) as error:
             truncate(self.request)
-            route = self.route
-            event(_LOG, logging.INFO, "WebSocket reset", site=route.site, command=route.command, reason=str(error))
+            transfer.failure = error.with_traceback(None) if isinstance(error, Reset) else None
         return response
 
     async def _respond_from(self, transfer: Transfer, message: HttpResponse) -> web.StreamResponse:
+        size = 0
+
         async def read() -> bytes | None:
-            return await transfer.read() or None
+            nonlocal size
+            size += len(data := await transfer.read())
+            if headers.get("content-length") == str(size):  # the client may leave before the half-close arrives
+                transfer.end_response()
+            return data or None
 
         headers = {name.lower(): value.lower() for name, value in reversed(message.headers)}
         is_stream = not self.limits.limits_pauses and "content-length" not in headers
         if is_stream or headers.get("content-type", "").startswith("text/event-stream"):
             transfer.timeout_s = None
-        return await self._respond(message, read)
+        if self._has_no_body(message) or headers.get("content-length") == "0":
+            transfer.end_response()
+        return await self._respond(message, read, transfer)
 
-    async def _respond(self, message: HttpResponse, more: _Next | None) -> web.StreamResponse:
+    def _has_no_body(self, message: HttpResponse) -> bool:
+        return self.request.method == "HEAD" or message.status in (204, 304)
+
+    async def _respond(
+        self, message: HttpResponse, more: _Next | None, transfer: Transfer | None = None
+    ) -> web.StreamResponse:
         route = self.route
         self.services.note(route, message.connections)
         response, body, length = self._response_of(message, more is not None)
@@ -208,6 +251,8 @@ class Exchange:
             await self._send(response, body, length, more)
         except ProxyError as error:
             truncate(self.request)
+            if transfer is not None:
+                transfer.failure = Reset(error.status, error.text)
             self.counts.errors[error.status] += 1
             event(
                 _LOG, logging.WARNING, "response truncated", client=self.request.remote, site=route.site,
@@ -223,11 +268,13 @@ class Exchange:
     def _message(self, token: str | None) -> HttpRequest:
         """Return the request for the service, without its body."""
         request, route = self.request, self.route
-        offered = request.headers.get("Upgrade", "").lower()
+        offered = ",".join(request.headers.getall("Upgrade", ())).lower().replace(",", " ").split()
         if upgrade := "websocket" in offered:  # other offers may be ignored (RFC 9110, 7.8)
-            is_upgrade = offered == "websocket" and "upgrade" in request.headers.get("Connection", "").lower()
+            is_upgrade = "upgrade" in request.headers.get("Connection", "").lower()
             if not is_upgrade or request.method != "GET" or request.body_exists or request.version < (1, 1):
                 raise ProxyError(400, "Open a WebSocket with HTTP/1.1, GET, `Connection: Upgrade` and no body.")
+            if not can_tunnel():
+                raise ProxyError(501, f"At the proxy, {NO_TUNNEL}.")
         if has_transfer_coding(request.headers.getall("Transfer-Encoding", ())):
             raise ProxyError(501, "A Transfer-Encoding other than chunked is not supported. Use Content-Encoding.")
         headers = without_token(read_headers(request.raw_headers, exact=True), token)
@@ -237,16 +284,27 @@ class Exchange:
         except BadHttpMessage as error:
             raise ProxyError(400, f"The request is invalid: {error}.") from None
         origin = request.headers.get("Origin")
+        if origin is not None and self.keeps_origin:
+            headers, origin = (*headers, ("Origin", origin)), None
+        if self.adds_via:
+            headers = (*headers, ("Via", f"{request.version.major}.{request.version.minor} rmb-peer"))
+        if hops := self._hops_left():
+            headers = tuple((key, str(hops - 1) if key.lower() == "max-forwards" else value) for key, value in headers)
         message = HttpRequest(
-            request.method, route.target, headers, client=client_id(request), host=request.headers["Host"],
+            request.method, route.target, headers, client=client_id(request), late=True,
             prefix=route.prefix, origin=f"http://{route.host}" if origin == "null" else origin, bare=route.bare,
-            upgrade=upgrade,
+            upgrade=upgrade, host=request.headers.get("Host", route.host),
         )  # fmt: skip
         if len(headers) > HEADERS_MAX or len(encode_request(message)) > HEAD_BYTES_MAX - _ADDED_BYTES:
             raise ProxyError(
                 431, f"Send at most {HEADERS_MAX} headers with {HEAD_BYTES_MAX - _ADDED_BYTES} bytes in total."
             )
         return message
+
+    def _hops_left(self) -> int | None:
+        """Return `Max-Forwards` where it applies (RFC 9110, 7.6.2). `serve` rejects TRACE."""
+        value = self.request.headers.get("Max-Forwards", "") if self.request.method == "OPTIONS" else ""
+        return int(value) if _is_number(value) else None
 
     async def _collect_body(self, timeout_s: float) -> bool:
         """Read the body until it ends, or is too large for a message. Return false if the time is up before."""
@@ -305,7 +363,10 @@ class Exchange:
         kind = StreamedResponse if more else WholeResponse
         response = kind(status=message.status, reason=message.reason, headers=as_received(headers))
         response.headers.setdefault("Server", "rmb-peer")
-        if self.request.method == "HEAD" or message.status in (204, 304):
+        if message.status == 426 and message.upgrade:
+            response.headers.extend({"Upgrade": message.upgrade, "Connection": "Upgrade, close"})
+            response.force_close()  # aiohttp adds nothing to a given `Connection`
+        if self._has_no_body(message):
             return response, b"", 0
         if not more:
             if length not in (None, len(message.body)):
@@ -313,6 +374,8 @@ class Exchange:
             length = len(message.body)
         if length is not None:
             response.headers["Content-Length"] = str(length)
+        elif self.request.version < (1, 1):  # only the close ends the body, even after `Connection: keep-alive`
+            response.force_close()
         return response, message.body, length
 
     async def _send(self, response: web.StreamResponse, body: bytes, length: int | None, more: _Next | None) -> None:
@@ -373,10 +436,14 @@ def _expecting_http() -> Iterator[None]:
         raise ProxyError(502, text) from None
 
 
+def _is_number(text: str) -> bool:
+    return text.isascii() and text.isdigit() and len(text) < 20
+
+
 def _declared_length(headers: list[tuple[str, str]]) -> int | None:
     values = [value for name, value in headers if name.lower() == "content-length"]
     if not values:
         return None
-    if len(values) > 1 or not (values[0].isascii() and values[0].isdigit() and len(values[0]) < 20):
+    if len(values) > 1 or not _is_number(values[0]):
         raise BadHttpMessage("its Content-Length is invalid")
     return int(values[0])

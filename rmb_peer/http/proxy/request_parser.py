@@ -9,13 +9,14 @@ from typing import TYPE_CHECKING, Any
 from aiohttp import StreamReader, http_parser, web, web_protocol
 from aiohttp.http_exceptions import BadHttpMessage, BadHttpMethod
 
-from rmb_peer.http.internals import has_private
+from rmb_peer.http.internals import has_private, overrides_fit, takes
 
 if TYPE_CHECKING:
     from aiohttp.http_parser import HttpRequestParserPy
 else:
     HttpRequestParserPy = getattr(http_parser, "HttpRequestParserPy", object)
 
+_OPTIONS = "max_line_size", "max_field_size", "payload_exception", "auto_decompress", "max_msg_queue_size"
 _TLS_HANDSHAKE = b"\x16"
 
 
@@ -67,6 +68,11 @@ def replace_parser(handler: web.RequestHandler, read_bytes: int, line_bytes_max:
     """Give a connection this parser and return it, unless this version of aiohttp does not allow that."""
     needed = (http_parser, "HttpRequestParserPy"), (web_protocol, "MAX_MSG_QUEUE_SIZE"), (handler, "_parser")
     if not all(has_private(owner, name) for owner, name in needed):
+        return None
+    if not (
+        takes(HttpRequestParserPy, "__init__", 3, *_OPTIONS)
+        and overrides_fit(RequestParser, "feed_data", "parse_headers")
+    ):
         return None
     parser = RequestParser(handler, read_bytes, line_bytes_max)
     if not (has_private(parser, "_upgraded") and has_private(handler, "_request_count")):

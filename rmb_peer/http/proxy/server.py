@@ -3,12 +3,13 @@
 import asyncio
 import errno
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack, aclosing, contextmanager
 from pathlib import Path
 
 from aiohttp import web
 
+from rmb_peer.connections.drain import Drain
 from rmb_peer.http.proxy.access import check_client, check_origin, is_navigation
 from rmb_peer.http.proxy.connected import ServiceConnections
 from rmb_peer.http.proxy.connections import (
@@ -25,6 +26,7 @@ from rmb_peer.monitoring.status_page.access import TokenFile
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk.client import Client
+from rmb_peer.sdk.errors import STOPPED
 
 STOP_S = 2.0
 """Seconds that running requests get to finish when the proxy stops."""
@@ -51,13 +53,19 @@ class Proxy:
         token_file: Path | None = None,
         to: tuple[int | str, str] | None = None,
         also_ipv6: bool = False,
+        origins: Collection[str] = (),
+        adds_via: bool = False,
+        drain_s: float = 0,
     ) -> None:
         """Configure the proxy. Without a `token`, `host` must be a loopback address.
 
         A new token in `token_file` replaces it. `to` is the site and command of every request. With `also_ipv6`, the
-        proxy also listens on `::1` if it can.
+        proxy also listens on `::1` if it can. Clients may send one of `origins` in place of the proxy's own.
+        Running exchanges may continue for `drain_s` after `stop`.
         """
         self._to = to
+        self._drain = Drain(drain_s, _LOG)
+        self._origins, self._adds_via = origins, adds_via
         self._also_ipv6 = also_ipv6
         self._token_file = TokenFile(token_file, token)
         self._client = Client(redis_url)
@@ -75,6 +83,11 @@ class Proxy:
     def stop(self) -> None:
         """Request a graceful shutdown."""
         self._stopped.set()
+
+    def abort(self) -> None:
+        """Stop without waiting for `drain_s`."""
+        self.stop()
+        self._drain.abort()
 
     async def run(self) -> None:
         """Serve until `stop` is called.
@@ -100,7 +113,12 @@ class Proxy:
                 )
                 self.listening.set()
                 await self._stopped.wait()
+                for site in runner.sites:
+                    await site.stop()
+                self._connections.stop_reuse()
+                await self._drain.wait(self._connections.count_busy)
             finally:
+                self._services.interruption = STOPPED, "the proxy was stopped"
                 await runner.cleanup()
 
     def metrics(self) -> list[str]:
@@ -123,12 +141,15 @@ class Proxy:
             event(_LOG, level, "not listening on ::1", port=self.port, reason=error.strerror)
 
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        headers = request.headers
+        headers = self._with_host(request)
+        keeps_origin = headers.get("Origin") in self._origins
+        target = "/" if (request.method, request.raw_path) == ("OPTIONS", "*") else request.raw_path
         try:
             token = self._token_file.current()
             check_client(headers, token)
-            route = Route.parse(headers.get("Host", ""), request.raw_path, to=self._to)
-            check_origin(request.method, headers, route)
+            route = Route.parse(headers.get("Host", ""), target, to=self._to)
+            if not keeps_origin:
+                check_origin(request.method, headers, route)
         except ProxyError as error:
             self._counts.errors[error.status] += 1
             return error_response(request, error)
@@ -141,12 +162,21 @@ class Proxy:
                 self._memory.share() as response_memory,
             ):
                 exchange = Exchange(
-                    request, route, self._limits, memory, response_memory, self._counts, self._services, free_slot
-                )
+                    request, route, self._limits, memory, response_memory, self._counts, self._services, free_slot,
+                    keeps_origin=keeps_origin, adds_via=self._adds_via,
+                )  # fmt: skip
                 return await exchange.run(self._client, token)
         except ProxyError as error:
             self._counts.errors[error.status] += 1
             return error_response(request, error, site=route.site, command=route.command)
+
+    def _with_host(self, request: web.BaseRequest) -> Mapping[str, str]:
+        """HTTP/1.0 needs no `Host`. Browsers always send one, so DNS rebinding cannot use this."""
+        if "Host" in request.headers or request.version >= (1, 1):
+            return request.headers
+        headers = request.headers.copy()
+        headers["Host"] = f"localhost:{self.port}"
+        return headers
 
     @contextmanager
     def _slot(self, request: web.BaseRequest) -> Iterator[Callable[[], None]]:

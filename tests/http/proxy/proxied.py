@@ -50,8 +50,10 @@ class Setup:
         self.network, self.stack, self.server = network, stack, server
         self.twin = network.sites[1].twin
 
-    async def start(self, token=None, **changes):
-        proxy = Proxy(self.network.sites[0].store.url, "127.0.0.1", 0, token, replace(LIMITS, **changes))
+    async def start(self, token=None, options=None, **changes):
+        proxy = Proxy(
+            self.network.sites[0].store.url, "127.0.0.1", 0, token, replace(LIMITS, **changes), **options or {}
+        )
         await self.stack.enter_async_context(background(proxy.run(), proxy.stop))
         await proxy.listening.wait()
         self.proxy, self.connections = proxy, proxy._connections
