@@ -50,3 +50,19 @@ jobs:
           python-version: ${{ matrix.python }}
       - run: python -m pip install --prefer-binary -e '.[test]'
       - run: python -m pytest -q
+
+  aiohttp:
+    name: HTTP tests with the newest aiohttp, beyond the version bound
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.14"
+      - run: python -m pip install --prefer-binary -e '.[test]'
+      - run: python -m pip install --upgrade --pre aiohttp
+      - run: python -m pytest -q -m 'not long_simulation' tests/http tests/relay/connections
