@@ -48,6 +48,8 @@ async def _forward(pipe: Pipe, connections: Connections, client: Client, target:
         code = 502 if isinstance(error, StoreUnavailable) else error.code
         text = f"cannot connect: {without_wire_prefix(str(error))}"
         if isinstance(error, CallError):
+            if not code:  # a relay's errors have no code
+                code, text = 502, text.replace(" (code 0)", "")
             text += clock_hint(error.text, error.seconds, target.timeout_s)
         raise Reset(code, text) from None
     await join(pipe, connection, "the client")
