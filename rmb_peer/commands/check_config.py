@@ -53,7 +53,6 @@ def main(argv: list[str]) -> int:
 
     from rmb_peer.commands.diagnostics.access import access_line, examine_rules
     from rmb_peer.commands.diagnostics.names import examine_names
-    from rmb_peer.commands.tunnelling.entries import read_entries
     from rmb_peer.gateway.config import settled
     from rmb_peer.protocol.errors import LocalError
     from rmb_peer.runtime.settings import Settings
@@ -63,8 +62,7 @@ def main(argv: list[str]) -> int:
         run.select_config(flags, mnemonic)
         config, origins = settled(run.layers_of(flags))
         in_bridge = () if flags.get("config") is None else check_bridge(flags["config"])
-        if flags.get("config") is not None:
-            read_entries(flags["config"])
+        config = run.with_tables(config, flags.get("config"))
         for finding in (*examine_names(config, in_bridge), *examine_rules(config)):
             if finding.result == "warning":
                 complain(PROG, f"warning: {finding.text}: {finding.advice}")

@@ -3,6 +3,7 @@
 import argparse
 import os
 import sys
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer import __version__
@@ -14,7 +15,7 @@ from rmb_peer.runtime.arguments import DiscreetParser
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.setting_values import variable
 from rmb_peer.runtime.settings import path_type, read_flags
-from rmb_peer.runtime.site_files import config_file, named_config, relay_file, with_service_data
+from rmb_peer.runtime.site_files import config_file, named_config, read_tunnel_tables, relay_file, with_service_data
 
 if TYPE_CHECKING:
     from rmb_peer.gateway.config import GatewayConfig
@@ -107,10 +108,12 @@ def main(argv: list[str]) -> int:
         gateway = Gateway(config, identity)
         gateway.relay_file = flags["config"] and relay_file(flags["config"])
         gateway.reloads.on_changes(("debug", "log_format"), lambda new: setup_logging(new.debug, new.log_format))
+        gateway.tunnels.read = lambda: with_tables(gateway.reloads.config, flags["config"]).tables
         return gateway
 
     def reload(gateway: Gateway) -> None:
-        gateway.reloads.reload(lambda: config_of(layers_of(flags)))
+        if gateway.reloads.reload(lambda: with_tables(config_of(layers_of(flags)), flags["config"])):
+            gateway.tunnels.reloaded()
 
     try:
         run_until_signalled(make, "gateway", reload if flags.get("config") or config.topic_ticket_file else None)
@@ -147,7 +150,27 @@ def load_gateway(flags: dict[str, Any], mnemonic: str | None) -> "tuple[GatewayC
             flags["config"] = None
             config = config_of(layers_of(flags))
             identity = Identity.from_secret(secret, config.key_type, os.urandom)
-    return config, identity
+    return with_tables(config, flags["config"]), identity
+
+
+def with_tables(config: "GatewayConfig", file: Path | None) -> "GatewayConfig":
+    """Return the settings with the tables that `file` has for `rmb-peer tunnels`.
+
+    Raises:
+        BadRequest: a table is invalid; the message names the line.
+    """
+    from dataclasses import replace
+
+    from rmb_peer.runtime.tunnel_reports import Outline
+
+    if file is None or not read_tunnel_tables(file):
+        return replace(config, tables=Outline())
+    from rmb_peer.commands.tunnelling.entries import allowed_by, outline_of, read_entries
+
+    entries, groups = read_entries(file), replace(config, tables=Outline()).used_groups()
+    for entry in entries:
+        allowed_by(replace(entry.table, allow=entry.allow), groups)  # only the gateway knows if it is in a network
+    return replace(config, tables=outline_of(entries))
 
 
 def select_config(flags: dict[str, Any], mnemonic: str | None) -> None:

@@ -4,6 +4,8 @@ It reads the state that the gateway publishes every few seconds.
 """
 
 import argparse
+from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer.commands.shared.command_line import EXIT_OK, make_parser, print_fields, print_table
@@ -32,8 +34,8 @@ service or an offline destination, so such problems change the exit code only wi
 For an end-to-end delivery check, see /readyz of --http.
 
 --json: healthy, problems (what, text, advice, stops_delivery), running, connected, stale, seen_s_ago, identity, live
-(relays, access, counts, last_error, ...), depths, oldest_s, store_problem, durable (as in `rmb-peer queues --json`),
-gateways (those with --standby: active, heard_s, details).
+(relays, access, tunnels, counts, last_error, ...), depths, oldest_s, store_problem, durable (as in
+`rmb-peer queues --json`), gateways (those with --standby: active, heard_s, details).
 
 exit codes:
   {EXIT_OK}  running, and connected to a relay
@@ -64,7 +66,7 @@ def _status(store: "StoreReader", arguments: argparse.Namespace) -> int:
     from rmb_peer.inspection.health import is_locked_out, site_problems
 
     status = store.status()
-    problems = site_problems(status, store.waiting_queues())
+    problems = site_problems(status, store.waiting_queues(), _entries(arguments.site_file or arguments.config))
     status["healthy"], status["problems"] = not problems, [problem._asdict() for problem in problems]
     relays = _relays(status["live"])
     status["connected"] = bool(status["running"]) and any(relay.get("connected") for relay in relays)
@@ -80,6 +82,19 @@ def _status(store: "StoreReader", arguments: argparse.Namespace) -> int:
     if not status["connected"]:
         return EXIT_NOT_CONNECTED
     return EXIT_UNHEALTHY if arguments.check and problems else EXIT_OK
+
+
+def _entries(file: Path | None) -> list[str]:
+    """Return the names of the entries that the site's settings have for `rmb-peer tunnels`."""
+    from rmb_peer.protocol.errors import BadRequest
+    from rmb_peer.runtime.site_files import read_tunnel_tables
+
+    with suppress(BadRequest):  # a reload reports it
+        if file is not None and read_tunnel_tables(file):
+            from rmb_peer.commands.tunnelling.entries import read_entries
+
+            return [entry.name for entry in read_entries(file)]
+    return []
 
 
 def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
@@ -147,6 +162,10 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
     ]
     if rows:
         print_table(("relay", "state", "link", "round trip", "in flight", "last error"), rows, numbers={3, 4})
+    if entries := (live.get("tunnels") or {}).get("entries"):
+        up = "running" if status["running"] and not status["stale"] else "was running"
+        print()
+        print_table(("entry", "state"), [(printable(name), "not running" if entries[name] else up) for name in entries])
     for problem in status["problems"]:
         print(f"\nproblem: {printable(without_wire_prefix(problem['text']))}\n  to do: {problem['advice']}")
 

@@ -49,7 +49,8 @@ Put the tables at the end of the site's gateway.toml. Their keys are the flags o
   listen = 7000
 
 Paths are relative to that file's directory, and programs run there. An entry that fails is retried every second.
-SIGHUP reloads the file: unchanged entries keep their connections, and an invalid file changes nothing.
+SIGHUP to this process or to the gateway reloads the tables in both: unchanged entries keep their connections, and an
+invalid file changes nothing. `rmb-peer status` lists the entries.
 
 exit codes:
   0  stopped by a signal; with --check, the tables are valid

@@ -10,11 +10,13 @@ Likewise, a network's group that is not loaded matches no twin in an allow rule,
 A partner's site (a guest) may call only what an allow rule grants to `warehouse@acme` or `*@acme`, and such a grant
 changes nothing for the own sites (but see `endpoint/closed_commands.py`). In a deny rule, a full name that no site has
 matches all sites of that partner.
+
+For the command of a `[[serve]]` table, the table's list replaces the allow rules. Deny rules still apply.
 """
 
 import re
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 from rmb_peer.endpoint.policy import Policy
@@ -25,6 +27,7 @@ from rmb_peer.protocol.groups import ALL_GUESTS, LIVE_SETS_MAX, MARK, Groups, Me
 from rmb_peer.protocol.live_sets import LiveSet, TwinSet
 from rmb_peer.protocol.names import COMMAND_CHARS_MAX, DURABLE_COMMAND, TOPIC_COMMAND, check_command, check_topic
 from rmb_peer.protocol.site_names import HoldersOf, IdOf
+from rmb_peer.runtime.tunnel_reports import OWN_SITE
 
 if TYPE_CHECKING:  # `serve` imports this module, and needs no endpoint
     from rmb_peer.endpoint.checks import Arrival
@@ -113,6 +116,7 @@ class Access:
     _lenient: bool = False
     _grants: tuple[_Rule, ...] = ()
     _guests: LiveSet = _NO_GUESTS
+    _tables: Mapping[str, Mapping[str, _Rule]] = field(default_factory=dict, hash=False)
 
     @classmethod
     def read(cls, allow: Iterable[str], deny: Iterable[str], groups: Iterable[str] | Groups) -> "Access":
@@ -147,6 +151,32 @@ class Access:
         # A bridge applies `allow` only to the commands that it names, so the partners' commands are named too.
         named = (_Rule(frozenset(), rule.commands, patterns=rule.patterns) for rule in self._grants)
         return replace(self, _allow=(_Rule(None if default == "allow" else frozenset(), None), *self._allow, *named))
+
+    def with_tables(self, tables: Iterable[tuple[str, Sequence[str]]], groups: Groups) -> "Access":
+        """Return these rules with a list of callers for each of some commands. Raise `BadRequest` if one is invalid."""
+        lists = {command: {word: _rule(f"{word}:*", groups) for word in words} for command, words in tables}
+        return replace(self, _tables=lists)
+
+    @property
+    def tables(self) -> dict[str, list[str]]:
+        """By command, the words of its table."""
+        return {command: sorted(rules) for command, rules in self._tables.items()}
+
+    def allowed_as(self, own_twin: int, twin: int, command: str) -> list[str]:
+        """Return the words of a command's table that match a twin. With any, an own site also has `*`."""
+        if command not in self._tables:
+            return []
+        words = [OWN_SITE] if twin == own_twin else self._words_for(twin, command)
+        return words if not words or EVERYBODY in words or self.is_guest(twin) else [*words, EVERYBODY]
+
+    def _words_for(self, twin: int, command: str) -> list[str]:
+        rules = self._tables[command].items()
+        if self.is_guest(twin):
+            return [word for word, rule in rules if rule.allows_guest(twin)]
+        return [word for word, rule in rules if rule.allows(twin, self._id_of, self._lenient)]
+
+    def _is_in_a_table(self, twin: int) -> bool:
+        return any(self._words_for(twin, command) for command in self._tables)
 
     def listed(self) -> tuple[list[Listed], list[Listed], list[Listed]]:
         """Return what is allowed to own sites, what is allowed to guests, and what is denied."""
@@ -183,7 +213,8 @@ class Access:
     @property
     def site_names(self) -> frozenset[str]:
         """The site names that the rules use."""
-        return frozenset(name for rule in (*self._allow, *self._deny) for name in rule.site_names)
+        in_tables = (rule for rules in self._tables.values() for rule in rules.values())
+        return frozenset(name for rule in (*self._allow, *self._deny, *in_tables) for name in rule.site_names)
 
     def resolved_by(self, id_of: IdOf, *, holders_of: HoldersOf | None = None) -> "Access":
         """Return these rules with `id_of` as the source of twin ids. Until then, every site name is unresolved.
@@ -198,8 +229,12 @@ class Access:
 
     def joined(self, twin: int) -> "Access":
         """Return the lenient rules as they would be if `twin` joined every live set in an allow rule."""
-        allow = (replace(rule, twins=frozenset([twin])) if rule.live else rule for rule in self._allow)
-        return replace(self, _allow=tuple(allow), _lenient=True)
+
+        def join(rule: _Rule) -> _Rule:
+            return replace(rule, twins=frozenset([twin])) if rule.live else rule
+
+        tables = {name: {word: join(rule) for word, rule in rules.items()} for name, rules in self._tables.items()}
+        return replace(self, _allow=tuple(map(join, self._allow)), _tables=tables, _lenient=True)
 
     def permits(self, twin: int, command: str) -> bool:
         """Return whether a twin may call a command.
@@ -208,12 +243,16 @@ class Access:
         """
         if self.denies(twin, command):
             return False
+        if command in self._tables:
+            return bool(self._words_for(twin, command))
+        is_implied = command in (COMMANDS_COMMAND, CANCEL_COMMAND)  # they concern only commands that the twin may call
+        if is_implied and self._is_in_a_table(twin):
+            return True
         if self.is_guest(twin):
-            is_implied = command in (COMMANDS_COMMAND, CANCEL_COMMAND)
             rules = (rule for rule in self._grants if rule.allows_guest(twin))
             return any(is_implied or rule.covers_command(command) for rule in rules)
         id_of, lenient = self._id_of, self._lenient
-        if command in (COMMANDS_COMMAND, CANCEL_COMMAND):  # they concern only commands that the twin may call
+        if is_implied:
             return not self._allow or any(rule.allows(twin, id_of, lenient) for rule in self._allow)
         return not self._allow or any(
             rule.allows(twin, id_of, lenient) and rule.covers_command(command) for rule in self._allow
@@ -231,15 +270,16 @@ class Access:
     def excludes(self, twin: int) -> bool:
         """Return whether the rules forbid a twin every command."""
         if self.is_guest(twin):
-            if not any(rule.allows_guest(twin) for rule in self._grants):
-                return True
-        elif self._allow and not any(rule.allows(twin, self._id_of, self._lenient) for rule in self._allow):
+            has_rule = any(rule.allows_guest(twin) for rule in self._grants)
+        else:
+            has_rule = not self._allow or any(rule.allows(twin, self._id_of, self._lenient) for rule in self._allow)
+        if not has_rule and not self._is_in_a_table(twin):
             return True
         return any(rule.commands is None and self._is_denied_by(rule, twin) for rule in self._deny)
 
     def policy(self, own_twin: int) -> Policy:
         """Return these rules as an endpoint's policy. The gateway's own twin, `own_twin`, may always call."""
-        has_rules = bool(self._allow or self._deny)
+        has_rules = bool(self._allow or self._deny or self._tables)
         lenient = self.lenient()  # no twin is blocked or cut off because a group is not loaded
 
         def is_outsider(twin: int) -> bool:
@@ -251,6 +291,7 @@ class Access:
             admits_guest=self._admits_guest,
             advise=self._advice,
             may_continue=lambda twin, command: twin == own_twin or lenient.permits(twin, command),
+            allowed_as=lambda twin, command: self.allowed_as(own_twin, twin, command),
         )
 
     def _admits_guest(self, twin: int, command: str) -> bool:
@@ -262,6 +303,8 @@ class Access:
     def _advice(self, twin: int, name: str, command: str) -> str | None:
         if self.denies(twin, command):
             return None
+        if command in self._tables:
+            return f'to allow it, add "{name}" to `allow` in the command\'s [[serve]] table'
         if f"{command}.".startswith(f"{TOPIC_COMMAND}."):
             return f"to let it take part in a topic, add {name} to `topic-members`"
         return f'to allow it, add "{name}:{"COMMAND" if command == DURABLE_COMMAND else command}" to `allow`'
@@ -291,13 +334,15 @@ class Access:
         named = [replace(rule, twins=None) for rule in rules if rule.commands is not None]
         denied = [_with_guests(rule) for rule in self._deny]
         grants = [_pairs(map(_with_guests, self._grants), self._id_of)] if self._grants else []
-        return [allow, _pairs(denied, self._id_of), _pairs(named, self._id_of), *grants]
+        return [allow, _pairs(denied, self._id_of), _pairs(named, self._id_of), *grants, *sorted(self.tables.items())]
 
     def names(self, command: str) -> bool:
-        """Return whether an allow rule matches the command by name or by a pattern such as `vm.*`.
+        """Return whether a table or an allow rule matches the command by name or by a pattern such as `vm.*`.
 
         A rule for all commands (`*`) does not count.
         """
+        if command in self._tables:
+            return True
         return any(rule.commands is not None and rule.covers_command(command) for rule in (*self._allow, *self._grants))
 
 

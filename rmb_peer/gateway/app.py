@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from rmb_peer import __version__
-from rmb_peer.bao.core.engines import chosen_engine_name
 from rmb_peer.connections.listener import Listener
 from rmb_peer.endpoint.candidate import Candidate
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
@@ -42,7 +41,7 @@ from rmb_peer.gateway.site_store import SiteStore, open_store
 from rmb_peer.gateway.standby import HANDOVER_S_MAX, Standby, standing_by
 from rmb_peer.gateway.standby_key import own_twin
 from rmb_peer.gateway.standby_status import StandbyStatus
-from rmb_peer.gateway.status import GatewayComponents, StatusCollector, StatusProvider
+from rmb_peer.gateway.status import GatewayComponents, StatusCollector, StatusProvider, identity_fields
 from rmb_peer.gossip.store import TopicStore
 from rmb_peer.gossip.topics import Topics, direct_socket
 from rmb_peer.order.lists import OrderedLists
@@ -50,11 +49,10 @@ from rmb_peer.protocol.discovery import COMMANDS_COMMAND, PEERS_COMMAND
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
-from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.base import JournalLimits
 from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.keys import KEEP_OVERDUE_FIELD, twin_key
+from rmb_peer.queues.keys import twin_key
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.cached import STALE_S, CachedRegistry
 from rmb_peer.registry.credentials import Credentials
@@ -104,6 +102,7 @@ class Gateway:
         names: translates between site names and twin ids; set before `twin` is.
         redis_url: the Redis server that local programs use.
         reloads: applies configuration changes at runtime.
+        tunnels: its contact with `rmb-peer tunnels`.
     """
 
     names: SiteNames
@@ -127,6 +126,7 @@ class Gateway:
         self.reloads = Reloads(config, "gateway")
         self.twin: Twin | None = None
         self._rules = LiveRules(self.reloads, lambda: None if self.twin is None else self.names)
+        self.tunnels = self._rules.tunnels
         self._offers = offers
         self._identity = identity
         self._stop = asyncio.Event()
@@ -236,6 +236,7 @@ class Gateway:
             registry.remember(KnownTwins.in_redis(queues.call))
             self._rules.groups.attach(registry.network())
             collector.group_problems, collector.access = self._rules.problems, self._rules.exposure
+            collector.tunnels = self.tunnels.status
             kept = PersistentTwinCache(queues.call, twin_key, self._registry_label, keep_s=STALE_S)
             cache = CachedRegistry(registry, kept=kept)
             stack.push_async_callback(cache.close)
@@ -263,7 +264,8 @@ class Gateway:
                 await self._unless_stopped(cache.load_exclusions())
                 collector.exclusion = OwnStanding(self.twin.id, own_record, cache.exclusions).problem
                 await self._unless_stopped(self._yield_to_older(store))
-                await self._unless_stopped(queues.announce(self._status(self.twin)))
+                identity = identity_fields(self.twin, self._relays.urls(self.twin), self._identity, self._config)
+                await self._unless_stopped(queues.announce(identity))
                 await self._serve(store, cache, own_record, self.twin, collector, workers)
             except Stopped:
                 event(_LOG, logging.INFO, "stopped before it ran")
@@ -384,6 +386,7 @@ class Gateway:
         await self._unless_stopped(path.streams.resume())
         ordered = OrderedLists(self._order_socket, config.order_groups, twin_id, address, queues)
         listener = Listener(path.connections, store.open())
+        listener.on_report = self.tunnels.on_report
         listening = tasks.create_task(listener.run())
         await self._unless_stopped(listener.is_known.wait())  # before a service gets a request for a connection
         return _Parts(endpoint, path, topics, ordered, workers, listener, listening)
@@ -423,6 +426,7 @@ class Gateway:
             parts.ordered.run(),
             Deadlines(queues, time.time, journal, guests=endpoint.guests, explain=path.causes.explain).run(),
             self._rules.refresher.run(self.names, on_current=restrict_streams),
+            self.tunnels.run(store.open(), endpoint.pool.links_changed.set),
             store.run_janitor(journal),
             queues.dead_letters.run(),
             queues.service_lists.find_earlier(),
@@ -492,15 +496,3 @@ class Gateway:
             yield registry
         finally:
             await registry.close()
-
-    def _status(self, twin: Twin) -> dict[str, str]:
-        return {
-            "twin": str(twin.id),
-            "account": encode_account(twin.account),
-            "relays": " ".join(self._relays.urls(twin)),
-            "key_type": self._identity.signer.key_type,
-            "version": __version__,
-            KEEP_OVERDUE_FIELD: str(int(self._config.keep_overdue)),
-            "started_at_s": str(int(time.time())),
-            "bao_engine": chosen_engine_name() or "none yet",  # chosen when a bridge first needs it
-        }

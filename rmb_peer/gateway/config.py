@@ -32,6 +32,7 @@ from rmb_peer.runtime.setting_values import listen_address, plain
 from rmb_peer.runtime.settings import merge_layers
 from rmb_peer.runtime.site_files import config_file, with_service_data
 from rmb_peer.runtime.site_files import read_config_file as read_config_file
+from rmb_peer.runtime.tunnel_reports import Outline
 from rmb_peer.store.replica_setting import split_replicas, with_replicas
 from rmb_peer.store.url import DATA_DEFAULT, FORMS, embedded_port, is_embedded, normal_url
 from rmb_peer.store.url import EMBEDDED_PORT as EMBEDDED_PORT
@@ -98,6 +99,7 @@ class GatewayConfig:
     A `redis_bytes_max` of `None` means three quarters of the machine's memory (`valkey.MEMORY_SHARE`). A `dead_bytes`
     of `None` means the default size limit of `DeadLetterLimits`. A `durable_bytes_max` of `None` depends on Redis's
     memory limit (`durable/quota.py`). `check` copies `redis_replicas` into the URL in `redis`, where clients read it.
+    `tables` is no setting: it has the file's tables of `rmb-peer tunnels`.
     """
 
     key_type: KeyType = "sr25519"
@@ -156,6 +158,7 @@ class GatewayConfig:
     configured_relays_only: bool = field(default=False, kw_only=True)
     own_sites: str | None = field(default=None, kw_only=True)
     take_over: bool = field(default=False, kw_only=True)
+    tables: Outline = field(default_factory=Outline, kw_only=True)
 
     @property
     def relay_names(self) -> frozenset[str]:
@@ -190,8 +193,12 @@ class GatewayConfig:
 
     @property
     def access(self) -> Access:
-        """The rules on which twins may call which commands, parsed from `allow`, `deny`, `group` and `own_sites`."""
-        return Access.read(self.allow, self.deny, self.groups).with_own_sites(self.own_sites)
+        """The rules on which twins may call which commands, from `allow`, `deny`, `group`, `own_sites` and `tables`."""
+        return self.access_with(self.groups).with_own_sites(self.own_sites)
+
+    def access_with(self, groups: Groups) -> Access:
+        """Return the rules of `allow`, `deny` and `tables`, with these groups."""
+        return Access.read(self.allow, self.deny, groups).with_tables(self.tables.allow, groups)
 
     @property
     def stays_closed(self) -> bool:
@@ -209,7 +216,7 @@ class GatewayConfig:
 
     def used_groups(self) -> Groups:
         """Return the groups after all settings have been expanded, so that they list the live sets in use."""
-        Access.read(self.allow, self.deny, groups := self.groups)
+        self.access_with(groups := self.groups)
         topic_lists(self.topic_members, groups)
         groups.members(self.topic_peers, "topic-peers")
         return groups

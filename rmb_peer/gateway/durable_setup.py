@@ -98,6 +98,7 @@ class DurableMessages(Durable):
             on_report=endpoint.gate.outsiders.pardon,
             until_room=queues.until_room,
         )
+        local.reports.allowed_as = lambda twin, command: endpoint.gate.policy.allowed_as(twin, command)
 
         def accepts(twin: int, command: str) -> bool:
             if twin == endpoint.who.twin_id or permits(twin, command):

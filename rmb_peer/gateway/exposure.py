@@ -13,18 +13,27 @@ LISTED_MAX = 6
 
 
 def exposure(access: Access) -> dict[str, Any]:
-    """Return the line as `text`, and the command patterns that are `open` to and `denied` for all own sites."""
+    """Return the line as `text`, and the command patterns that are `open` to and `denied` for all own sites.
+
+    `open` does not apply to the commands in `tables`.
+    """
     own, partners, denied = access.listed()
+    tables = [f"{command} is {_callers(words)}" for command, words in access.tables.items()]
     parts = [*(_clauses(own, "may call", "every own site") or ["own sites may call nothing"])]
     parts += _clauses(partners, "may call", "")
+    if tables:
+        parts = [*_shortened(tables, "tables"), f"otherwise {parts[0]}", *parts[1:]]
     parts += _clauses(denied, "is denied", "every site")
     if EVERYTHING in _for_everybody(denied):
         parts = ["no other site may call anything"]
-    return {"text": "; ".join(parts), "open": _for_everybody(own), "denied": _for_everybody(denied)}
+    published = {"text": "; ".join(parts), "open": _for_everybody(own), "denied": _for_everybody(denied)}
+    return published | ({"tables": list(access.tables)} if tables else {})
 
 
 def restricting_rule(published: Mapping[str, Any], command: str) -> str | None:
     """Return how to restrict a command, if a gateway's `exposure` lets sites call it that no rule names."""
+    if command in published.get("tables", ()):
+        return None
     opening = [pattern for pattern in published["open"] if matches(pattern, command)]
     if not opening or any(matches(pattern, command) for pattern in published["denied"]):
         return None
@@ -32,6 +41,11 @@ def restricting_rule(published: Mapping[str, Any], command: str) -> str | None:
         f'in the gateway\'s settings, set own-sites = "deny" and allow = ["SITE:{command}"], without a rule for '
         f'"*:{opening[0]}"; add rules for its other commands, and reload it'
     )
+
+
+def _callers(words: Sequence[str]) -> str:
+    sites = _shortened(["every own site" if word == EVERYBODY else word for word in words], "sites")
+    return f"for {', '.join(sites) or 'no other site'}"
 
 
 def _for_everybody(rules: Iterable[Listed]) -> list[str]:

@@ -15,6 +15,7 @@ from rmb_peer.gateway.access import EVERYTHING, Access, site_label, topic_lists,
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.exposure import OWN_SITES_ADVICE, UNSTATED, exposure
 from rmb_peer.gateway.name_refresher import NameRefresher
+from rmb_peer.gateway.tunnels import Tunnels
 from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.topics import Topics
 from rmb_peer.protocol.live_sets import LiveSet
@@ -49,6 +50,7 @@ class LiveRules:
         groups: the source of the network's groups. The caller attaches it to the registry.
         topics: gets the changes of topic settings; `None` while the gateway does not run.
         refresher: resolves the site names in the rules. The caller runs it.
+        tunnels: applies the tables that `rmb-peer tunnels` has reloaded. The caller runs it.
     """
 
     def __init__(self, reloads: Reloads[GatewayConfig], names: Callable[[], SiteNames | None]) -> None:
@@ -76,7 +78,10 @@ class LiveRules:
         self._names = names
         self._digest: tuple[GatewayConfig, ClosedTopics, str] | None = None
         self._enforced_at: tuple[Gate, int] | None = None
-        reloads.on_changes(("allow", "deny", "own_sites", "group", "topic_members", "topic_peers"), self._apply_access)
+        self.tunnels = Tunnels(reloads, self._apply_access)
+        reloads.on_changes(
+            ("allow", "deny", "tables", "own_sites", "group", "topic_members", "topic_peers"), self._apply_access
+        )
         reloads.on_changes(("topic_ticket_file",), self._close_topics)
         if config.topic_members or config.topic_ticket_file:
             self._close_topics(config)
@@ -200,7 +205,7 @@ class LiveRules:
     def _apply_access(self, config: GatewayConfig) -> None:
         self.groups.use(config.used_groups())
         groups = config.groups_from(self.groups.set_of)
-        access, closed_before = Access.read(config.allow, config.deny, groups), self._closed.text
+        access, closed_before = config.access_with(groups), self._closed.text
         self._update_closed(config)
         self._warn_if_opened(closed_before)
         self._applied.set()

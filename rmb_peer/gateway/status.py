@@ -6,6 +6,7 @@ The gateway's components are only read. They are created once the registry has r
 
 import logging
 import os
+import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, asdict, dataclass
@@ -22,6 +23,7 @@ from rmb_peer.endpoint.answers import UnknownCommand
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.gate import EXCLUDED, NOT_SHARED
 from rmb_peer.endpoint.workers.pool import Workers
+from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.dead_letter_metrics import dead_letter_metrics
 from rmb_peer.gateway.durable_metrics import backlog_metrics
 from rmb_peer.gateway.outbound import Outbound
@@ -32,9 +34,13 @@ from rmb_peer.gossip.topics import Topics
 from rmb_peer.monitoring import prometheus
 from rmb_peer.order.lists import OrderedLists
 from rmb_peer.protocol import errors
+from rmb_peer.protocol.identity import Identity
+from rmb_peer.protocol.ss58 import encode_account
+from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.base import LocalQueues
 from rmb_peer.queues.dead_totals import DeadTotals, read_totals
 from rmb_peer.queues.journal import CODES, Journal
+from rmb_peer.queues.keys import KEEP_OVERDUE_FIELD
 from rmb_peer.queues.unread import UnreadResponses
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.http_response import CLOCK_S_MAX
@@ -124,6 +130,7 @@ class StatusCollector:
         exclusion: returns why the registry has excluded this site, if it has.
         group_problems: returns a text and advice for each doubtful group in the settings.
         access: returns who may call what; see `LiveRules.exposure`.
+        tunnels: returns the state of `rmb-peer tunnels`; see `Tunnels.status`.
         relays_problem: returns why the site cannot follow the relays of its network, if so.
         doubtful_leases: returns the lease lists whose request may be stranded, with its id.
         pins_problem: says that the pinned keys have started again at a new address.
@@ -168,6 +175,7 @@ class StatusCollector:
         self.exclusion: Callable[[], str | None] = lambda: None
         self.group_problems: Callable[[], list[tuple[str, str]]] = list
         self.access: Callable[[], dict[str, Any] | None] = lambda: None
+        self.tunnels: Callable[[], dict[str, Any] | None] = lambda: None
         self.relays_problem: Callable[[], str | None] = lambda: None
         self.doubtful_leases: Callable[[], dict[str, str]] = dict
         self.pins_problem: str | None = None
@@ -277,6 +285,7 @@ class StatusCollector:
             "exclusion": self.exclusion(),
             "group_problems": [{"text": text, "advice": advice} for text, advice in self.group_problems()],
             "access": self.access(),
+            "tunnels": self.tunnels(),
             "relays_problem": self.relays_problem(),
             "app_problems": dict(self._app_problems or {}),
             "doubtful_leases": self.doubtful_leases(),
@@ -420,6 +429,20 @@ class StatusCollector:
             return None
         at_s, text = error
         return {"at_s": round(self._wall_clock() - (self._clock() - at_s), 3), "text": text}
+
+
+def identity_fields(twin: Twin, relays: Sequence[str], identity: Identity, config: GatewayConfig) -> dict[str, str]:
+    """Return the fields of `rmb:status` for a gateway that starts now."""
+    return {
+        "twin": str(twin.id),
+        "account": encode_account(twin.account),
+        "relays": " ".join(relays),
+        "key_type": identity.signer.key_type,
+        "version": __version__,
+        KEEP_OVERDUE_FIELD: str(int(config.keep_overdue)),
+        "started_at_s": str(int(time.time())),
+        "bao_engine": chosen_engine_name() or "none yet",  # chosen when a bridge first needs it
+    }
 
 
 def _of(links: list[tuple[dict[str, str], dict[str, Any]]], name: str) -> list[tuple[dict[str, str], float]]:

@@ -16,8 +16,8 @@ from rmb_peer.store.server import NOT_PERSISTENT, PERSISTENCE_ADVICE
 STUCK_S = 25.0
 """Seconds after which a waiting message is a problem. Ages are rounded, so this reports all that have waited 30 s."""
 
-DENY_RULES = "deny rules"
-"""The component of a problem that `doctor` treats as an error although messages are delivered."""
+DENY_RULES, TUNNELS = "deny rules", "tunnels"
+"""The components whose problems `doctor` treats as errors although messages are delivered."""
 
 LISTED_MAX = 10
 """Number of queues with old messages that are reported one by one."""
@@ -39,8 +39,8 @@ class Problem(NamedTuple):
     stops_delivery: bool = False
 
 
-def site_problems(status: Mapping[str, Any], queues: Iterable[Queue]) -> list[Problem]:
-    """Return all problems, given `StoreReader.status` and `StoreReader.waiting_queues`."""
+def site_problems(status: Mapping[str, Any], queues: Iterable[Queue], entries: Iterable[str] = ()) -> list[Problem]:
+    """Return all problems, given `StoreReader.status`, `StoreReader.waiting_queues` and the entries in the settings."""
     found = []
     if is_locked_out(status):
         found.append(Problem("gateway", "No gateway can work on this Redis now", "repair its replicas", True))
@@ -55,6 +55,10 @@ def site_problems(status: Mapping[str, Any], queues: Iterable[Queue]) -> list[Pr
     if status.get("persistence", {}).get("durable_at_risk"):
         found.append(Problem("disk", f"Redis {NOT_PERSISTENT}", PERSISTENCE_ADVICE))
     live = status["live"] if status["running"] else {}
+    known = (live.get("tunnels") or {}).get("entries", ())
+    if live and (unknown := [name for name in entries if name not in known]):
+        advice = "reload the gateway; it must read this file, and be of version 0.5.0 or later"
+        found.append(Problem(TUNNELS, f"Entries in the settings are not loaded: {', '.join(unknown)}", advice))
     live = {**live, "dead_letters": status.get("dead_letters")}  # read from Redis, so also known without a gateway
     return [*found, *gateway_problems(live, status["store_problem"]), *stuck_queues(queues)]
 
@@ -88,6 +92,8 @@ def gateway_problems(live: Mapping[str, Any], store_problem: str | None) -> Iter
         )
     for group in _objects(live.get("group_problems")):
         yield Problem("groups", str(group.get("text")), str(group.get("advice")))
+    for one in _objects((live.get("tunnels") or {}).get("problems")):
+        yield Problem(TUNNELS, str(one.get("text")), str(one.get("advice")))
     for address, reason in (live.get("app_problems") or {}).items():
         advice = "remove that cause, or give them another address: see `rmb-peer app list`"
         yield Problem("applications", f"Applications cannot connect to {address}: {reason}", advice)

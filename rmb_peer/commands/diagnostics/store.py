@@ -15,7 +15,7 @@ from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.embedded.valkey import checked_url_in
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.database_owner import OWN_DATABASE, read_owner
-from rmb_peer.inspection.health import DENY_RULES, is_locked_out, site_problems
+from rmb_peer.inspection.health import DENY_RULES, TUNNELS, is_locked_out, site_problems
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues import keys
@@ -97,7 +97,7 @@ def examine_store(config: GatewayConfig) -> Iterator[Finding]:
             yield from examine_server(redis, public_url(url))
             yield from _replicas(redis, url)
             yield from _sentinels(url)
-            yield from _gateway(StoreReader(redis))
+            yield from _gateway(StoreReader(redis), config.tables.names)
         except RedisError as error:
             yield wrong("store", reason_of(error), "see the requirements in docs/operations/redis.md")
 
@@ -169,7 +169,7 @@ def _replicas(redis: Redis, url: str) -> Iterator[Finding]:
         yield good("replicas", f"{required} must confirm every write, and did so")
 
 
-def _gateway(store: StoreReader) -> Iterator[Finding]:
+def _gateway(store: StoreReader, entries: tuple[str, ...]) -> Iterator[Finding]:
     status = store.status()
     if status["running"]:
         yield good("gateway", f"twin {status['identity'].get('twin', 'unknown')} runs on this Redis")
@@ -179,9 +179,9 @@ def _gateway(store: StoreReader) -> Iterator[Finding]:
         yield doubtful("gateway", "none can work on this Redis now", "repair the replicas; a running one then resumes")
     else:
         yield doubtful("gateway", "none runs on this Redis", START)
-    for problem in site_problems(status, store.waiting_queues()):
+    for problem in site_problems(status, store.waiting_queues(), entries):
         if problem.what not in ("store", "disk") and (status["running"] or problem.what != "gateway"):  # see above
-            is_error = problem.stops_delivery or problem.what == DENY_RULES
+            is_error = problem.stops_delivery or problem.what in (DENY_RULES, TUNNELS)
             yield (wrong if is_error else doubtful)(problem.what, printable(problem.text), problem.advice)
     if not is_locked_out(status) and (gateways := store.gateways()):
         text = printable(members_text(gateways))

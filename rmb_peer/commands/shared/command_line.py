@@ -106,6 +106,8 @@ def add_redis_flag(parser: ArgumentParser, *, replicas: bool = False) -> None:
 def select_redis(prog: str, arguments: Namespace) -> None:
     """Set `redis` to the URL that the flags select, and `is_redis_guessed` if no flag, variable or site gave it.
 
+    `site_file` is the site's configuration file, if that gave it.
+
     Raises:
         ValueError, BadRequest: the site's settings are unusable, or name the database of another site.
     """
@@ -113,7 +115,7 @@ def select_redis(prog: str, arguments: Namespace) -> None:
 
     url, site = redis_and_site(arguments.redis, arguments.config, getattr(arguments, "redis_replicas", None))
     arguments.is_redis_guessed = not (site or arguments.redis or variable(REDIS_VARIABLE))
-    arguments.redis = url
+    arguments.redis, arguments.site_file = url, site
     if site and not isinstance(getattr(arguments, "data", None), Path):  # --data DIR replaces the site's Redis
         check_site_database(prog, url, site)
 

@@ -5,18 +5,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from pathlib import Path
 
-from rmb_peer.runtime.service_manager import START_S
+from rmb_peer.runtime.service_manager import START_S, STOP_S
 
 WATCHDOG_S = 60
 """Seconds for which a service's event loop may stall before systemd's watchdog restarts the service.
 
 The value is high enough that a brief freeze of the whole machine does not cause a restart.
-"""
-
-STOP_S = 60
-"""Seconds that systemd allows for a graceful shutdown.
-
-This is enough for a relay to disconnect its sessions with the default `--drain-s`, and to stop its Redis.
 """
 
 _FORBIDDEN = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\ud800-\udfff]")

@@ -10,11 +10,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from rmb_peer.commands.shared.unit_file import STOP_S, Unit
+from rmb_peer.commands.shared.unit_file import Unit
 from rmb_peer.commands.systemd.hand_run import Process
 from rmb_peer.runtime.installed_units import unit_directories
 from rmb_peer.runtime.output_files import check_output, make_directory, replacing, sync_directory
 from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.service_manager import STOP_S
 
 _LOG_LINES = 8
 

@@ -1,8 +1,10 @@
 """Turns each table into a command line for the parser of `serve`, `forward` or `proxy`, whose flags are its keys."""
 
+import hashlib
 import re
 from argparse import Action, ArgumentTypeError, Namespace
-from dataclasses import dataclass, field
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
 from itertools import combinations
 from pathlib import Path
@@ -10,10 +12,14 @@ from typing import Any, Never
 
 from rmb_peer.commands import forward, proxy, serve
 from rmb_peer.commands.shared.metrics_port import listen_address
+from rmb_peer.gateway.settings import SETTINGS, read_groups
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.groups import Groups
+from rmb_peer.protocol.live_sets import LiveSet
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.setting_values import plain, several, switch
-from rmb_peer.runtime.site_files import read_tunnel_tables
+from rmb_peer.runtime.site_files import read_config_file, read_tunnel_tables
+from rmb_peer.runtime.tunnel_reports import Outline
 from rmb_peer.runtime.tunnel_tables import FORWARD, PROXY, SERVE, Table
 
 _PARSERS = {SERVE: serve.build_parser, FORWARD: forward.build_parser, PROXY: proxy.build_parser}
@@ -31,12 +37,14 @@ class Entry:
         name: unique in its file, such as `serve pg` or `forward 15432`.
         arguments: the parsed flags, without a Redis URL. Paths are relative to the file's directory.
         program: the program of a `[[serve]]` table, if it has one.
+        allow: who may call it, with the members of the file's groups in their place.
     """
 
     name: str
     arguments: Namespace
     program: list[str]
     table: Table = field(compare=False)
+    allow: tuple[str, ...] = field(default=(), compare=False)
 
 
 def read_entries(path: Path) -> list[Entry]:
@@ -49,7 +57,30 @@ def read_entries(path: Path) -> list[Entry]:
     for first, second in combinations((entry for entry in entries if entry.table.kind != SERVE), 2):
         if _overlap(first.arguments.listen, second.arguments.listen):
             raise second.table.error(f"listen: the table in line {first.table.line} already uses this port", "listen")
-    return entries
+    try:
+        groups = Groups(read_groups(read_config_file(path).get("group", ())), live=LiveSet)
+    except (TypeError, ValueError):
+        raise BadRequest(f"{path}: group must be {SETTINGS['group'].kind.expected}") from None
+    return [replace(entry, allow=allowed_by(entry.table, groups)) for entry in entries]
+
+
+def allowed_by(table: Table, groups: Groups) -> tuple[str, ...]:
+    """Return a table's `allow` with each local group replaced by its members, or raise `BadRequest`."""
+    try:
+        members = groups.members([word for word in table.allow if word != "*"], "allow")
+    except BadRequest as error:
+        raise table.error(str(error), "allow") from None
+    return tuple(sorted({*map(str, members), *{"*"}.intersection(table.allow)}))
+
+
+def outline_of(entries: Sequence[Entry]) -> Outline:
+    """Return what the gateway needs of a file's entries."""
+    texts = sorted(ascii((entry.name, entry.allow, sorted(entry.table.values.items()))) for entry in entries)
+    return Outline(
+        tuple(entry.name for entry in entries),
+        tuple((entry.table.command, entry.allow) for entry in entries if entry.table.kind == SERVE),
+        hashlib.sha256("".join(texts).encode()).hexdigest() if entries else "",
+    )
 
 
 def _entry(table: Table) -> Entry:
@@ -90,8 +121,6 @@ def _command_line(table: Table, actions: dict[str, Action]) -> list[str]:
 
 
 def _unknown(table: Table, key: str, known: list[str]) -> BadRequest:
-    from rmb_peer.gateway.settings import SETTINGS
-
     if key.replace("-", "_") in SETTINGS:
         advice = "a setting of the gateway belongs above the first table"
     elif key in _OF_PROCESS:

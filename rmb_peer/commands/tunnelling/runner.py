@@ -2,11 +2,13 @@
 
 import asyncio
 import logging
+import secrets
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 
-from rmb_peer.commands.tunnelling.entries import Entry
+from rmb_peer.commands.tunnelling.entries import Entry, outline_of
+from rmb_peer.commands.tunnelling.reporter import Reporter
 from rmb_peer.commands.tunnelling.servers import Server, Unavailable, make_server
 from rmb_peer.monitoring.prometheus import family, merged
 from rmb_peer.protocol.errors import BadRequest
@@ -14,7 +16,8 @@ from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.service_manager import tell
-from rmb_peer.runtime.tasks import end_tasks, in_own_task, is_set_within
+from rmb_peer.runtime.tasks import Stopped, end_tasks, in_own_task, is_set_within, unless_stopped
+from rmb_peer.runtime.tunnel_reports import Report
 
 RETRY_S_MIN, RETRY_S_MAX = 0.01, 1.0
 """Range of the pause before a failed entry is tried again. It is short, because a port is often just changing hands."""
@@ -54,18 +57,22 @@ class Runner:
         self._stopping = asyncio.Event()
         self.started = asyncio.Event()
         self.failure, self.aborted = "", False
+        self._load = self._digest = ""
+        self._reporter = Reporter(redis_url, self._state, self._follow)
 
     async def run(self) -> None:
         """Serve until `stop` is called, and until every entry has finished."""
+        reporting = asyncio.create_task(self._reporter.run())
         try:
             self._apply(self._first)
             await self._stopping.wait()
             for job in self._jobs.values():
                 job.stop()
+            await end_tasks([reporting])  # an entry that only finishes its connections is not running
             if self._tasks:
                 await asyncio.wait(self._tasks)
         finally:
-            await end_tasks(self._tasks)
+            await end_tasks([reporting, *self._tasks])
 
     def stop(self) -> None:
         """Stop every entry, as SIGTERM stops its command."""
@@ -93,6 +100,15 @@ class Runner:
         stopped, started = self._apply(entries)
         event(_LOG, logging.INFO, "configuration reloaded", stopped=stopped, started=started)
 
+    def _follow(self, digest: str) -> None:
+        """Reload, if the file has just the tables that the operator has made the gateway load."""
+        with suppress(BadRequest):  # the gateway's status shows that the tables differ
+            if (self.failure or digest != self._digest) and outline_of(self._read()).digest == digest:
+                self.reload()
+
+    def _state(self) -> Report:
+        return Report(self._load, self._digest, self.failure, self.states())
+
     def states(self) -> dict[str, str]:
         """Return, by the name of each entry, why it is not running; an empty string if it is."""
         return {name: job.problem for name, job in self._jobs.items()}
@@ -108,6 +124,7 @@ class Runner:
 
     def _apply(self, entries: Sequence[Entry]) -> tuple[list[str], list[str]]:
         """Return the names of the entries that it stops, and of those that it starts."""
+        self._load, self._digest = secrets.token_hex(8), outline_of(entries).digest
         wanted = {entry.name: entry for entry in entries}
         stopped = [name for name, job in self._jobs.items() if wanted.get(name) != job.entry]
         for name in stopped:
@@ -132,6 +149,8 @@ class Runner:
         while not job.stopping.is_set():
             try:
                 await self._attempt(job)
+            except Stopped:
+                return
             except Unavailable as error:
                 if not finishing or pause_s == RETRY_S_MAX:  # until then, a stopped entry may still have the port
                     self._set(job, str(error))
@@ -148,8 +167,12 @@ class Runner:
                 await server.listening.wait()
             self._set(job, "")
 
+        if command := job.entry.table.command:  # until then it would take requests only to reject them
+            await unless_stopped(self._reporter.until_enforced(command), job.stopping)
+        if job.stopping.is_set():
+            return
         with ExitStack() as stack:
-            job.server = server = make_server(job.entry, self._redis_url, stack)
+            job.server = server = make_server(job.entry, self._redis_url, stack, lambda: job.entry.allow)
             stack.callback(asyncio.create_task(confirm(server)).cancel)
             try:
                 await in_own_task(server.run())
@@ -169,7 +192,8 @@ class Runner:
         self._report()
 
     def _report(self) -> None:
-        """Update `started`, and the line in `systemctl status`."""
+        """Update `started`, the gateway, and the line in `systemctl status`."""
+        self._reporter.changed.set()
         failed = {name: problem for name, problem in self.states().items() if problem}
         parts = [f"{len(self._jobs) - len(failed)} of {len(self._jobs)} entries are running"]
         parts += [f"not reloaded: {self.failure}"] if self.failure else []

@@ -3,7 +3,7 @@
 import asyncio
 import shutil
 from argparse import Namespace
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Collection, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -11,11 +11,19 @@ from functools import partial
 
 from rmb_peer.commands import forward, proxy, serve
 from rmb_peer.commands.tunnelling.entries import Entry
+from rmb_peer.connections.connection import Reset
+from rmb_peer.connections.log_line import LogLine
 from rmb_peer.monitoring.status_page.access import read_token
-from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.errors import BadRequest, NotAllowed
+from rmb_peer.queues.program_side import Request
 from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.logs import get_logger
+from rmb_peer.runtime.tunnel_reports import OWN_SITE
 from rmb_peer.runtime.tunnel_tables import FORWARD, SERVE
 from rmb_peer.sdk.service import Service
+
+Allow = Callable[[], Collection[str]]
+"""Returns who may call a service now."""
 
 
 class Unavailable(Exception):
@@ -39,7 +47,7 @@ class Server:
     abort: Callable[[], None] | None = None
 
 
-def make_server(entry: Entry, redis_url: str, stack: ExitStack) -> Server:
+def make_server(entry: Entry, redis_url: str, stack: ExitStack, allow: Allow) -> Server:
     """Build an entry's server. Close `stack` after its run.
 
     Raises:
@@ -47,14 +55,29 @@ def make_server(entry: Entry, redis_url: str, stack: ExitStack) -> Server:
     """
     arguments = Namespace(**vars(entry.arguments) | {"redis": redis_url})
     if entry.table.kind == SERVE:
-        return _service(arguments, entry.program)
+        return _service(arguments, entry.program, allow)
     return _forwarder(arguments, stack) if entry.table.kind == FORWARD else _proxy(arguments)
 
 
-def _service(arguments: Namespace, program: list[str]) -> Server:
+def _rejection(allow: Allow, request: Request) -> tuple[int, str] | None:
+    """Reject a request unless the gateway has allowed it by a word that this process has in its table too."""
+    if not {OWN_SITE, *allow()}.isdisjoint(request.allowed_as):
+        return None
+    text = (
+        f"the gateway has not allowed this request by the present `allow` of '{request.command}': send it again, "
+        "and if that fails, ask the site's operator to run `rmb-peer status`"
+    )
+    caller = request.return_to
+    line = LogLine(get_logger("serve"), request.source_name or caller.source, request.command, uid=caller.reference)
+    line.write(Reset(NotAllowed.code, text), "request rejected")
+    return NotAllowed.code, text
+
+
+def _service(arguments: Namespace, program: list[str], allow: Allow) -> Server:
     if program and shutil.which(program[0]) is None:
         raise Unavailable(serve.not_found(program[0]))
     service, metrics = serve.make_service(arguments, program)
+    service._rejection = partial(_rejection, allow)
     return Server(
         partial(_in_thread, service) if program else service.serve, service.stop, metrics, None, service.abort
     )
