@@ -5,7 +5,7 @@ import json
 import time
 from collections.abc import Sequence
 
-from relay.commands.common import EXIT_OK, RED, coloured, print_fields, print_table
+from relay.commands.common import EXIT_OK, RED, YELLOW, coloured, print_fields, print_table
 from relay.commands.network import OpenNetwork
 from relay.network.partners.status import HEADS, PartnerStatus, read_partners
 from rmb_peer.protocol.directory.facts import COMMON
@@ -39,12 +39,19 @@ async def run(flags: argparse.Namespace, network: OpenNetwork) -> int:
 def print_partners(statuses: Sequence[PartnerStatus], now_s: float) -> None:
     """Print a table with one row for each partner."""
     print_table(HEADS, [one.cells(now_s) for one in statuses])
+    _print_throttling(statuses, now_s)
+
+
+def _print_throttling(statuses: Sequence[PartnerStatus], now_s: float) -> None:
+    for text in (text for one in statuses for text in one.throttling(now_s)):
+        print(coloured(f"throttled: {text}", YELLOW))
 
 
 def _print_details(status: PartnerStatus, own_key: bytes, now_s: float) -> None:
     fields = [*zip(HEADS, status.cells(now_s), strict=True), ("key", status.partner.key.hex())]
     fields.append(("own key", own_key.hex()))
     print_fields([(name, text, "") for name, text in (*fields, *(("relay", relay) for relay in status.relays))])
+    _print_throttling([status], now_s)
     state, partner = status.state, status.partner.name
     rows = [(f"@{group}", "", f"shared with {partner}") for group in status.groups]
     for twin, name in status.exported.items():

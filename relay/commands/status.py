@@ -55,7 +55,8 @@ examples:
 {LOCATOR_HELP}
 
 --json: ready (status, reason, step, latency_ms, unavailable_shards), version, uptime_s, sessions, rates,
-totals, stored, store_may_evict, refusals, federation (per remote relay), registry, network (in a named network).
+totals, stored, store_may_evict, refusals, throttled (per setting), federation (per remote relay), registry,
+network (in a named network).
 
 exit codes:
   {EXIT_OK}  ready: the relay delivers messages
@@ -194,9 +195,18 @@ def summary(
         },
         "store_may_evict": bool(latest.total("relay_store_may_evict")),
         "refusals": {reason: count for reason, count in refusals.items() if count},
+        "throttled": {
+            setting: {"total_s": round(total_s, 1), "now": second and total_s > _throttled_s(first).get(setting, 0)}
+            for setting, total_s in _throttled_s(latest).items()
+        },
         "federation": federation,
         "registry": _registry(latest, well_known),
     }
+
+
+def _throttled_s(samples: Samples) -> dict[str, float]:
+    rows = sorted(samples.by("setting").items())
+    return {setting: total_s for setting, row in rows if (total_s := row.get("relay_throttled_seconds"))}
 
 
 def _remote(samples: Samples, remote: str, row: dict[str, float], now_s: float) -> dict[str, Any]:
@@ -271,6 +281,9 @@ def _print(status: dict[str, Any]) -> None:
     if status["store_may_evict"]:
         advice = "may evict messages when its memory is full: set its maxmemory-policy to noeviction"
         fields.append(("store", advice, RED))
+    for setting, one in status["throttled"].items():
+        text = f"by {setting}{' now, and' if one['now'] else ''} for {span_text(one['total_s'])} since its start"
+        fields.append(("throttled", f"{text}; the log names senders", YELLOW if one["now"] else ""))
     if not status["refusals"]:
         fields.append(("refusals", "none", ""))
     print_fields(fields)

@@ -4,13 +4,16 @@ A *guest* is a partner's site. Only the own directory decides where its envelope
 """
 
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
+from typing import Literal
 
 from relay.directory.live import LiveDirectory
 from relay.directory.partner_addresses import PartnerAddress
 from relay.directory.relays import NetworkRelays
 from relay.directory.sent_requests import SentRequests
+from relay.limits.partner_rate import NEAR_S, PARTNER_RATE, cost_of, is_at_limit
+from relay.limits.throttling import Throttling
 from relay.routing_rules import Refusal
 from relay.store.client import Store
 from rmb_peer.protocol.directory.entry import Entry
@@ -18,6 +21,7 @@ from rmb_peer.protocol.directory.facts import Removal, Suspension, fact_of
 from rmb_peer.protocol.directory.partner_facts import Export, Guest, Partner, PartnerRelay
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.large_envelope import source_twin
+from rmb_peer.protocol.link.outcomes import Allowance
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.cached import NotCached
 from rmb_peer.registry.lookup import RefreshingLookup
@@ -42,12 +46,16 @@ OLD_PROGRAM = Refusal(
 BURST_S = 2
 """A partner that has been quiet may send this many seconds' worth of its rate at once."""
 
-BYTES_PER_MESSAGE = 32 * 1024
-"""An envelope counts against its partner's rate once more for each of these bytes."""
-
 MESSAGES_PER_REQUEST = 20
 """What an HTTP request counts against its partner's rate: about what it costs, compared with an envelope on a link."""
 
+Direction = Literal["in", "out"]
+
+_THROTTLED = {
+    "in": "this relay throttles a partner: raise the setting if it needs more",
+    "out": "a partner throttles this relay: send less, or ask its operator to raise the setting",
+}
+_STATED_MAX = 2**32 - 1
 _SUFFIX = ".partner.invalid"  # RFC 6761, 6.4: never a real host
 
 
@@ -74,6 +82,7 @@ class Border:
         rejected: envelopes and posts that did not cross, by the partner's key and a fixed reason.
         listeners: called when a partner's relay has changed, or less may cross than before.
         sent: the requests that went to each partner.
+        throttled: the rates of the limits that were reached since the monitor last emptied this.
     """
 
     def __init__(self, live: LiveDirectory, own_relays: NetworkRelays, redis: Store, per_s: int) -> None:
@@ -84,6 +93,8 @@ class Border:
         self.rejected: Counter[tuple[bytes, str]] = Counter()
         self.listeners: list[Callable[[], None]] = []
         self.sent = SentRequests(redis)
+        self._throttling: defaultdict[tuple[bytes, Direction], Throttling] = defaultdict(Throttling)
+        self.throttled: dict[tuple[bytes, Direction], int] = {}
         self._own_relays = own_relays
         self._rate = Rate(per_s, BURST_S * per_s)
         self._buckets: dict[bytes, Bucket] = {}
@@ -182,7 +193,27 @@ class Border:
 
     def charge_request(self, partner: bytes, size_bytes: int) -> None:
         """Count an authenticated post, or the opening of a link, against a partner's rate."""
-        self.bucket(partner).spend(MESSAGES_PER_REQUEST + size_bytes / BYTES_PER_MESSAGE, time.monotonic())
+        self.bucket(partner).spend(cost_of(MESSAGES_PER_REQUEST, size_bytes), time.monotonic())
+        self.note_allowance(partner, "in", self.allowance(partner))
+
+    def request_wait_s(self, partner: bytes) -> float:
+        """Return the seconds until a partner may post or open a link. The small debt of a busy link is no obstacle."""
+        return self.bucket(partner).wait_s(-self._rate.per_s * NEAR_S, time.monotonic())
+
+    def allowance(self, partner: bytes) -> Allowance:
+        """Return the state of a partner's rate limit."""
+        (bucket := self.bucket(partner)).refill(time.monotonic())
+        return Allowance(*(int(min(max(one, 0), _STATED_MAX)) for one in (self._rate.per_s, bucket.tokens)))
+
+    def note_allowance(self, partner: bytes, direction: Direction, allowance: Allowance) -> None:
+        """Record the state of this relay's limit ("in") or of the partner's ("out"), after traffic has used it."""
+        if not is_at_limit(allowance):
+            return
+        now_s, name = time.monotonic(), self.partners.known[partner].name
+        pause_s = self.bucket(partner).wait_s(0, now_s) if direction == "in" else 0.0
+        fields = {"partner": name, "setting": PARTNER_RATE, "per_s": allowance.per_s}
+        if self._throttling[partner, direction].note(now_s, pause_s, _THROTTLED[direction], **fields):
+            self.throttled[partner, direction] = allowance.per_s
 
     def payer(self, data: bytes) -> str | None:
         """Return the storage quota that all guests of a partner share, if the envelope is from one."""

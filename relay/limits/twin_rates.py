@@ -73,6 +73,11 @@ class TwinBuckets:
         self._owes = messages > 0 or size > 0
         return max(messages, size)
 
+    def setting(self, now_s: float) -> str:
+        """Return the flag of the limit that causes `wait_s`."""
+        is_bytes = self._bytes is not None and self._bytes.wait_s(0, now_s) >= self.wait_s(now_s)
+        return "--rate-bytes" if is_bytes else "--rate-messages"
+
     @property
     def tolerated_s(self) -> float:
         """Seconds by which a twin may get ahead of its rate limit before the relay pauses reading from it.

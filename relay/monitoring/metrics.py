@@ -3,13 +3,15 @@
 Metric names match existing dashboards, so some counters have no `_total` suffix.
 """
 
-from collections import Counter
+import time
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Literal
 
 import prometheus_client  # noqa: F401 - else the first scrape would import it, and hold up all sessions meanwhile
 
+from relay.limits.throttling import Throttling
 from relay.mailboxes.base import StorageUsage, Why
 from relay.monitoring.histogram import Histogram
 from rmb_peer.monitoring.prometheus import Family, Sample, family, head, text_of
@@ -45,6 +47,7 @@ class Metrics:
         evictions: sessions that ended, by reason.
         refusals: rejected envelopes and requests, by a short fixed reason.
         slowed_s: the total time for which clients were throttled by rate limits.
+        throttling: the periods in which some sender was throttled, by the limit's flag.
         signins: connections opened.
         append_failures: failed mailbox appends.
         confirmations: mailbox entries that clients have acknowledged.
@@ -135,6 +138,12 @@ class Metrics:
     directory_foreign: int = field(default=0, kw_only=True)
     network: Callable[[], Iterable[tuple[str, str, float]]] = field(default=tuple, kw_only=True)
     partners: Callable[[], Iterable[Family]] = field(default=tuple, kw_only=True)
+    throttling: defaultdict[str, Throttling] = field(default_factory=lambda: defaultdict(Throttling), kw_only=True)
+
+    def note_throttled(self, setting: str, pause_s: float, **sender: object) -> None:
+        """Count and log that the limit with the flag `setting` holds a sender back for `pause_s`."""
+        text = "this relay throttles a sender: raise the setting if it needs more"
+        self.throttling[setting].note(time.monotonic(), pause_s, text, setting=setting, **sender)
 
     def _families(self) -> Iterator[Family]:
         evictions: tuple[Eviction, ...] = ("closed", "back_pressure_timeout", "cancelled")
@@ -148,6 +157,8 @@ class Metrics:
         yield "relay_session_evictions_total", "counter", "Sessions that ended.", ended
         yield "relay_refusals_total", "counter", "Envelopes and requests rejected.", _sorted("reason", self.refusals)
         yield _counter("relay_slowed_seconds_total", "Time that clients were throttled.", self.slowed_s)
+        throttled = [({"setting": setting}, one.total_s) for setting, one in sorted(self.throttling.items())]
+        yield "relay_throttled_seconds_total", "counter", "Time in which a limit throttled some sender.", throttled
         yield _counter("relay_signins_total", "Connections opened.", self.signins)
         yield _counter("relay_append_failures_total", "Failed mailbox appends.", self.append_failures)
         yield _counter("relay_confirmations_total", "Mailbox entries acknowledged by clients.", self.confirmations)

@@ -6,12 +6,13 @@ from contextlib import suppress
 from dataclasses import replace
 
 from relay.directory.application import names_of
-from relay.directory.border import outbox_suffix
+from relay.directory.border import Border, outbox_suffix
 from relay.directory.contacts import ContactBook
 from relay.directory.live import LiveDirectory
 from relay.http.status_view import ROWS_MAX
 from relay.network.listing import HEADS, ListedSite
 from relay.network.partners import status as partners
+from relay.network.partners.link_state import LinkStates
 from relay.network.peer_state import DISPLACED
 from relay.network.status import RELAY_HEADS, ListedRelay, NetworkStatus, read_status
 from relay.store.client import Store
@@ -21,6 +22,9 @@ from rmb_peer.registry.errors import RegistryUnavailable
 
 GAUGES_S = 5.0
 """Seconds between two updates of the metrics."""
+
+THROTTLING_S = 2.0
+"""Seconds between two writes of which partners are throttled."""
 
 
 class NetworkMonitor:
@@ -50,6 +54,16 @@ class NetworkMonitor:
                 self.gauges, self._partners = list(status.gauges()), status.partners
                 self.is_displaced = status.report.problem.startswith(DISPLACED)
             await asyncio.sleep(GAUGES_S)
+
+    async def store_throttling(self, border: Border) -> None:
+        """Keep storing which partners' traffic is throttled in this process, for the status of any process."""
+        states = LinkStates(self._redis)
+        while True:
+            await asyncio.sleep(THROTTLING_S)
+            throttled, border.throttled = border.throttled, {}
+            with suppress(RegistryUnavailable):
+                for (key, direction), per_s in throttled.items():
+                    await states.set_throttled(key, direction, self._now_s(), per_s)
 
     def partner_families(self, rejected: Mapping[tuple[bytes, str], int]) -> Iterator[Family]:
         """Yield the metrics about partners; `rejected` is `Border.rejected`."""

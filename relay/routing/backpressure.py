@@ -33,14 +33,18 @@ class Backpressure:
             among senders; see `fair_scheduler`.
     """
 
-    def __init__(self, exchange: Exchange, lookups: LookupQueue[Any], allowance: TwinBuckets | None) -> None:
+    def __init__(
+        self, exchange: Exchange, lookups: LookupQueue[Any], allowance: TwinBuckets | None, twin: int = 0
+    ) -> None:
         """Create the flow control for a new connection.
 
         Args:
             exchange: what all sessions share for routing, such as the mailbox delivery, federation and clock.
             lookups: this sender's envelopes that wait for a registry lookup.
             allowance: the token buckets of the sender's rate limit; `None` for no limit.
+            twin: the sender, if it is a client.
         """
+        self._twin = twin
         self.pause_s = 0.0
         self.turn_left = SHORT_TURN
         self._turn_began_s = exchange.now_s()
@@ -115,7 +119,7 @@ class Backpressure:
             held_since_s: when the sender's next envelopes were queued; `slow_s_max` counts from this time. `None` for a
                 client without a flow control window.
         """
-        assert self._exchange.rates is not None
+        assert self._exchange.rates is not None and self._allowance is not None
         now_s = asyncio.get_running_loop().time()
         if self._slowed_since_s is None:
             self._slowed_since_s = now_s
@@ -128,4 +132,6 @@ class Backpressure:
         if pause_s > 0:
             self.turn_left = 0
             self._exchange.metrics.slowed_s += pause_s
+            setting = self._allowance.setting(self._exchange.now_s())
+            self._exchange.metrics.note_throttled(setting, pause_s, twin=self._twin)
             await asyncio.sleep(pause_s)

@@ -43,8 +43,11 @@ class Deferrals:
         self._paused: set[int] = set()
         self._admitted: dict[int, tuple[list[QueueLoad], int]] = {}
 
-    def defers(self, destination: Address, size_bytes: int, number: int) -> bool:
-        """Return whether envelope `number` must wait. If so, all later ones to its destination do, until `resume`."""
+    def defers(self, destination: Address, size_bytes: int, number: int, source: int) -> bool:
+        """Return whether envelope `number` must wait. If so, all later ones to its destination do, until `resume`.
+
+        Towards a partner's site, each `source` has a share of its own, so that it does not wait for another's flood.
+        """
         if self._paused and hash(str(destination)) in self._paused:
             return True
         exchange, loads, now_s = self._exchange, self._loads, time.monotonic()
@@ -57,12 +60,19 @@ class Deferrals:
                 target, size_bytes = twin, size_bytes + ENTRY_BYTES
         if len(self._paused) >= QUEUES_MAX:
             return False
+        is_guest, uses_reserve = exchange.border is not None and destination.twin in exchange.border.guests, False
         for parts in (OUTBOX_PARTS, 1) if isinstance(target, Twin) else (1,):
-            if (load := loads.of(exchange.federation, target, parts, now_s)) is None:
+            if (load := loads.of(exchange.federation, target, parts, now_s, source if is_guest else 0)) is None:
                 continue
             is_admitted = load.admit(
-                (id(self), destination), size_bytes, exchange.presence.others + 1, now_s, leftovers
+                (id(self), destination),
+                size_bytes,
+                exchange.presence.others + 1,
+                now_s,
+                leftovers,
+                uses_reserve=uses_reserve,
             )
+            uses_reserve = is_guest and load.is_nearly_empty
             if parts > 1 and exchange.federation is not None and load.is_stalled(now_s):
                 exchange.federation.note_stalled(destination.twin)
             if load not in loads.measuring and (load.is_notable or not is_admitted):

@@ -56,8 +56,10 @@ class SenderPolicy(Protocol):
     Attributes:
         allowance: the sender's rate limit; `None` for no limit.
         via: the sending relay; `None` for a client.
+        twin: the sending client; 0 for a relay.
     """
 
+    twin: int
     allowance: TwinBuckets | None
     via: Via | None
 
@@ -96,7 +98,7 @@ class ClientPolicy:
 
     def __init__(self, owner: Address, exchange: Exchange) -> None:
         self.allowance = None if exchange.rates is None else exchange.rates[owner.twin]
-        self._twin, self._session = owner
+        self.twin, self._session = owner
         self._limiter = exchange.limiter
         self._exchange = exchange
 
@@ -106,10 +108,10 @@ class ClientPolicy:
         See spec rmb 6.3, steps 3 and 4. An envelope without a source has twin 0, which matches no session.
         """
         limiter = self._limiter
-        if limiter is not None and not limiter.unlimited and not limiter.allow(self._twin, size_bytes, now_s):
+        if limiter is not None and not limiter.unlimited and not limiter.allow(self.twin, size_bytes, now_s):
             return RATE_LIMITED
         source = envelope.source
-        if source.twin != self._twin or (source.connection if source.HasField("connection") else None) != self._session:
+        if source.twin != self.twin or (source.connection if source.HasField("connection") else None) != self._session:
             return WRONG_SOURCE
         return None
 

@@ -9,6 +9,9 @@ BURST_FRACTION = 0.75
 LIGHT_FRACTION = 0.875
 """The part of a queue up to which each sender may still add one envelope per second and destination."""
 
+RESERVE_FRACTION = 0.98
+"""The part of a partner's outbox up to which a flow with a nearly empty share does not wait."""
+
 MEASURED_FRACTION = 1 / 64
 """The estimated load from which a queue is measured in Redis. Ordinary traffic stays below it."""
 
@@ -23,9 +26,11 @@ class QueueLoad:
         used_s: when an envelope was last offered, in monotonic seconds.
         in_flight: the number of admitted envelopes without an outcome.
         parts: above 1, this is one receiver's share of an outbox: so many times smaller.
+        source: if not 0, the share holds only this twin's envelopes.
     """
 
-    def __init__(self, count_max: int, bytes_max: int, parts: int = 1) -> None:
+    def __init__(self, count_max: int, bytes_max: int, parts: int = 1, source: int = 0) -> None:
+        self.source = source
         self.parts = parts
         self.used_s = 0.0
         self.in_flight = 0
@@ -41,9 +46,17 @@ class QueueLoad:
     @property
     def is_notable(self) -> bool:
         """Whether the queue may hold enough to be worth measuring."""
+        return self._exceeds(MEASURED_FRACTION)
+
+    @property
+    def is_nearly_empty(self) -> bool:
+        """Whether the queue holds little. The margin gives a measurement the time to correct the estimate."""
+        return not self._exceeds(2 * MEASURED_FRACTION)
+
+    def _exceeds(self, fraction: float) -> bool:
         return (
-            self._count + self._added > self._count_max * MEASURED_FRACTION
-            or self._bytes + self._added_bytes > self._bytes_max * MEASURED_FRACTION
+            self._count + self._added > self._count_max * fraction
+            or self._bytes + self._added_bytes > self._bytes_max * fraction
         )
 
     @property
@@ -56,7 +69,14 @@ class QueueLoad:
         return now_s >= self._stalled_at_s
 
     def admit(
-        self, flow: Hashable, size_bytes: int, processes: int, now_s: float, leftovers: tuple[int, int] = (0, 0)
+        self,
+        flow: Hashable,
+        size_bytes: int,
+        processes: int,
+        now_s: float,
+        leftovers: tuple[int, int] = (0, 0),
+        *,
+        uses_reserve: bool = False,
     ) -> bool:
         """Count an envelope and return true, or return false if it must wait.
 
@@ -68,9 +88,10 @@ class QueueLoad:
         used_count = self._count + self._added * processes + leftovers[0]
         used = max(used_count / self._count_max, used_bytes / self._bytes_max)
         fits = self.parts > 1 or used_bytes + size_bytes <= self._bytes_max
+        is_spared = uses_reserve and fits and used < RESERVE_FRACTION
         if (fits and used < BURST_FRACTION) or not self._has_reader:
             self._stalled_at_s = math.inf
-        elif not self.is_stalled(now_s) and size_bytes <= self._bytes_max * self.parts:
+        elif not is_spared and not self.is_stalled(now_s) and size_bytes <= self._bytes_max * self.parts:
             self._stalled_at_s = min(self._stalled_at_s, now_s + STALLED_S)
             if int(now_s) != self._light_second:
                 self._light, self._light_second = set(), int(now_s)

@@ -38,17 +38,19 @@ class QueueLoads:
         self._loads: dict[int, QueueLoad] = {}  # by hash, because senders choose the length of a session id
         self._forget_at_s = 0.0
 
-    def of(self, federation: Federation | None, target: Address | Twin, parts: int, now_s: float) -> QueueLoad | None:
+    def of(
+        self, federation: Federation | None, target: Address | Twin, parts: int, now_s: float, source: int = 0
+    ) -> QueueLoad | None:
         """Return the estimate for a mailbox, a remote twin's outbox, or its share of that; `None` if nothing waits."""
         if now_s >= self._forget_at_s:
             self._forget_at_s = now_s + FORGET_S
             self._loads = {key: load for key, load in self._loads.items() if now_s - load.used_s < FORGET_S}
-        key = hash((target.relays, parts > 1 and target.id) if isinstance(target, Twin) else target)
+        key = hash((target.relays, parts > 1 and (target.id, source)) if isinstance(target, Twin) else target)
         load = self._loads.get(key)
         if load is None and len(self._loads) < QUEUES_MAX:
             if isinstance(target, Twin):
                 assert federation is not None
-                load = self._loads[key] = QueueLoad(*federation.outbox_limits, parts)
+                load = self._loads[key] = QueueLoad(*federation.outbox_limits, parts, source if parts > 1 else 0)
             elif self._retention.when_full != "drop-oldest":
                 load = self._loads[key] = QueueLoad(self._retention.count, self._retention.bytes)
         return load
@@ -62,7 +64,7 @@ class QueueLoads:
             async with asyncio.timeout(MEASURE_S_MAX):
                 if isinstance(target, Twin):
                     assert federation is not None
-                    load.measured(*await federation.outbox_state(target, load.parts), stored)
+                    load.measured(*await federation.outbox_state(target, load.parts, load.source), stored)
                 else:
                     is_connected = await delivery.connected_anywhere(target)
                     load.measured(*await self._mailbox_size(target), is_connected, stored)

@@ -111,7 +111,7 @@ class Router:
 
         Such an envelope is not acknowledged, so its sender resends it.
         """
-        self.backpressure = Backpressure(exchange, self._lookups, policy.allowance)
+        self.backpressure = Backpressure(exchange, self._lookups, policy.allowance, policy.twin)
         self.lanes: SenderLanes | None = None
         self.deferrals: Deferrals | None = None
 
@@ -149,7 +149,7 @@ class Router:
                 return
             refusal = refuse_early(envelope, destination, now_s)
         if refusal is None and self.deferrals is not None and not is_fail_fast(envelope):
-            refusal = DEFERRED if self.deferrals.defers(destination, len(data), ticket) else None
+            refusal = DEFERRED if self.deferrals.defers(destination, len(data), ticket, envelope.source.twin) else None
         if refusal is None:
             (self._route if self.lanes is None else self.lanes.take)(envelope, data, destination, ticket)
         elif isinstance(refusal, Undecided):

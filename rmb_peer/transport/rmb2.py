@@ -12,7 +12,16 @@ from websockets.exceptions import ConnectionClosed
 
 from rmb_peer.protocol.large_envelope import destination_twin
 from rmb_peer.protocol.link.link import FRAME_BYTES_MAX, FRAME_MESSAGES_MAX, FRAME_OVERHEAD_BYTES, Link
-from rmb_peer.protocol.link.outcomes import IS_SAFE, SUBPROTOCOL, Block, LinkBroken, LinkOutcome, OutcomeCode, Window
+from rmb_peer.protocol.link.outcomes import (
+    IS_SAFE,
+    SUBPROTOCOL,
+    Allowance,
+    Block,
+    LinkBroken,
+    LinkOutcome,
+    OutcomeCode,
+    Window,
+)
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 from rmb_peer.transport.client_socket import ClientSocket
 from rmb_peer.transport.driver import DriverContext, ProtocolDriver, until_one_fails
@@ -81,6 +90,11 @@ class Rmb2(ProtocolDriver):
     @property
     def in_flight(self) -> int:
         return self._link.unended
+
+    @property
+    def allowance(self) -> Allowance | None:
+        """What the peer has last said about its rate limit."""
+        return self._link.peer_allowance
 
     @property
     def is_receiving(self) -> bool:

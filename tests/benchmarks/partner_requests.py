@@ -84,14 +84,16 @@ async def start_route(stack: AsyncExitStack, relays: list[Node], near: Gateway, 
     raise BenchmarkFailed(f"the requests do not cross both relays over links: there are {links:g}")
 
 
-async def start_partners(stack: AsyncExitStack, folder: Path, *flags: str) -> tuple[Node, Node, Gateway, Gateway]:
+async def start_partners(
+    stack: AsyncExitStack, folder: Path, *flags: str, allow: str = f"purchasing@globex:{COMMAND}"
+) -> tuple[Node, Node, Gateway, Gateway]:
     """Return the relays of globex and acme, and the site that each shares with the other."""
     globex, acme = await asyncio.gather(
         *(start_direct_relay(stack, folder / name, "--network", name, *flags) for name in ("globex", "acme"))
     )
     near, far = await asyncio.gather(
         start_gateway(stack, folder / "purchasing", globex, globex),
-        start_gateway(stack, folder / "warehouse", acme, acme, "--allow", f"purchasing@globex:{COMMAND}"),
+        start_gateway(stack, folder / "warehouse", acme, acme, "--allow", allow),
     )
     await operate(globex, "partner", "join", (await operate(acme, "partner", "invite", "globex"))["invitation"])
     await operate(globex, "partner", "share", "acme", "purchasing")

@@ -50,10 +50,12 @@ class LinkClient:
         window: Window,
         auto: bool,
         conversation: Conversation | None = None,
+        *,
+        waits: bool = False,
     ) -> None:
         self._owner = owner
         self.socket = socket
-        self.link: Link[str] = Link(window, conversation)
+        self.link: Link[str] = Link(window, conversation, waits=waits)
         self.outcomes: dict[str, LinkOutcome] = {}
         self.got: list[str] = []
         self.on_outcome: Callable[[str, LinkOutcome], None] = lambda uid, outcome: None

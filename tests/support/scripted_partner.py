@@ -57,17 +57,17 @@ class ScriptedPartner:
             return response.status, await response.text()
 
 
-def session(relay, member, *, partners: bool = True):
+def session(relay, member, *, partners: bool = True, waits: bool = False):
     """A site's rmb.2 session, which has announced `partners` or not."""
     token = make_token(member.signer, Address(member.id), int(time.time()))
     agent = user_agent("0.1.0", partners=partners)
-    return _speaking(f"{relay.url}/?{token}", Address(member.id), user_agent_header=agent)
+    return _speaking(f"{relay.url}/?{token}", Address(member.id), waits=waits, user_agent_header=agent)
 
 
 @asynccontextmanager
-async def _speaking(url, owner, **options):
+async def _speaking(url, owner, *, waits=False, **options):
     async with (
         connect(url, subprotocols=[SUBPROTOCOL], compression=None, ping_interval=None, **options) as socket,
-        speaking(LinkClient(socket, owner, WIDE, True)) as client,
+        speaking(LinkClient(socket, owner, WIDE, True, waits=waits)) as client,
     ):
         yield client

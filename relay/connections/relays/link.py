@@ -124,6 +124,7 @@ def relay_connection(
             from relay.connections.relays.partner import PartnerIntake
 
             slowed = PartnerIntake(exchange, partner, frames, connection.spawn, message_bytes_max=message_bytes_max)
+            frames.link.allowance = slowed.allowance
             return Rmb2(connection, frames, slowed)
         policy = RelayPolicy(exchange, refuse_rate, Via(domain, block, is_own))
         intake = Rmb2Intake(exchange, policy, frames, connection.spawn, message_bytes_max=message_bytes_max)

@@ -49,6 +49,7 @@ class RelayPolicy:
     They cover the rate limit, ordering, the signature and the destination.
     """
 
+    twin = 0
     allowance: TwinBuckets | None = None
     """Always `None`: a remote relay is rate-limited as a whole, so it has no per-twin token buckets."""
 

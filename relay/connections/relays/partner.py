@@ -14,8 +14,9 @@ from functools import partial
 from relay.connections.relays.link_policy import RelayPolicy
 from relay.delivery.handover import DirectSender
 from relay.delivery.sessions import Session
-from relay.directory.border import BYTES_PER_MESSAGE, NOT_SHARED, Border
+from relay.directory.border import NOT_SHARED, Border
 from relay.federation.inbound.admission import ACCEPTED, PostAnswer, answer_of, bad_request
+from relay.limits.partner_rate import PAUSE_S_MIN, cost_of
 from relay.limits.senders import Via
 from relay.routing.exchange import Exchange
 from relay.routing.policy import Forward, Undecided, place_absent
@@ -26,13 +27,11 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.directory.partner_facts import PartnerRelay
 from rmb_peer.protocol.envelope import Envelope, parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
+from rmb_peer.protocol.link.outcomes import Allowance
 from rmb_peer.registry.lookup_queue import LookupResult
 
 NOT_SENT = Refusal("not_sent", "this relay has sent no such request to your network", NOT_SHARED.code)
 _FOREIGN_SOURCE = Refusal("wrong_source", NOT_SHARED.text, NOT_SHARED.code)
-
-PAUSE_S_MIN = 0.02
-"""Minimum pause of a link that is over its partner's rate, so that its envelopes are read in batches."""
 
 
 class PartnerPolicy(RelayPolicy):
@@ -87,6 +86,11 @@ class PartnerIntake(Rmb2Intake):
         policy = PartnerPolicy(exchange, relay)
         super().__init__(exchange, policy, sender, spawn, message_bytes_max=message_bytes_max)
         self._bucket = policy.border.bucket(relay.partner)
+        self._border, self._partner = policy.border, relay.partner
+
+    def allowance(self) -> Allowance:
+        """Return the state of the partner's rate limit, by which its relay sizes its batches."""
+        return self._border.allowance(self._partner)
 
     @property
     def has_room(self) -> bool:
@@ -94,13 +98,14 @@ class PartnerIntake(Rmb2Intake):
 
     async def room(self, held_since_s: float | None = None) -> None:
         await super().room(held_since_s)
-        while wait_s := self._bucket.wait_s(0, time.monotonic()):
+        if wait_s := self._bucket.wait_s(0, time.monotonic()):  # only once, so that the partner's links take turns
             self._exchange.metrics.slowed_s += (pause_s := max(wait_s, PAUSE_S_MIN))
             await asyncio.sleep(pause_s)
 
     def take(self, envelopes: list[tuple[int, bytes]]) -> None:
         size_bytes = sum(len(data) for _, data in envelopes)
-        self._bucket.spend(len(envelopes) + size_bytes / BYTES_PER_MESSAGE, time.monotonic())
+        self._bucket.spend(cost_of(len(envelopes), size_bytes), time.monotonic())
+        self._border.note_allowance(self._partner, "in", self.allowance())
         super().take(envelopes)
 
 

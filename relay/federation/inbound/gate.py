@@ -6,7 +6,6 @@ cannot make this relay read data that it will reject.
 
 import logging
 import math
-import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 
@@ -251,9 +250,11 @@ class PostGate:
             return self._refuse(refusal, address)
         if self._border is None or (relay := self._border.relay(partner, key)) is None:
             return self._refuse(NO_PARTNER, address)
-        if wait_s := self._border.bucket(partner).wait_s(0, time.monotonic()):
+        if wait_s := self._border.request_wait_s(partner):
             self._border.rejected[partner, "rate"] += 1
-            return PostAnswer(TOO_MANY, "your network sends more than its rate: try again later", math.ceil(wait_s))
+            return PostAnswer(
+                TOO_MANY, "your network sends more than --partner-rate: try again later", math.ceil(wait_s)
+            )
         name = f"partner {self._border.partners.known[partner].name}"
         return AdmittedRelay(address, Caller(name, True, f"partner {partner.hex()}", partner=relay), claim, key)
 
@@ -295,7 +296,8 @@ class PostGate:
         now = self._clock()
         if wait_s := self._bytes.spend(caller.budget, size_bytes, now):
             return too_fast(caller, "bytes", BYTES_PER_MINUTE, wait_s)
-        wait_s = self._rates.take(caller.budget, now)
+        if wait_s := self._rates.take(caller.budget, now):
+            self._metrics.note_throttled("--federation-rate", wait_s, relay=caller.name)
         return too_fast(caller, "posts", self._settings.posts_per_minute, wait_s) if wait_s else None
 
     def _duplicate_response(self, seen: Seen) -> PostAnswer:

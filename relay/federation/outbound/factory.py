@@ -84,6 +84,7 @@ async def open_federation(
         settings,
         random=random.random,
         now_s=now_s,
+        is_partner=lambda name: places.border is not None and places.border.is_outbox(name),
     )
     if places.border is not None:
         places.border.listeners.append(senders.recheck)

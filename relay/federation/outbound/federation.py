@@ -9,6 +9,7 @@ from relay.delivery.delivery import PACE_S_MAX
 from relay.federation.address_policy import AddressForbidden
 from relay.federation.outbound.candidates import Candidates, Tried
 from relay.federation.outbound.destination_quota import DestinationQuota
+from relay.federation.outbound.fair_queue import Flow
 from relay.federation.outbound.known_relays import KnownRelays
 from relay.federation.outbound.mailbox_migration import MailboxMigrator
 from relay.federation.outbound.outbox import HELD_BYTES_MAX, LIFETIME_S_MAX, Outboxes, OutboxFailed, OutboxFull
@@ -16,6 +17,7 @@ from relay.federation.outbound.partner_shares import PartnerShares
 from relay.federation.settings import FederationSettings
 from relay.routing_rules import RETRY_STORE_MS, Refusal
 from rmb_peer.protocol.envelope import Envelope
+from rmb_peer.protocol.large_envelope import for_routing
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.tasks import TaskSet, end_tasks
@@ -183,8 +185,9 @@ class Federation:
             if self._border is not None:
                 payers = self._border.payer(data) or payers  # a guest's envelope, on its way to an own relay
             self._check_capacity(name, len(data), payers)
+            has_room = True
             if self._border is not None and twin.id in self._border.guests:
-                self._partner_shares.take(self._border, name, twin.id, len(data))
+                has_room = self._partner_shares.take(self._border, name, twin.id, len(data))
         except (AddressForbidden, OutboxFull) as error:
             return _refused(error)
         tried = Tried(refused=self._domains).text() if absent_here else ""
@@ -196,10 +199,14 @@ class Federation:
         self.relays.size_bytes += len(data)
         count_max, bytes_max = self.outbox_limits
         if max(self.relays.count / count_max, self.relays.size_bytes / bytes_max) > COUNTED_FRACTION:
-            payers = f"{payers} >{twin.id}".lstrip()
+            counter = Flow.of(for_routing(data)).counter if self._is_guest(twin) else f">{twin.id}"
+            payers = f"{payers} {'' if has_room else '! '}{counter}".lstrip()
         put = self._outboxes.put(name, data, expires_at_s, tried, payers)
         put.add_done_callback(partial(self._on_put, name, len(data)))
         return put
+
+    def _is_guest(self, twin: Twin) -> bool:
+        return self._border is not None and twin.id in self._border.guests
 
     def _on_put(self, name: str, size: int, put: "asyncio.Future[int]") -> None:
         if put.cancelled() or put.exception() is not None:
@@ -252,10 +259,11 @@ class Federation:
         """The most envelopes and bytes that one outbox holds."""
         return self._settings.entries_max, self._settings.bytes_max
 
-    async def outbox_state(self, twin: Twin, parts: int = 1) -> tuple[int, int, bool]:
+    async def outbox_state(self, twin: Twin, parts: int = 1, source: int = 0) -> tuple[int, int, bool]:
         """Return the envelopes and bytes in the outbox that `put` would choose, and whether its relay works.
 
-        The envelopes and bytes for other twins are divided by `parts`.
+        The envelopes and bytes for other twins are divided by `parts`. Given a `source`, a guest's share holds only
+        the messages from that twin.
 
         Raises:
             AddressForbidden, OutboxFailed: there is no such outbox, or Redis is unavailable.
@@ -263,10 +271,12 @@ class Federation:
         name = self._candidates.choose(twin, self._now_s())
         (view,) = await self._outboxes.look([name])
         count, size = view.count, view.size_bytes if view.count else 0
-        if parts > 1 and count:
+        if parts > 1 and count and source:
+            count, size = await self._outboxes.charged(name, Flow(False, source, twin.id).counter)
+        elif parts > 1 and count:
             own, own_size = await self._outboxes.charged(name, f">{twin.id}")
             count, size = own + (count - own) // parts, own_size + (size - own_size) // parts
-        elif parts == 1 and self._border is not None and twin.id in self._border.guests:
+        elif parts == 1 and self._is_guest(twin):
             count, size = map(max, (count, size), self._partner_shares.used(name))
         return count, size, self.relays.works(name) or self.relays.is_busy(name)
 

@@ -16,7 +16,7 @@ import logging
 import os
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TypeGuard
 
 from websockets.exceptions import ConnectionClosed, InvalidStatus, NegotiationError, WebSocketException
@@ -30,7 +30,7 @@ from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnve
 from relay.routing_rules import OFFLINE, UNKNOWN_TWIN
 from rmb_peer.protocol.errors import MessageTooLarge
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
-from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, LinkBroken, LinkOutcome
+from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, Allowance, LinkBroken, LinkOutcome
 from rmb_peer.runtime.http_response import one_line
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.client_socket import ClientSocket, read_response
@@ -173,6 +173,8 @@ class RelayLinkTransport(RelayTransport):
             connection.end()  # the caller is gone: drop the batch in flight
             raise
         outcomes = run.outcomes(failure)
+        if allowance := connection.allowance:
+            outcomes = [one if isinstance(one, TryAgain) else replace(one, allowance=allowance) for one in outcomes]
         if any(isinstance(outcome, TryAgain) for outcome in outcomes):
             await self._drop()
         else:
@@ -247,6 +249,11 @@ class _Connection:
     def draining(self) -> bool:
         """Whether the socket's write buffer holds unsent bytes; the acknowledgement timeout is ignored meanwhile."""
         return self._socket is not None and self._socket.transport.get_write_buffer_size() > 0
+
+    @property
+    def allowance(self) -> Allowance | None:
+        """What the remote relay has last said about its rate limit."""
+        return None if self._rmb2 is None else self._rmb2.allowance
 
     def begin(self, run: "_BatchState") -> None:
         """Start sending the batch of envelopes `run` to the remote relay. The previous batch must be complete."""

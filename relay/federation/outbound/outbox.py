@@ -109,6 +109,7 @@ ENTRY_BYTES = 100
 _PUT, _REMOVE = (KeyedScript(read_lua("relay.federation.outbound", "shares", name)) for name in ("put", "remove"))
 _LOOK, _NOTE = (KeyedScript(DESPITE_FULL + read_lua("relay.federation.outbound", name)) for name in ("look", "note"))
 _READ = KeyedScript(read_lua("relay.mailboxes", "read"))
+_PICK = KeyedScript(read_lua("relay.federation.outbound", "pick"))
 _RELEASE = KeyedScript(RELEASE)
 
 _LOG = get_logger("federation")
@@ -450,18 +451,12 @@ class Outboxes:
             return OutboxPage([lone], lone.id, [], complete=True)
         limits = [PAGE_ENTRIES_MAX, PAGE_BYTES_MAX]
         complete, raw = await _wrap_errors(self._calls.run(_READ, [outbox_key(name)], [after, *limits, until]))
-        entries, damaged = [], []
-        for id_bytes, values in raw:
-            entry_id = id_bytes.decode()
-            fields = dict(zip(values[::2], values[1::2], strict=True))
-            expires = fields.get(b"x", b"")
-            if values[0] == b"_" and expires.isdigit():
-                tried = fields.get(b"t", b"").decode(errors="replace")
-                payers = fields.get(b"s", b"").decode(errors="replace")
-                entries.append(QueuedEnvelope(entry_id, fields[b"_"], int(expires), tried, payers))
-            else:
-                damaged.append(entry_id)
+        entries, damaged = _parse(raw)
         return OutboxPage(entries, raw[-1][0].decode() if raw else after, damaged, bool(complete))
+
+    async def pick(self, name: str, ids: Sequence[str]) -> list[QueuedEnvelope]:
+        """Return those of the entries `ids` that are still in a relay's outbox."""
+        return _parse(await _wrap_errors(self._calls.run(_PICK, [outbox_key(name)], list(ids))))[0]
 
     async def newest(self, name: str) -> str:
         """Return the id of the newest entry in a relay's outbox, or `START` if it is empty."""
@@ -602,6 +597,22 @@ class Outboxes:
                 if client is not self._client:
                     await client.aclose()
             await asyncio.sleep(CALLS_RETRY_S)
+
+
+def _parse(raw: Any) -> tuple[list[QueuedEnvelope], list[str]]:
+    """Return the envelopes in stream entries, and the ids of the entries that hold none."""
+    entries, damaged = [], []
+    for id_bytes, values in raw:
+        entry_id = id_bytes.decode()
+        fields = dict(zip(values[::2], values[1::2], strict=True))
+        expires = fields.get(b"x", b"")
+        if values[0] == b"_" and expires.isdigit():
+            tried = fields.get(b"t", b"").decode(errors="replace")
+            payers = fields.get(b"s", b"").decode(errors="replace")
+            entries.append(QueuedEnvelope(entry_id, fields[b"_"], int(expires), tried, payers))
+        else:
+            damaged.append(entry_id)
+    return entries, damaged
 
 
 def _position(entry_id: str) -> tuple[int, int]:

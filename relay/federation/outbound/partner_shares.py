@@ -16,6 +16,9 @@ ALL_PERCENT = 40
 RESERVED_PERCENT = 25
 """The part of that room which is divided equally among the partners, so that those that are down cannot take it."""
 
+CROWDED_FRACTION = 0.9
+"""The part of a working partner's room that floods may fill. The rest is for flows of which little waits."""
+
 _ALL = ""
 
 
@@ -30,8 +33,10 @@ class PartnerShares:
         self._bytes: Counter[str] = Counter()
         self._partners = 1
 
-    def take(self, border: "Border", outbox: str, guest: int, size_bytes: int) -> None:
+    def take(self, border: "Border", outbox: str, guest: int, size_bytes: int) -> bool:
         """Count an envelope for a guest until the next poll of the outboxes.
+
+        Return false if only a light flow may add it. It is then not counted, so that a rejected flood takes no room.
 
         Raises:
             OutboxFull: its partner, or all partners, have used up their room.
@@ -58,7 +63,11 @@ class PartnerShares:
                 border.count(guest, "outbox_full")
                 whom = f"the network of {border.partners.label(guest)}" if is_own else "partner networks"
                 raise OutboxFull(f"too much waits for {whom}")
+        filled = max(self._counts[partner] / settings.entries_max, self._bytes[partner] / settings.bytes_max)
+        if filled >= CROWDED_FRACTION and self._relays.takes(outbox):
+            return False
         self._add(outbox, 1, size_bytes)
+        return True
 
     def used(self, outbox: str) -> tuple[int, int]:
         """Return the envelopes and bytes that `take` holds against an outbox's partner, though some may have left."""

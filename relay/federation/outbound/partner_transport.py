@@ -10,7 +10,14 @@ from relay.directory.border import Border
 from relay.directory.partner_addresses import PartnerAddress
 from relay.directory.sent_requests import KEPT_MAX
 from relay.federation.address_policy import AddressForbidden, AddressPolicy
-from relay.federation.outbound.transport import PostResult, QueuedEnvelope, Rejected, RelayTransport, TryAgain
+from relay.federation.outbound.transport import (
+    PostResult,
+    QueuedEnvelope,
+    Rejected,
+    RelayTransport,
+    TryAgain,
+    allowance_in,
+)
 from rmb_peer.protocol.directory.partner_facts import PartnerRelay
 from rmb_peer.protocol.large_envelope import for_routing
 from rmb_peer.runtime.lru import Lru
@@ -85,6 +92,8 @@ class PartnerTransport(RelayTransport):
             await self.close()  # the next attempt tries a link again
             unknown = next(one.text for one in results if isinstance(one, Rejected) and _is_unknown(relay, one))
             return [TryAgain("busy", unknown.partition(": ")[2])] * len(batch)
+        if allowance := allowance_in(results):
+            border.note_allowance(relay.partner, "out", allowance)
         return results
 
     async def _transport_to(self, relay: PartnerRelay) -> tuple[PartnerAddress, RelayTransport]:

@@ -21,7 +21,7 @@ for i = 15, #ARGV, 4 do
     results[#results + 1] = 'count'
   elseif bytes + size > tonumber(ARGV[6]) then
     results[#results + 1] = 'bytes'
-  elseif over_share(KEYS[2], KEYS[6], ARGV[i + 3], size, ARGV) then
+  elseif over_share(KEYS[2], KEYS[6], ARGV[i + 3], size, ARGV, math.max(count / ARGV[5], bytes / ARGV[6])) then
     results[#results + 1] = 'share'
   else
     local entry = {'XADD', KEYS[1], '*', '_', ARGV[i], 'x', ARGV[i + 1]}

@@ -1,4 +1,4 @@
-"""The sender: consumes the outbox of one remote relay, oldest envelope first.
+"""The sender: consumes the outbox of one remote relay, in the order of its reader (`readers`).
 
 Each relay has its own sender, so a failing relay delays no other. When a relay fails as a whole, envelopes fail over to
 another healthy relay if they have one (`fallbacks`); the rest stay queued, and a few probes are sent with exponential
@@ -17,7 +17,16 @@ from relay.federation.outbound.health import RETRY_AFTER_S_MAX, BackoffRange, Br
 from relay.federation.outbound.known_relays import MAILBOX_FULL, KnownRelays
 from relay.federation.outbound.outbox import START, OperatorFlags, Outboxes, OutboxFailed
 from relay.federation.outbound.post_transport import twin_of
-from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Rejected, RelayTransport, TryAgain
+from relay.federation.outbound.readers import FairReader, OutboxReader
+from relay.federation.outbound.transport import (
+    Accepted,
+    PostResult,
+    QueuedEnvelope,
+    Rejected,
+    RelayTransport,
+    TryAgain,
+    allowance_in,
+)
 from relay.federation.settings import FederationSettings
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
@@ -82,6 +91,7 @@ class RelaySender:
         leased: Callable[[], bool],
         random: Callable[[], float],
         now_s: Callable[[], float],
+        is_partner: bool = False,
     ) -> None:
         """Prepare to forward the envelopes in one remote relay's outbox to that relay.
 
@@ -96,6 +106,7 @@ class RelaySender:
             leased: returns whether this process certainly still holds the lock that lets it send from the outbox.
             random: returns numbers in [0, 1).
             now_s: returns Unix seconds.
+            is_partner: whether the relay is a partner's, so that the sites take turns.
         """
         self.name = name
         self.health = health
@@ -110,8 +121,7 @@ class RelaySender:
         self._now_s = now_s
         self._orders = OperatorFlags()
         self._executed_at_s = -math.inf
-        self._cursor = START
-        self._all_read = False
+        self._reader = (FairReader if is_partner else OutboxReader)(outboxes, name)
         self._swept = START
         self._expires_at_s = math.inf
         self._last_failure: TryAgain | None = None
@@ -162,7 +172,7 @@ class RelaySender:
             while not self._stopping:
                 if self._wake.is_set():
                     self._wake.clear()
-                    self._all_read = False
+                    self._reader.all_read = False
                 try:
                     await self._step()
                 except OutboxFailed as error:
@@ -181,6 +191,7 @@ class RelaySender:
         now_s = self._now_s()
         await self._set_health(self.health.corrected(now_s))
         if not self._leased():
+            self._reader.rewind()  # another process may send what was read ahead
             await self._sleep(now_s + STORE_RETRY_S)
         elif self._orders.paused:
             await self._wait(math.inf, None)
@@ -210,11 +221,9 @@ class RelaySender:
         self._end_holds(now_s)
         if now_s >= self._expires_at_s:
             self._rewind()
-        page = None if self._all_read else await self._outboxes.read(self.name, self._cursor)
-        if page is None or page.last == self._cursor:
+        if (page := await self._reader.read()) is None:
             await self._sleep(min(self._expires_at_s, self._next_hold_s()))
             return
-        self._all_read = page.complete
         gone, batch = list(page.damaged), []
         for queued in page.entries:
             if queued.expires_at_s <= now_s:
@@ -230,11 +239,10 @@ class RelaySender:
             else:
                 batch.append(queued)
         await self._remove(gone)
-        self._cursor = page.last
         if self.health.state(now_s, self._open_after) is not BreakerState.CLOSED:
             batch = self._probes(batch)
             if batch:
-                self._cursor, self._all_read = START, False
+                self._reader.rewind()
         if not batch:
             return
         if self._leased() and not self._is_stale:
@@ -263,6 +271,7 @@ class RelaySender:
         return [queued for queued in batch if queued.id in ids]
 
     async def _handle_results(self, batch: Sequence[QueuedEnvelope], outcomes: Sequence[PostResult]) -> None:
+        self._reader.allow(allowance_in(outcomes))
         gone: list[str] = []
         troubles: list[tuple[QueuedEnvelope, TryAgain]] = []
         accepted = refused = 0
@@ -344,6 +353,7 @@ class RelaySender:
         Expired envelopes are dropped. If `trouble`, the remote relay's last failure, is given, unexpired envelopes are
         rerouted to another relay of their destination twin where possible.
         """
+        self._reader.rewind()  # what was read ahead may be removed here
         if self._now_s() >= self._expires_at_s:
             self._rewind()
         while True:
@@ -390,8 +400,8 @@ class RelaySender:
 
     def _rewind(self) -> None:
         """Reset the read positions, so that the outbox is read from its oldest envelope again."""
-        self._cursor = self._swept = START
-        self._all_read = False
+        self._reader.rewind()
+        self._swept = START
         self._expires_at_s = math.inf
 
     async def _set_health(self, health: RelayHealth) -> None:

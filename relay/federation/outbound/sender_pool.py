@@ -52,6 +52,7 @@ class SenderPool:
         *,
         random: Callable[[], float],
         now_s: Callable[[], float],
+        is_partner: Callable[[str], bool] = lambda name: False,
     ) -> None:
         """Create the pool of tasks that forward queued envelopes, one task per remote relay.
 
@@ -63,7 +64,9 @@ class SenderPool:
             settings: the outbound federation settings.
             random: returns numbers in [0, 1).
             now_s: returns Unix seconds.
+            is_partner: returns whether an outbox is for a partner's relay.
         """
+        self._is_partner = is_partner
         self._outboxes = outboxes
         self._relays = relays
         self._fallbacks = fallbacks
@@ -186,6 +189,7 @@ class SenderPool:
             leased=lambda: clock() < self._leased_until.get(name, 0.0),
             random=self._random,
             now_s=self._now_s,
+            is_partner=self._is_partner(name),
         )
         return sender, asyncio.create_task(sender.run(), name=f"relay {name}")
 

@@ -8,6 +8,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
+from rmb_peer.protocol.link.outcomes import Allowance
+
 
 @dataclass(frozen=True, slots=True)
 class QueuedEnvelope:
@@ -31,7 +33,13 @@ class QueuedEnvelope:
 
 @dataclass(frozen=True, slots=True)
 class Accepted:
-    """The delivery result for an envelope that the remote relay accepted."""
+    """The delivery result for an envelope that the remote relay accepted.
+
+    Attributes:
+        allowance: the state of a partner's rate limit at the end of the batch.
+    """
+
+    allowance: Allowance | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,10 +49,12 @@ class Rejected:
     Attributes:
         reason: a fixed label, such as "offline", "refused", "unknown" or "too_large".
         text: the error message for the requester.
+        allowance: see `Accepted`.
     """
 
     reason: str
     text: str
+    allowance: Allowance | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +73,11 @@ class TryAgain:
 
 
 PostResult = Accepted | Rejected | TryAgain
+
+
+def allowance_in(results: Sequence[PostResult]) -> Allowance | None:
+    """Return the state of the remote relay's rate limit after a batch, if it is known."""
+    return next((result.allowance for result in results if not isinstance(result, TryAgain)), None)
 
 
 class RelayTransport(Protocol):

@@ -1,6 +1,6 @@
 """What a relay knows about its link with each partner. It is in Redis, for any process."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from typing import Any
@@ -36,6 +36,8 @@ class LinkState:
         asks_every_s: the longest pause between such requests if the partner can reach this relay; 0 if unknown.
         since_s: since when the partner has been in contact, and so has had the chance to ask.
         is_outdated: whether the partner's relay is below `REVISION`.
+        throttled_in, throttled_out: when this relay's, and the partner's, `--partner-rate` was last reached, and its
+            value.
     """
 
     contact_s: float = 0.0
@@ -51,6 +53,8 @@ class LinkState:
     asks_every_s: float = 0.0
     since_s: float = 0.0
     is_outdated: bool = False
+    throttled_in: Sequence[float] = (0, 0)
+    throttled_out: Sequence[float] = (0, 0)
 
     def is_current(self, now_s: float) -> bool:
         """Return whether this relay has the partner's whole extract."""
@@ -76,6 +80,7 @@ class LinkStates:
         """Store what the follower knows: all but the attributes that other processes may write."""
         fields = asdict(state)
         del fields["not_imported_there"], fields["not_exported"], fields["asked_s"]
+        del fields["throttled_in"], fields["throttled_out"]
         await self._set(key.hex(), fields)
 
     async def set_not_imported_there(self, key: bytes, twin_ids: Collection[int]) -> None:
@@ -89,6 +94,10 @@ class LinkStates:
     async def set_asked(self, key: bytes, now_s: float) -> None:
         """Store `LinkState.asked_s`."""
         await self._set(f"{key.hex()}:asked", {"asked_s": now_s})
+
+    async def set_throttled(self, key: bytes, direction: str, now_s: float, per_s: int) -> None:
+        """Store `LinkState.throttled_in` or `throttled_out`."""
+        await self._set(f"{key.hex()}:{direction}", {f"throttled_{direction}": (now_s, per_s)})
 
     async def _set(self, name: str, fields: dict[str, Any]) -> None:
         await answer_of(self._redis.hset(keys.PARTNER_LINKS, name, orjson.dumps(fields)))

@@ -9,6 +9,7 @@ from typing import Any, Literal, NamedTuple
 from relay.directory.border import outbox_name, outbox_suffix
 from relay.federation.outbound.health import RelayHealth, read_health
 from relay.federation.outbound.outbox import Outboxes, OutboxFailed, OutboxView
+from relay.limits.partner_rate import PARTNER_RATE
 from relay.network.partners.link_state import CONTACT_S_MAX, LinkState, LinkStates
 from relay.store.client import Store
 from rmb_peer.monitoring.prometheus import Family
@@ -21,6 +22,12 @@ HEADS = ("partner", "link", "age of its data", "shared with it", "shared by it",
 
 NAMES_SHOWN = 3
 """Number of names or ids in a cell or a problem. `rmb-relay partner list PARTNER` shows all."""
+
+THROTTLED_FOR_S = 10.0
+"""Seconds for which throttling is still shown after it was last stored."""
+
+LATE_S = 10.0
+"""The wait in a working outbox that is a problem. Throttling alone is none: each fast download reaches the limit."""
 
 _QUOTED_CHARS_MAX = 200
 
@@ -98,6 +105,21 @@ class PartnerStatus:
         """Return the age in seconds of the oldest waiting message."""
         return _since(min((one.view.oldest_at_s for one in self.outboxes if one.view.count), default=0), now_s)
 
+    def throttled(self, now_s: float) -> dict[str, int]:
+        """Return the rates of the limits that are reached: this relay's as "in", and the partner's as "out"."""
+        both = {"in": self.state.throttled_in, "out": self.state.throttled_out}
+        return {way: int(per_s) for way, (at_s, per_s) in both.items() if per_s and abs(now_s - at_s) < THROTTLED_FOR_S}
+
+    def throttling(self, now_s: float) -> list[str]:
+        """Return one sentence for each limit that is reached."""
+        name = self.partner.name
+        return [
+            f"Traffic from {name} is at this relay's {PARTNER_RATE} of {per_s}. Raise it if {name} needs more"
+            if way == "in"
+            else f"Traffic to {name} is at its {PARTNER_RATE} of {per_s}. Only its operator can raise that"
+            for way, per_s in self.throttled(now_s).items()
+        ]
+
     def last_error(self, now_s: float) -> str | None:
         """Return why the partner cannot be followed now, or else why sending last failed. Untrusted text."""
         if self.state.error:
@@ -133,6 +155,11 @@ class PartnerStatus:
                 f"{one.view.count} messages wait for a relay of {name}. To send them now, run `rmb-relay federation "
                 f"{action} {one.name}`. {one.relay}: {'paused' if action == 'resume' else _quoted(one.health.error)}"
             )
+        if self.link(now_s) == "up" and (oldest_s := self.oldest_s(now_s) or 0) >= LATE_S:
+            advice = f"Send less, or ask its operator to raise {PARTNER_RATE}"
+            if "out" not in self.throttled(now_s):
+                advice = f"The link or a receiver is too slow, or the partner's {PARTNER_RATE} is too low"
+            found.append(f"{self.waiting} messages wait for {name}, the oldest for {span_text(oldest_s)}. {advice}")
         if state.not_imported:
             found.append(
                 f"Sites of {name} are not imported, because their ids are or were in use here: "
@@ -156,7 +183,7 @@ class PartnerStatus:
         groups = f" (with {_some([f'@{group}' for group in self.groups])})" if self.groups else ""
         return (
             self.partner.name,
-            self.link(now_s),
+            self.link(now_s) + (f", throttled by {PARTNER_RATE}" if self.throttled(now_s) else ""),
             "-" if age_s is None else span_text(age_s),
             _some(self.exported.values()) + groups,
             _some(self.imported.values()),
@@ -180,6 +207,10 @@ class PartnerStatus:
             "not_imported_there": [twin for twin in self.state.not_imported_there if twin in self.exported],
             "waiting": self.waiting,
             "oldest_s": self.oldest_s(now_s),
+            "throttled": [
+                {"direction": way, "setting": PARTNER_RATE, "per_s": per_s}
+                for way, per_s in self.throttled(now_s).items()
+            ],
             "last_error": self.last_error(now_s),
             "problems": self.problems(now_s),
         }
@@ -207,6 +238,12 @@ def partner_families(
     yield gauge("relay_partner_imported", "Sites that the partner shares.", (len(one.imported) for one in each))
     yield gauge("relay_partner_waiting", "Envelopes queued for the partner.", (one.waiting for one in each))
     yield gauge("relay_partner_problems", "Problems of the partnership.", (len(one.problems(now_s)) for one in each))
+    throttled = [
+        ({"partner": name, "direction": way}, int(way in one.throttled(now_s)))
+        for name, one in active.items()
+        for way in ("in", "out")
+    ]
+    yield "relay_partner_throttled", "gauge", f"1 while traffic is at the receiver's {PARTNER_RATE}.", throttled
     counts = [({"partner": name, "reason": why}, count) for (name, why), count in rejected.items() if name in active]
     yield "relay_partner_rejected_total", "counter", "Envelopes and posts that did not cross.", counts
 

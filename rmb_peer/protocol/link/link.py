@@ -22,6 +22,7 @@ from rmb_peer.protocol.link.incoming import LinkReceiver
 from rmb_peer.protocol.link.outcomes import (
     IS_AT_PEER,
     REASON_BYTES_MAX,
+    Allowance,
     Block,
     LinkBroken,
     LinkOutcome,
@@ -95,6 +96,8 @@ class Link(Generic[Entry]):
     Attributes:
         outgoing: the send state, for inspection; modify it through `put` and `take_unended`.
         peer_waits: whether the peer has announced that it resends deferred envelopes.
+        allowance: if set, returns the state of this side's rate limit, which each frame then carries.
+        peer_allowance: the latest such state from the peer.
     """
 
     def __init__(
@@ -143,6 +146,8 @@ class Link(Generic[Entry]):
         self._blocks: dict[int, Block] = {}
         self._waits = waits
         self.peer_waits = False
+        self.allowance: Callable[[], Allowance] | None = None
+        self.peer_allowance: Allowance | None = None
         self._resumes: list[str] = []
 
     @property
@@ -235,6 +240,9 @@ class Link(Generic[Entry]):
         if self._window is None and not (queued or in_parts or self._incoming.something_to_say or self._blocks):
             return None
         frame = pb.Frame()
+        if self.allowance is not None:
+            allowance = self.allowance()
+            frame.allowance.per_s, frame.allowance.left = allowance.per_s, allowance.left
         if self._blocks:
             _, block = self._blocks.popitem()
             frame.block.twin, frame.block.seconds, frame.block.responses = block.twin, block.seconds, block.responses
@@ -302,6 +310,8 @@ class Link(Generic[Entry]):
             raise LinkBroken(f"malformed frame: {error}") from None
         if frame.HasField("window") or not self._has_peer_window:
             self._apply_peer_window(frame)
+        if frame.HasField("allowance") and frame.allowance.per_s:
+            self.peer_allowance = Allowance(frame.allowance.per_s, frame.allowance.left)
         # A slice, because iterating over a repeated field costs an exception at the end.
         envelopes = frame.envelopes[:] if single is None else [bytes(single.content)]
         if frame.part or frame.joined:

@@ -110,3 +110,11 @@ FIRST_WINDOW = Window(64, 256 * 1024)
 
 It is enough for the first round trip.
 """
+
+
+@dataclass(frozen=True, slots=True)
+class Allowance:
+    """The state of a receiver's rate limit: its messages per second, and how many it would read now without a pause."""
+
+    per_s: int
+    left: int

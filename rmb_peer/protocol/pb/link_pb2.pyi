@@ -17,7 +17,7 @@ AT_PEER: Ending
 REFUSED: Ending
 
 class Frame(_message.Message):
-    __slots__ = ("first", "envelopes", "safe", "outcomes", "window", "part", "joined", "bodies", "forget_body", "block", "resume")
+    __slots__ = ("first", "envelopes", "safe", "outcomes", "window", "part", "joined", "bodies", "forget_body", "block", "resume", "allowance")
     FIRST_FIELD_NUMBER: _ClassVar[int]
     ENVELOPES_FIELD_NUMBER: _ClassVar[int]
     SAFE_FIELD_NUMBER: _ClassVar[int]
@@ -29,6 +29,7 @@ class Frame(_message.Message):
     FORGET_BODY_FIELD_NUMBER: _ClassVar[int]
     BLOCK_FIELD_NUMBER: _ClassVar[int]
     RESUME_FIELD_NUMBER: _ClassVar[int]
+    ALLOWANCE_FIELD_NUMBER: _ClassVar[int]
     first: int
     envelopes: _containers.RepeatedScalarFieldContainer[bytes]
     safe: int
@@ -40,7 +41,16 @@ class Frame(_message.Message):
     forget_body: bool
     block: Block
     resume: str
-    def __init__(self, first: _Optional[int] = ..., envelopes: _Optional[_Iterable[bytes]] = ..., safe: _Optional[int] = ..., outcomes: _Optional[_Iterable[_Union[Outcome, _Mapping]]] = ..., window: _Optional[_Union[Window, _Mapping]] = ..., part: _Optional[bytes] = ..., joined: _Optional[int] = ..., bodies: _Optional[_Iterable[_Union[Body, _Mapping]]] = ..., forget_body: _Optional[bool] = ..., block: _Optional[_Union[Block, _Mapping]] = ..., resume: _Optional[str] = ...) -> None: ...
+    allowance: Allowance
+    def __init__(self, first: _Optional[int] = ..., envelopes: _Optional[_Iterable[bytes]] = ..., safe: _Optional[int] = ..., outcomes: _Optional[_Iterable[_Union[Outcome, _Mapping]]] = ..., window: _Optional[_Union[Window, _Mapping]] = ..., part: _Optional[bytes] = ..., joined: _Optional[int] = ..., bodies: _Optional[_Iterable[_Union[Body, _Mapping]]] = ..., forget_body: _Optional[bool] = ..., block: _Optional[_Union[Block, _Mapping]] = ..., resume: _Optional[str] = ..., allowance: _Optional[_Union[Allowance, _Mapping]] = ...) -> None: ...
+
+class Allowance(_message.Message):
+    __slots__ = ("per_s", "left")
+    PER_S_FIELD_NUMBER: _ClassVar[int]
+    LEFT_FIELD_NUMBER: _ClassVar[int]
+    per_s: int
+    left: int
+    def __init__(self, per_s: _Optional[int] = ..., left: _Optional[int] = ...) -> None: ...
 
 class Block(_message.Message):
     __slots__ = ("twin", "seconds", "responses")

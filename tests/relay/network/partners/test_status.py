@@ -29,6 +29,7 @@ from tests.support.waiting import until
 
 NOW_S = 1000
 STUCK = Outbox("a.b.partner.invalid", "far", OutboxView(2, 9, 900), RelayHealth(1, error="full", failed_at_s=990))
+LATE = STUCK._replace(health=RelayHealth())
 
 
 def status_of(state, *outboxes):
@@ -51,6 +52,9 @@ def status_of(state, *outboxes):
         (status_of(LinkState(990, 990), STUCK), "not sending", "federation retry a.b.partner.invalid`. far: full"),
         (status_of(LinkState(990, 990, not_imported=[1, 2, 3, 4])), "up", "1, 2, 3 and 1 more. Ask its operator"),
         (status_of(LinkState(990, 990, not_imported_there=[7, 8])), "up", "in use there: shop. To give them new ids"),
+        (status_of(LinkState(990, 990, throttled_in=(999, 200), throttled_out=(999, 200))), "up", None),
+        (status_of(LinkState(990, 990, throttled_out=(999, 200)), LATE), "up", "raise --partner-rate"),
+        (status_of(LinkState(990, 990, throttled_out=(900, 200)), LATE), "up", "a receiver is too slow"),
         (status_of(LinkState(990, 990, over_limit=[5])), "up", "at most 1000"),
         (status_of(LinkState(990, 990, not_exported=3)), "up", "3 sites are not shared"),
         (status_of(LinkState(990, 990, problems=["x" * 9999])), "up", "x…"),
