@@ -148,7 +148,7 @@ def make_forwarder(arguments: argparse.Namespace, listeners: list[socket.socket]
 
     class MeasuredForwarder(Forwarder):
         async def run(self) -> None:
-            async with serve_metrics(arguments.metrics, self.metrics):
+            async with serve_metrics(arguments.metrics, self.metrics, self._stopped if arguments.drain else None):
                 await super().run()
 
     return MeasuredForwarder(arguments.redis, listeners, _target(arguments), arguments.connections_max, arguments.drain)

@@ -203,7 +203,7 @@ def make_proxy(arguments: argparse.Namespace, token: str | None) -> "Proxy":
 
     class MeasuredProxy(Proxy):
         async def run(self) -> None:
-            async with serve_metrics(arguments.metrics, self.metrics):
+            async with serve_metrics(arguments.metrics, self.metrics, self._stopped if arguments.drain else None):
                 await super().run()
 
     host, port = arguments.listen

@@ -401,7 +401,7 @@ def _serve(arguments: argparse.Namespace, program: list[str]) -> int:
 
     async def export_metrics() -> None:
         try:
-            async with serve_metrics(arguments.metrics, metrics):
+            async with serve_metrics(arguments.metrics, metrics, service._stopping if arguments.drain else None):
                 await asyncio.Event().wait()
         except MetricsUnavailable as error:
             complain(PROG, str(error))

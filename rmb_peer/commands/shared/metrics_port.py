@@ -4,8 +4,12 @@ import argparse
 import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
+from typing import TYPE_CHECKING
 
 from rmb_peer.runtime.address import address_text, parse_address
+
+if TYPE_CHECKING:
+    import asyncio
 
 
 class MetricsUnavailable(Exception):
@@ -31,12 +35,18 @@ def listen_address(text: str) -> tuple[str, int]:
 
 
 @asynccontextmanager
-async def serve_metrics(address: tuple[str, int] | None, lines: Callable[[], list[str]]) -> AsyncIterator[None]:
+async def serve_metrics(
+    address: tuple[str, int] | None, lines: Callable[[], list[str]], until: "asyncio.Event | None" = None
+) -> AsyncIterator[None]:
     """Serve `lines` and the process metrics at `/metrics` for the duration of the block; nothing without an address.
+
+    Setting `until` frees the port earlier, for the successor of a process whose connections are finishing.
 
     Raises:
         MetricsUnavailable: the address cannot be bound.
     """
+    import asyncio
+
     from rmb_peer.monitoring.http import Page, serve_pages
     from rmb_peer.monitoring.prometheus import CONTENT_TYPE, text_of
     from rmb_peer.runtime.logs import event, get_logger
@@ -44,7 +54,11 @@ async def serve_metrics(address: tuple[str, int] | None, lines: Callable[[], lis
     async def page() -> Page:
         return Page(200, text_of(lines()), CONTENT_TYPE)
 
-    async with AsyncExitStack() as stack:
+    async def close_after(stopped: asyncio.Event) -> None:
+        await stopped.wait()
+        await stack.aclose()
+
+    async with AsyncExitStack() as stack, AsyncExitStack() as watching:
         if address is not None:
             host, port = address[0] or "127.0.0.1", address[1]
             try:
@@ -55,4 +69,6 @@ async def serve_metrics(address: tuple[str, int] | None, lines: Callable[[], lis
                     "Choose another address with --metrics"
                 ) from None
             event(get_logger("metrics"), logging.INFO, "serving metrics", address=bound)
+            if until is not None:
+                watching.callback(asyncio.create_task(close_after(until)).cancel)
         yield
