@@ -10,12 +10,12 @@ from typing import Literal
 
 from relay.directory.live import LiveDirectory
 from relay.directory.partner_addresses import PartnerAddress
+from relay.directory.partner_rate import NEAR_S, PARTNER_RATE, cost_of, is_at_limit
 from relay.directory.relays import NetworkRelays
 from relay.directory.sent_requests import SentRequests
-from relay.limits.partner_rate import NEAR_S, PARTNER_RATE, cost_of, is_at_limit
-from relay.limits.throttling import Throttling
 from relay.routing_rules import Refusal
 from relay.store.client import Store
+from relay.throttling import Throttling
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import Removal, Suspension, fact_of
 from rmb_peer.protocol.directory.partner_facts import Export, Guest, Partner, PartnerRelay

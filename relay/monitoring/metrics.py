@@ -11,9 +11,9 @@ from typing import Literal
 
 import prometheus_client  # noqa: F401 - else the first scrape would import it, and hold up all sessions meanwhile
 
-from relay.limits.throttling import Throttling
 from relay.mailboxes.base import StorageUsage, Why
 from relay.monitoring.histogram import Histogram
+from relay.throttling import Throttling
 from rmb_peer.monitoring.prometheus import Family, Sample, family, head, text_of
 from rmb_peer.protocol.link.outcomes import OutcomeCode
 

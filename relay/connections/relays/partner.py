@@ -15,8 +15,8 @@ from relay.connections.relays.link_policy import RelayPolicy
 from relay.delivery.handover import DirectSender
 from relay.delivery.sessions import Session
 from relay.directory.border import NOT_SHARED, Border
+from relay.directory.partner_rate import PAUSE_S_MIN, cost_of
 from relay.federation.inbound.admission import ACCEPTED, PostAnswer, answer_of, bad_request
-from relay.limits.partner_rate import PAUSE_S_MIN, cost_of
 from relay.limits.senders import Via
 from relay.routing.exchange import Exchange
 from relay.routing.policy import Forward, Undecided, place_absent

@@ -4,10 +4,10 @@ import math
 import time
 from collections.abc import Callable
 
+from relay.directory.partner_rate import batch_cost_max, cost_of
 from relay.federation.outbound.fair_queue import FairQueue, Flow, Waiting
 from relay.federation.outbound.outbox import PAGE_BYTES_MAX, PAGE_ENTRIES_MAX, START, Outboxes, OutboxPage
 from relay.federation.outbound.transport import QueuedEnvelope
-from relay.limits.partner_rate import batch_cost_max, cost_of
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.large_envelope import for_routing
 from rmb_peer.protocol.link.outcomes import Allowance

@@ -4,9 +4,9 @@ from functools import partial
 
 import pytest
 
+from relay import throttling
 from relay.federation import settings
 from relay.federation.outbound import readers
-from relay.limits import throttling
 from relay.network import monitor
 from rmb_peer.protocol.link.outcomes import OutcomeCode
 from tests.support.named_network import named_relay

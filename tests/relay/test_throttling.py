@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
+from relay import throttling
 from relay.commands.status import main
-from relay.limits import throttling
 from relay.limits.settings import LimitSettings
 from rmb_peer.runtime.token_bucket import Rate
 from tests.support.relay import Directory, receive, relay, request, send
