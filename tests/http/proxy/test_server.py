@@ -40,7 +40,7 @@ async def test_errors_are_marked_and_say_what_to_do(setup):
         (setup.url, {"data": BytesIO(bytes(2**20 + 1)), "expect100": True}, 413, "proxy", b"--body-max"),
         (setup.url, {"data": BytesIO(bytes(2**20 + 1)), "chunked": True}, 413, "proxy", b"--body-max"),
         (setup.url, {"headers": {f"H{n}": "x" * 9000 for n in range(8)}}, 431, "proxy", b"headers"),
-        (setup.url, {"headers": {"Connection": "Upgrade", "Upgrade": "h2c, websocket"}}, 400, "proxy", b"WebSocket"),
+        (setup.url, {"headers": {"Upgrade": "h2c, websocket"}}, 400, "proxy", b"WebSocket"),
         (raw, {}, 502, "proxy", b"serve --http"),
         (setup.url, {}, 502, "502", b"invalid response"),
     ]:
