@@ -43,6 +43,7 @@ from rmb_peer.sdk.order import Order
 from rmb_peer.sdk.other_gateway import NO_NAMES, OtherGatewayCheck
 from rmb_peer.sdk.pending_calls import EMPTY, BaseLoopClient, Caller, PendingCall
 from rmb_peer.sdk.reply_lists import LATE_S, POP_S_MAX, PUSH_S_MIN, RECONNECT_S, REPLY_LIST_PREFIX, TAKE_BACK_S_MAX
+from rmb_peer.sdk.reply_reader import ReplyReader
 from rmb_peer.sdk.site_redis import site_redis
 from rmb_peer.sdk.stream_calls import StreamCalls
 from rmb_peer.sdk.streams import Stream
@@ -292,9 +293,9 @@ class _LoopClient(BaseLoopClient):
         self._redis = StoreClient(address)
         self._timeouts = TimeoutExplainer(self._redis)
         self._other_gateway = OtherGatewayCheck(self._redis)
-        self._replies = StoreClient(address, answer_s_max=POP_S_MAX + ANSWER_S_MAX)
         self._streams = StreamCalls(url, address, self._redis, self._timeouts, take_back_s=take_back_s)
         self._list = REPLY_LIST_PREFIX + uuid.uuid4().hex
+        self._replies = ReplyReader(address, self._list, POP_S_MAX)
         self._reader: asyncio.Task[None] | None = None
         self._calls_pending = asyncio.Event()
         self._late_until_s = -math.inf
@@ -421,7 +422,9 @@ class _LoopClient(BaseLoopClient):
                     self._calls_pending.clear()
                 await self._calls_pending.wait()
                 try:
-                    popped = await self._replies.call(("BRPOP", self._list, POP_S_MAX))
+                    while batch := await self._replies.read():
+                        for raw in batch:
+                            self._dispatch(raw)
                 except NoPermissionError as error:  # retrying would not help
                     reason = f"{reason_of(error)}: this user needs the keys {REPLY_LIST_PREFIX}* to receive responses"
                     for pending in self._pending.values():
@@ -432,9 +435,6 @@ class _LoopClient(BaseLoopClient):
                 except AWAY as error:
                     event(_LOG, logging.DEBUG, "cannot use redis, trying again", reason=str(error))
                     await asyncio.sleep(RECONNECT_S)
-                else:
-                    if popped is not None:
-                        self._dispatch(popped[1])
         finally:
             try:
                 await self._replies.close()

@@ -1,8 +1,9 @@
 """A reliable queue consumer: dequeues entries from Redis lists under leases (docs/guides/leases.md).
 
-A `LeaseHeartbeat` keeps this process's leases alive. A `Slot` processes one entry at a time: it moves the entry to its
-lease list, runs the handler, then acknowledges the entry and pushes the response in one atomic script. The script does
-nothing if the lease was lost, because another worker then responds. An entry in progress survives Redis outages.
+A `LeaseHeartbeat` keeps this process's leases alive. A `Slot` processes one entry at a time: a `RequestReader` moves
+the entry to the slot's lease list; the slot runs the handler, then acknowledges the entry and pushes the response in
+one atomic script. The script does nothing if the lease was lost, because another worker then responds. An entry in
+progress survives Redis outages. All slots share the heartbeat's connection.
 """
 
 import asyncio
@@ -11,13 +12,12 @@ import logging
 import os
 import socket
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain
-from typing import Any, cast
+from typing import Any
 
 from redis.asyncio import Redis
-from redis.exceptions import OutOfMemoryError, ResponseError
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.cancel_search import mark_of
@@ -27,24 +27,15 @@ from rmb_peer.queues.scripts import script_source
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk.reconnect import PAUSE_S_MAX, RedisRetryBackoff
-from rmb_peer.store.address import Command
-from rmb_peer.store.connection import ANSWER_S_MAX
-from rmb_peer.store.full import DESPITE_FULL, POLL_S, call_despite_full, run_despite_full
-from rmb_peer.store.library import AWAY, open_redis
+from rmb_peer.sdk.request_reader import OrderedReader, RequestReader
+from rmb_peer.store.address import Command, StoreAddress
+from rmb_peer.store.connection import LARGE_BYTES
+from rmb_peer.store.full import pipeline_despite_full
+from rmb_peer.store.library import AWAY
+from rmb_peer.store.script import KeyedScript
+from rmb_peer.store.shared import SharedClient
 
 keep_former_names(__name__)
-
-TAKE_S_MAX = 20
-"""Timeout, in whole seconds, of the Redis BLMOVE with which a worker waits for a request.
-
-It bounds how long a dead connection goes undetected.
-"""
-
-TAKE_ASLEEP_S_MAX = 1
-"""Timeout of the BLMOVE with which a worker waits for a request, if the Redis user may not run CLIENT UNBLOCK.
-
-It is short, because shutdown then cannot interrupt the BLMOVE and must wait for it.
-"""
 
 BEATS_PER_LEASE = 3
 """Number of heartbeats that a worker sends per lease period, so that one failed heartbeat does not end its leases."""
@@ -61,7 +52,8 @@ PART_S_MAX = 2.0
 If the deletion fails, the key expires by itself.
 """
 
-_UNBLOCK_S = 0.05  # CLIENT UNBLOCK is retried, because it may arrive just before the slot blocks
+_FINISH = KeyedScript(script_source("finish.lua"))
+_FORGET = script_source("forget.lua")
 _LOG = get_logger("serve")
 
 
@@ -93,6 +85,7 @@ class Slot:
         heart: "LeaseHeartbeat",
         handle: Callable[[bytes], Coroutine[Any, Any, LeaseResult]],
         stopped: Callable[[bytes], LeaseResult],
+        reader: RequestReader | None = None,
     ) -> None:
         """Create a worker that processes one request at a time. `run` starts it.
 
@@ -102,26 +95,18 @@ class Slot:
             heart: the heartbeat that keeps this process's leases alive.
             handle: processes a request. It must not raise, and is cancelled if the lease is lost.
             stopped: returns the result for a request whose processing was interrupted by `abort`.
-
-        Raises:
-            ValueError: `url` is not a valid Redis URL.
+            reader: the source of requests, if the command's workers share one.
         """
         self.lease = lease
         self.entry: bytes | None = None
         """The request that this worker holds."""
         self._url = url
         self._queue = keys.command_list(lease.command)
-        self._heartbeat = heart
+        self._store = heart.store
         self._handle = handle
         self._stopped = stopped
-        self._redis = open_redis(url, single_connection_client=True)
-        self._end = self._redis.register_script(script_source("finish.lua"))
-        self._take_when_full = self._redis.register_script(DESPITE_FULL + script_source("take_when_full.lua"))
-        self._stopping = asyncio.Event()
+        self._reader = reader or OrderedReader(url, lease.command, heart.store, lambda: heart.fresh, asyncio.Event())
         self._aborting = asyncio.Event()
-        self._client_id: int | None = None  # Redis client id; 0 if CLIENT UNBLOCK is not permitted
-        self._blocked_client_id: int | None = None
-        self._unsure = False  # whether the lease list may hold an entry whose reply was lost
         self._task: asyncio.Task[LeaseResult] | None = None
         self._lost = False
 
@@ -140,33 +125,18 @@ class Slot:
 
     async def run(self) -> None:
         """Until `stop`, take one request at a time from the command's list, process it and push the response."""
-        try:
-            while not self._stopping.is_set():
-                self.entry = await self._dequeue()
-                if self.entry is not None:
-                    await self._work(self.entry)
-                    self.entry = None
-        finally:
-            await self._redis.aclose()
+        name = self.lease.list_name
+        async with self._reader.in_use():
+            while True:
+                self.entry = await self._reader.take(name)
+                if self.entry is None:
+                    return
+                await self._work(self.entry)
+                self.entry = None
 
     async def stop(self) -> None:
-        """Stop taking requests, and interrupt this worker's blocking wait on Redis.
-
-        `run` returns once the current request is finished.
-        """
-        self._stopping.set()
-        if self._blocked_client_id is None:
-            return
-        client = open_redis(self._url)
-        try:
-            while self._blocked_client_id is not None:
-                async with asyncio.timeout(ANSWER_S_MAX):
-                    await client.client_unblock(self._blocked_client_id)
-                await asyncio.sleep(_UNBLOCK_S)
-        except AWAY as error:  # the slot's connection fails too, or its wait times out
-            event(_LOG, logging.WARNING, "cannot unblock a waiting worker", reason=str(error))
-        finally:
-            await client.aclose()
+        """Stop this worker's reader. `run` returns once the current request is finished."""
+        await self._reader.stop()
 
     def abort(self) -> None:
         """Cancel the processing of the current request, and stop retrying a response that cannot be pushed to Redis.
@@ -184,81 +154,18 @@ class Slot:
             if not self._task.cancelling():  # a second cancellation would interrupt the handler's cleanup
                 self._task.cancel()
 
-    async def _dequeue(self) -> bytes | None:
-        """Wait for a request and return the oldest one. Return `None` on a timeout or after `stop`.
-
-        The request is moved to this worker's own Redis list. If this process dies, the request is requeued from there.
-        """
-        backoff = RedisRetryBackoff(self._url)
-        while not self._stopping.is_set():
-            try:
-                if self._unsure:
-                    entry = await self._held()
-                    self._unsure = False
-                    if entry is not None:
-                        return entry
-                if self._client_id is None:
-                    self._client_id = await self._find_client_id()
-                if self._stopping.is_set():
-                    break
-                self._blocked_client_id = self._client_id or None  # from here on `stop` can unblock this connection
-                take_s_max = TAKE_S_MAX if self._client_id else TAKE_ASLEEP_S_MAX
-                self._unsure = True  # until the reply arrives
-                async with asyncio.timeout(take_s_max + ANSWER_S_MAX):
-                    moved = await self._take(take_s_max)
-                self._unsure = False
-                if moved is not None and not self._heartbeat.fresh and await self._held() != moved:
-                    moved = None  # this process stalled, and a janitor has requeued the entry
-            except AWAY as error:
-                self._client_id = None
-                self._blocked_client_id = None
-                await backoff.pause(error, self._stopping)
-            else:
-                backoff.done()
-                return moved
-            finally:
-                self._blocked_client_id = None
-        return None
-
-    async def _take(self, wait_s: int) -> bytes | None:
-        """Move a request to the lease list and return it, waiting at most `wait_s` for one."""
-        moving = self._redis.blmove(self._queue, self.lease.list_name, wait_s, "RIGHT", "LEFT")
-        with contextlib.suppress(OutOfMemoryError):
-            return await cast(Awaitable[bytes | None], moving)
-        entry: bytes | None = await self._take_when_full(keys=[self._queue, self.lease.list_name, keys.LOCAL_REPLIES])
-        if entry is None:
-            await asyncio.sleep(POLL_S)
-        return entry
-
-    async def _find_client_id(self) -> int:
-        """Return the Redis client id of this worker's connection.
-
-        CLIENT UNBLOCK needs the id to interrupt the worker's wait for a request. Return 0 if Redis denies CLIENT ID or
-        CLIENT UNBLOCK, as many hosted servers do.
-        """
-        async with asyncio.timeout(ANSWER_S_MAX):
-            try:
-                client_id = int(await self._redis.client_id())
-                await self._redis.client_unblock(client_id)  # only tests the permission
-            except ResponseError:
-                return 0
-        return client_id
-
-    async def _held(self) -> bytes | None:
-        async with asyncio.timeout(ANSWER_S_MAX):
-            return await cast(Awaitable[bytes | None], self._redis.lindex(self.lease.list_name, -1))
-
     async def _work(self, entry: bytes) -> None:
         self._lost = False
         self._task = asyncio.create_task(self._handle(entry))
         try:
             ending = await self._task
         except asyncio.CancelledError:
+            if (own := asyncio.current_task()) and own.cancelling():
+                raise
             if self._lost:
                 await self._log_loss(entry, "lease lost; abandoning the request")
                 return
             if not self._aborting.is_set():
-                self._task.cancel()
                 raise
             ending = self._stopped(entry)
         finally:
@@ -267,20 +174,13 @@ class Slot:
 
     async def _finish(self, entry: bytes, ending: LeaseResult) -> None:
         backoff = RedisRetryBackoff(self._url)
-        names = [self.lease.list_name, ending.reply_list or keys.LOCAL_REPLIES, keys.DEAD]
-        values: list[bytes | str | int] = [
-            entry,
-            ending.answer,
-            ending.dead_because,
-            keys.DEAD_OTHER,
-            self._queue,
-        ]
+        names = (self.lease.list_name, ending.reply_list or keys.LOCAL_REPLIES, keys.DEAD)
+        values = (entry, ending.answer, ending.dead_because, keys.DEAD_OTHER, self._queue)
+        packed = _FINISH.packed(names, values, len(entry) + len(ending.answer) >= LARGE_BYTES)
         for attempt in range(10**9):
             try:
-                async with asyncio.timeout(ANSWER_S_MAX):
-                    ended = await self._end(keys=names, args=values)
+                ended = await self._store.run_packed(packed, _FINISH.load)
             except AWAY as error:
-                self._client_id = None  # the next connection has a different id
                 if self._aborting.is_set():
                     # The entry stays in the lease list and is requeued when the heartbeat expires.
                     event(_LOG, logging.ERROR, "stopped before the response could be pushed", reason=str(error))
@@ -297,7 +197,7 @@ class Slot:
         with contextlib.suppress(UnreadableRequest, *AWAY):
             request = read_request(entry).return_to
             async with asyncio.timeout(PART_S_MAX):
-                until_s = await self._redis.zscore(keys.CANCELLED, mark_of(request.source, request.reference))
+                until_s = await self._store.call(("ZSCORE", keys.CANCELLED, mark_of(request.source, request.reference)))
             if until_s is not None:
                 event(_LOG, logging.INFO, "request cancelled by its caller", uid=request.reference)
                 return
@@ -326,7 +226,7 @@ class LeaseHeartbeat:
         The first `beat` creates the key.
 
         Args:
-            redis: a client without response decoding; the caller closes it.
+            redis: a client with the address and login to use; the caller closes it.
             url: the Redis URL, for log messages.
             worker: a unique name for this run of the process.
             lease_s: time to live of that key; once it expires, this process's requests are requeued.
@@ -335,7 +235,8 @@ class LeaseHeartbeat:
         """
         self._descriptions = descriptions
         self.worker = worker
-        self._redis = redis
+        self.store = SharedClient(StoreAddress.of(redis))
+        """The connection for all commands that do not block. `part` closes it."""
         self._url = url
         self._lease_s = lease_s
         self._clock = clock
@@ -359,8 +260,7 @@ class LeaseHeartbeat:
         backoff = RedisRetryBackoff(self._url)
         while not unless.is_set():
             try:
-                async with asyncio.timeout(ANSWER_S_MAX):
-                    await call_despite_full(self._redis.execute_command, "HSET", keys.RETRIES, *chain(*retries.items()))
+                await pipeline_despite_full(self.store, [("HSET", keys.RETRIES, *one) for one in retries.items()])
                 await self.beat()
             except AWAY as error:
                 await backoff.pause(error, unless)
@@ -399,10 +299,9 @@ class LeaseHeartbeat:
                 continue
             with contextlib.suppress(*AWAY):  # the heartbeat reports a Redis outage
                 names = [slot.lease.list_name for slot in slow]
-                async with asyncio.timeout(ANSWER_S_MAX):
-                    if await self._redis.exists(*names) == len(names):
-                        continue
-                    held = [await self._redis.exists(name) for name in names]
+                if await self.store.call(("EXISTS", *names)) == len(names):
+                    continue
+                held = await self.store.call_many([("EXISTS", name) for name in names])
                 for slot, is_held in zip(slow, held, strict=True):
                     if not is_held and slot.in_hand is busy[slot] and not slot.is_lost:
                         slot.lost()
@@ -423,13 +322,7 @@ class LeaseHeartbeat:
         if self._descriptions:
             commands.append(("HSET", keys.DESCRIPTIONS, *chain(*self._descriptions.items())))
         commands += (("EXISTS", slot.lease.list_name) for slot, _ in busy)
-        async with asyncio.timeout(ANSWER_S_MAX), self._redis.pipeline(transaction=False) as pipe:
-            for command in commands:
-                pipe.execute_command(*command)
-            try:
-                answers = await pipe.execute()
-            except OutOfMemoryError:
-                answers = await run_despite_full(self._redis.execute_command, commands)
+        answers = await pipeline_despite_full(self.store, commands)
         self._last_s = began_s
         for (slot, in_hand), held in zip(busy, answers[len(answers) - len(busy) :], strict=True):
             if not held and slot.in_hand is in_hand and not slot.is_lost:  # the same entry before and after the query
@@ -437,9 +330,11 @@ class LeaseHeartbeat:
 
     async def part(self) -> None:
         """Delete this worker's heartbeat key, so that the next scan for dead workers requeues its requests."""
-        with contextlib.suppress(*AWAY):
-            async with asyncio.timeout(PART_S_MAX):
-                await self._redis.delete(keys.ALIVE_PREFIX + self.worker)
-                forget = self._redis.register_script(script_source("forget.lua"))
-                for slot in self._slots:
-                    await forget(keys=[keys.LEASES, slot.lease.list_name, keys.ALIVE_PREFIX + self.worker])
+        alive = keys.ALIVE_PREFIX + self.worker
+        forget = [("EVAL", _FORGET, 3, keys.LEASES, slot.lease.list_name, alive) for slot in self._slots]
+        try:
+            with contextlib.suppress(*AWAY):
+                async with asyncio.timeout(PART_S_MAX):
+                    await self.store.call_many([("DEL", alive), *forget])
+        finally:
+            await self.store.close()

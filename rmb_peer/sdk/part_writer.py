@@ -38,9 +38,9 @@ _LOG = get_logger("serve")
 class StreamConnections:
     """The Redis connections that the streams of one service share. They are opened on first use."""
 
-    def __init__(self, url: str, address: StoreAddress) -> None:
+    def __init__(self, url: str, address: StoreAddress, pushes: StoreClient | None = None) -> None:
         self.url = url
-        self.pushes = StoreClient(address)
+        self.pushes = pushes or StoreClient(address)
         self.pops = PopConnections(address)
 
     async def close(self) -> None:

@@ -18,7 +18,7 @@ import secrets
 import threading
 import time
 from collections.abc import Callable, Coroutine
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 
 from rmb_peer.protocol.address import Address
@@ -35,10 +35,11 @@ from rmb_peer.sdk.errors import BAD_REQUEST, EXPIRED, STOPPED
 from rmb_peer.sdk.handling import Command, Commands, F, Handler, Request
 from rmb_peer.sdk.leasing import LeaseHeartbeat, LeaseResult, Slot
 from rmb_peer.sdk.part_writer import PartWriter, StreamConnections
+from rmb_peer.sdk.request_reader import OrderedReader, RequestReader
 from rmb_peer.sdk.site_redis import site_redis
-from rmb_peer.sdk.spare_slots import Spares, SpareSlot
-from rmb_peer.store.address import StoreAddress
+from rmb_peer.sdk.spare_slots import SpareReader, Spares
 from rmb_peer.store.library import open_redis
+from rmb_peer.store.shared import RedisAdapter
 
 _LOG = get_logger("serve")
 
@@ -80,6 +81,11 @@ class Service:
         self._rejection: Callable[[Entry], tuple[int, str] | None] = lambda _: None
         """Returns the error for a request that must not run. `rmb-peer tunnels` sets it."""
         self.aborted = False
+
+    @cached_property
+    def _worker(self) -> str:
+        """The name in this run's leases. It is chosen at first use, so that each forked copy gets its own."""
+        return secrets.token_hex(8)
 
     def command(
         self,
@@ -187,13 +193,12 @@ class Service:
             raise ValueError("a service needs at least one command")
         self._loop = asyncio.get_running_loop()
         redis = open_redis(self._url)
-        streams = StreamConnections(self._url, StoreAddress.of(redis))
-        worker = secrets.token_hex(8)
         descriptions = {c.name: c.description for c in self._commands if c.description is not None}
-        heart = LeaseHeartbeat(redis, self._url, worker, self._lease_s, descriptions=descriptions)
+        heart = LeaseHeartbeat(redis, self._url, self._worker, self._lease_s, descriptions=descriptions)
+        streams = StreamConnections(self._url, heart.store.address, heart.store)
         self._slots = [slot for command in self._commands for slot in self._slots_of(command, heart, streams)]
         retries = {c.name: self._retries if c.retries is None else c.retries for c in self._commands}
-        janitor = Janitor(redis, period_s=min(PERIOD_S, self._lease_s))
+        janitor = Janitor(RedisAdapter(redis, heart.store), period_s=min(PERIOD_S, self._lease_s))
         try:
             async with asyncio.TaskGroup() as tasks:
                 waker = tasks.create_task(self._wake_on_stop())
@@ -205,6 +210,7 @@ class Service:
                     helper.cancel()
         finally:
             self._loop = None
+            del self._worker
             await heart.part()
             await streams.close()
             await redis.aclose()
@@ -247,14 +253,18 @@ class Service:
         await asyncio.gather(*(slot.stop() for slot in self._slots))
 
     def _slots_of(self, command: Command, heart: LeaseHeartbeat, streams: StreamConnections) -> list[Slot]:
-        def slot(kind: Callable[..., Slot], number: int) -> Slot:
+        def slot(reader: RequestReader, number: int) -> Slot:
             lease = LeaseList(heart.worker, str(number), command.name)
             handle = partial(self._handle, lease=lease, command=command, streams=streams)
-            return kind(self._url, lease, heart, handle, self._stopped)
+            return Slot(self._url, lease, heart, handle, self._stopped, reader)
 
-        regular = [slot(Slot, number) for number in range(command.concurrency)]
-        spare = partial(SpareSlot, spares=Spares(regular))
-        return regular + [slot(spare, len(regular) + number) for number in range(self._spare_workers)]
+        source = (self._url, command.name, heart.store, lambda: heart.fresh, self._stopping)
+        ordered = OrderedReader(*source)
+        regular = [slot(ordered, number) for number in range(command.concurrency)]
+        spares = Spares(regular)
+        searching = SpareReader(*source, spares)
+        spares.slots += (slot(searching, len(regular) + number) for number in range(self._spare_workers))
+        return regular + spares.slots
 
     async def _handle(self, raw: bytes, lease: LeaseList, command: Command, streams: StreamConnections) -> LeaseResult:
         now_s = int(self._unix_time())

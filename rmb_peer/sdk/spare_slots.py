@@ -4,20 +4,23 @@ They take requests out of order, so those of the busy twin stay in the command's
 """
 
 import asyncio
+import contextlib
 import re
 import time
 from collections import Counter
-from collections.abc import Callable, Coroutine, Sequence
-from typing import Any
+from collections.abc import Callable, Sequence
 
 from redis.exceptions import OutOfMemoryError
 
 from rmb_peer.protocol.shares import share_of
 from rmb_peer.queues.cancel_search import STEP_BYTES, STEP_ENTRIES
-from rmb_peer.queues.leases import LeaseList
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.runtime.tasks import is_set_within
-from rmb_peer.sdk.leasing import LeaseHeartbeat, LeaseResult, Slot
+from rmb_peer.sdk.leasing import Slot
+from rmb_peer.sdk.request_reader import RequestReader
+from rmb_peer.store.address import Command
+from rmb_peer.store.client import StoreClient
+from rmb_peer.store.script import KeyedScript
 
 POLL_S = 0.1
 """Seconds between searches of the command's list. It is searched only while all regular workers are busy."""
@@ -31,6 +34,7 @@ TWIN_SHARE = 4
 _TWIN = re.compile(rb'"src": ?"(\d+)[":]')  # as in `take_spare.lua`
 _NAME_FIELD = b'"src_name":"'
 _HEAD_BYTES = 1024
+_SEARCH = KeyedScript(script_source("take_spare.lua"))
 
 
 class Spares:
@@ -38,13 +42,11 @@ class Spares:
 
     Attributes:
         slots: the spare workers.
-        turn: held by the one that searches.
     """
 
     def __init__(self, regular: Sequence[Slot]) -> None:
         self._regular = regular
         self.slots: list[Slot] = []
-        self.turn = asyncio.Lock()
         self._names: dict[int, str] = {}
         """The names of the twins with running requests. A name follows the payload, so it is searched only once."""
 
@@ -74,46 +76,33 @@ def _source_name(entry: bytes) -> str:
     return entry[start + len(_NAME_FIELD) : start + _HEAD_BYTES].partition(b'"')[0].decode(errors="replace")
 
 
-class SpareSlot(Slot):
-    """A worker that takes only the requests of twins with few running requests."""
+class SpareReader(RequestReader):
+    """Takes only the requests of twins with few running requests. It polls, so it needs no connection of its own."""
 
     def __init__(
         self,
         url: str,
-        lease: LeaseList,
-        heart: LeaseHeartbeat,
-        handle: Callable[[bytes], Coroutine[Any, Any, LeaseResult]],
-        stopped: Callable[[bytes], LeaseResult],
-        *,
+        command: str,
+        store: StoreClient,
+        is_fresh: Callable[[], bool],
+        stopping: asyncio.Event,
         spares: Spares,
     ) -> None:
-        """Create a worker like `Slot`, as one of `spares`."""
-        super().__init__(url, lease, heart, handle, stopped)
+        """Create the reader for the workers in `spares`."""
+        super().__init__(url, command, store, is_fresh, stopping)
         self._spares = spares
-        self._search = self._redis.register_script(script_source("take_spare.lua"))
         self._skipped = 0
-        self._step_s = 0.0
-        spares.slots.append(self)
 
-    async def _dequeue(self) -> bytes | None:
-        async with self._spares.turn:
-            while not self._stopping.is_set():
-                if not self._spares.are_needed:
-                    self._skipped, self._step_s = 0, 0.0
-                elif (entry := await super()._dequeue()) is not None:
-                    return entry
-                await is_set_within(self._stopping, PAUSE_FACTOR * self._step_s + (0 if self._skipped else POLL_S))
-        return None
-
-    async def _take(self, wait_s: int) -> bytes | None:
+    async def _move(self, names: list[str]) -> list[bytes | None]:
         began_s = time.monotonic()
-        try:
-            found: bytes | int = await self._search(
-                keys=[self._queue, self.lease.list_name],
-                args=[STEP_ENTRIES, STEP_BYTES, self._skipped, *self._spares.busy_twins()],
-            )
-        except OutOfMemoryError:  # the regular workers drain a full Redis
-            found = 0
-        self._step_s = min(time.monotonic() - began_s, POLL_S)
-        self._skipped = found if isinstance(found, int) else 0
-        return None if isinstance(found, int) else found
+        found: bytes | int = 0
+        if self._spares.are_needed:
+            values: Command = (STEP_ENTRIES, STEP_BYTES, self._skipped, *self._spares.busy_twins())
+            with contextlib.suppress(OutOfMemoryError):  # the regular workers drain a full Redis
+                found = await self._store.run_packed(_SEARCH.packed((self._queue, *names), values), _SEARCH.load)
+        if isinstance(found, bytes):
+            self._skipped = 0
+            return [found]
+        self._skipped, step_s = found, min(time.monotonic() - began_s, POLL_S)
+        await is_set_within(self._stopping, PAUSE_FACTOR * step_s + (0 if found else POLL_S))
+        return [None]

@@ -13,6 +13,7 @@ from typing import Self
 from redis.exceptions import ResponseError
 
 from rmb_peer.queues.program_side import UnreadableAnswer, read_answer
+from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.sdk.calls import Answer, Call, ResponseTracker
 from rmb_peer.sdk.errors import BadAnswer, CallError
 from rmb_peer.sdk.reply_lists import POP_S_MAX, RECONNECT_S
@@ -29,6 +30,9 @@ A stream holds a Redis connection while it waits for a part, and Redis allows 10
 
 IDLE_CONNECTIONS_MAX = 64
 """Maximum number of unused Redis connections that a client keeps for its next streams. The value is an estimate."""
+
+IDLE_S = 1.0
+"""Seconds between checks for such connections. One that was not used since the previous check is closed."""
 
 OVERDUE_S = 2.0
 """Seconds after the timeout of a BRPOP at which its connection is given up. The value is an estimate."""
@@ -120,6 +124,8 @@ class PopConnections:
         self._address = address
         self._idle: list[StoreClient] = []
         self._busy: set[StoreClient] = set()
+        self._unused = 0  # how many at the start of `_idle` were not used since the previous check
+        self._shrinking: asyncio.Task[None] | None = None
         self._closed = False
 
     async def pop(self, name: str, timeout_s: float) -> bytes | None:
@@ -150,12 +156,22 @@ class PopConnections:
     async def close(self) -> None:
         """Close all connections. Waiting pops fail."""
         self._closed = True
+        await end_tasks([self._shrinking] if self._shrinking else [])
         idle, self._idle = self._idle, []
         for connection in (*idle, *self._busy):
             await connection.close()
 
+    async def _shrink(self) -> None:
+        while self._idle or self._busy:
+            self._unused = len(self._idle)
+            await asyncio.sleep(IDLE_S)
+            while self._unused:
+                self._unused -= 1
+                await self._idle.pop(0).close()
+
     async def _pop_once(self, name: str, wait_s: float) -> bytes | None:
         redis = self._idle.pop() if self._idle else StoreClient(self._address, answer_s_max=POP_S_MAX + ANSWER_S_MAX)
+        self._unused = min(self._unused, len(self._idle))
         self._busy.add(redis)
         reusable = False  # an interrupted BRPOP still blocks its connection
         try:
@@ -166,6 +182,8 @@ class PopConnections:
             self._busy.discard(redis)
             if reusable:
                 self._idle.append(redis)
+                if self._shrinking is None or self._shrinking.done():
+                    self._shrinking = asyncio.create_task(self._shrink())
             else:
                 await redis.close()
         return None if popped is None else bytes(popped[1])

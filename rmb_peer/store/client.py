@@ -58,13 +58,15 @@ class StoreClient:
             connection = await self._ready()
         return await connection.send(pack(command, large))
 
-    async def connect(self) -> None:
+    async def connect(self) -> StoreConnection:
         """Connect unless connected, for callers that must know whether a failed command was ever sent.
+
+        Return the connection, for commands that are valid only on the same one as an earlier command.
 
         Raises:
             exceptions.RedisError: as in `call`.
         """
-        await self._ready()
+        return await self._ready()
 
     async def run(self, script: Script, arguments: Command, large: bool = False) -> Any:
         """Run a Lua script, loading it first if the server has not cached it.

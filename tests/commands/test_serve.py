@@ -276,7 +276,7 @@ async def test_a_signal_ends_it_after_what_runs_is_answered(
 @pytest.mark.slow
 async def test_an_idle_service_stops_at_once(redis_url: str, redis: Redis, tmp_path: Path) -> None:
     """Waiting workers are woken, so that stopping does not take as long as their wait. SIGHUP ends nothing."""
-    env = with_constants(tmp_path, {"rmb_peer.sdk.leasing.TAKE_S_MAX": NEVER_S})
+    env = with_constants(tmp_path, {"rmb_peer.sdk.request_reader.TAKE_S_MAX": NEVER_S})
     async with serving(redis_url, "--workers", "3", "--", "cat", env=env) as process:
         process.send_signal(signal.SIGHUP)
         assert data(await ask(redis, request(b"hello"))) == b"hello"

@@ -15,7 +15,7 @@ from redis.asyncio import Redis
 
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.queues import keys
-from rmb_peer.sdk import Payload, Request, Service, ServiceError, leasing
+from rmb_peer.sdk import Payload, Request, Service, ServiceError, request_reader
 from rmb_peer.sdk.handling import COMMANDS_MAX, CONCURRENCY_MAX
 from tests.support.requests import answered, entry, value
 from tests.support.schemas import faults
@@ -226,8 +226,8 @@ async def test_a_user_who_may_not_wake_connections(
     redis_url: str, redis: Redis, rule: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As at many hosts. A service answers, and stops when its short wait has ended."""
-    monkeypatch.setattr(leasing, "TAKE_ASLEEP_S_MAX", 0.1)
-    monkeypatch.setattr(leasing, "TAKE_S_MAX", NEVER_S)
+    monkeypatch.setattr(request_reader, "TAKE_ASLEEP_S_MAX", 0.1)
+    monkeypatch.setattr(request_reader, "TAKE_S_MAX", NEVER_S)
     admin: Any = redis
     await admin.execute_command("ACL", "SETUSER", "few", "on", ">x", "~*", "+@all", rule)
     service = Service(redis_url.replace("://", "://few:x@"))
@@ -302,7 +302,7 @@ async def test_an_entry_whose_arrival_was_not_heard_of_is_worked_on(redis_url: s
 
 async def test_redis_may_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """An answer that was made meanwhile is pushed afterwards, once; a stop still wakes the workers."""
-    monkeypatch.setattr(leasing, "TAKE_S_MAX", 10_000)  # a worker that nobody wakes waits for so long
+    monkeypatch.setattr(request_reader, "TAKE_S_MAX", 10_000)  # a worker that nobody wakes waits for so long
     server = await EmbeddedValkey.start(tmp_path, port=0, fsync="always")
     port = server.port
     service = Service(server.url)

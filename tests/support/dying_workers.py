@@ -8,11 +8,11 @@ import asyncio
 import json
 import os
 import signal
+import socket
 import sys
 from typing import Any
 
 from redis import Redis as SyncRedis
-from redis.asyncio.connection import AbstractConnection
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.janitor import Janitor
@@ -26,19 +26,20 @@ STEPS_MAX = 40
 
 def die_at(step: int, after: bool) -> None:
     """Kill this process when it sends to Redis for the `step`-th time."""
-    send = AbstractConnection.send_packed_command
+    send = socket.socket.send
     sent = 0
 
-    async def send_or_die(self: AbstractConnection, *arguments: Any, **options: Any) -> None:
+    def send_or_die(self: socket.socket, *arguments: Any) -> int:
         nonlocal sent
         sent += 1
         if sent == step and not after:
             os.kill(os.getpid(), signal.SIGKILL)
-        await send(self, *arguments, **options)
+        count = send(self, *arguments)
         if sent == step:
             os.kill(os.getpid(), signal.SIGKILL)
+        return count
 
-    AbstractConnection.send_packed_command = send_or_die  # type: ignore[method-assign]
+    socket.socket.send = send_or_die  # type: ignore[method-assign]
 
 
 async def work(url: str, commands: list[str], answers: int) -> None:
