@@ -5,7 +5,7 @@ The secret is never part of the settings; see `commands.shared.secret`.
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from functools import wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, get_args
@@ -418,6 +418,8 @@ def _checked(settings: Mapping[str, Any], origin: str) -> dict[str, Any]:
     checked: dict[str, Any] = {}
     for given_name, value in settings.items():
         name = given_name.strip().replace("-", "_").lower()
+        if name == "tables" and value in (Outline(), asdict(Outline())):  # the fields of a configuration are a layer
+            continue
         if name not in SETTINGS:
             known = ", ".join(sorted(key.replace("_", "-") for key in SETTINGS))
             raise BadRequest(f"{origin}: unknown setting {given_name!r}; known are {known}")

@@ -169,7 +169,7 @@ def _replicas(redis: Redis, url: str) -> Iterator[Finding]:
         yield good("replicas", f"{required} must confirm every write, and did so")
 
 
-def _gateway(store: StoreReader, entries: tuple[str, ...]) -> Iterator[Finding]:
+def _gateway(store: StoreReader, entries: tuple[str, ...] = ()) -> Iterator[Finding]:
     status = store.status()
     if status["running"]:
         yield good("gateway", f"twin {status['identity'].get('twin', 'unknown')} runs on this Redis")

@@ -69,8 +69,7 @@ class Reporter:
                     self._commands, self._obstacle = [], _NO_GATEWAY
                 pause_s = LOOK_S_MIN if await is_set_within(self.changed, pause_s) else min(1.5 * pause_s, LOOK_S_MAX)
         finally:
-            await end_tasks([linking])
-            await redis.aclose()
+            await asyncio.gather(end_tasks([linking]), redis.aclose())
 
     def _on_link(self) -> None:
         self._sent = None
