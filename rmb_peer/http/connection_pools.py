@@ -20,6 +20,7 @@ from aiohttp.abc import ResolveResult
 from aiohttp.client_proto import ResponseHandler
 from aiohttp.http import HttpProcessingError, RawResponseMessage
 
+from rmb_peer.connections.core.limits import UNSENT_BYTES
 from rmb_peer.http.header_bytes import keep_header_bytes
 from rmb_peer.http.internals import has_private, overrides_fit, takes
 from rmb_peer.http.messages import CONTINUE, HEAD_BYTES_MAX, HttpRequest, is_interim
@@ -73,7 +74,7 @@ class _Handler(ResponseHandler):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        limit_unsent(cast(asyncio.Transport, transport))  # otherwise slow reading looks like none
+        limit_unsent(cast(asyncio.Transport, transport), UNSENT_BYTES)
         SizedReads(cast(asyncio.Transport, transport), self._reads, lambda: self._payload)
 
     def set_response_params(self, **options: Any) -> None:

@@ -32,6 +32,11 @@ class ReadBudget:
         """How much a socket may deliver before it is paused."""
         return max(READ_BYTES_MIN, min(PART_BYTES_MAX, (SHARED_BYTES - self.held_bytes) // SHARES))
 
+    def step_bytes_after(self, body_bytes: int) -> int:
+        """Return the step for a body that has come so far. It draws on a reserve, of which early stalls take little."""
+        reserved_bytes = (3 * SHARED_BYTES - self.held_bytes) // SHARES
+        return max(self.step_bytes, min(PART_BYTES_MAX, reserved_bytes, body_bytes // 32))
+
 
 class SizedReads(asyncio.BufferedProtocol):
     """Stands between a transport and its protocol, and pauses it after each step of a body.
@@ -55,10 +60,15 @@ class SizedReads(asyncio.BufferedProtocol):
         transport.set_write_buffer_limits(UNWRITTEN_BYTES)
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        return self._budget.buffer[: self._budget.step_bytes]
+        return self._budget.buffer[: self._step_bytes_max]
+
+    @property
+    def _step_bytes_max(self) -> int:
+        body = self._body()
+        return self._budget.step_bytes_after(0 if body is None or body.is_eof() else body.total_bytes)
 
     def buffer_updated(self, nbytes: int) -> None:
-        before = self._body()
+        before, step_bytes_max = self._body(), self._step_bytes_max
         before_bytes = 0 if before is None else before.total_bytes
         self.protocol.data_received(bytes(self._budget.buffer[:nbytes]))
         if self._transport.is_closing():
@@ -68,7 +78,7 @@ class SizedReads(asyncio.BufferedProtocol):
         has_unread = (
             body is not None and not body.is_eof() and body.total_bytes > (before_bytes if body is before else 0)
         )
-        if has_unread and self._step_bytes >= self._budget.step_bytes:
+        if has_unread and self._step_bytes >= step_bytes_max:
             self._transport.pause_reading()
         if not self._transport.is_reading():
             self._hold(self._last_step_bytes + self._step_bytes)  # the reader may still have the previous step

@@ -97,7 +97,7 @@ async def connect_tcp(hosts: Sequence[str], port: int) -> socket.socket:
     return await start_connection(list(chain.from_iterable(found)), happy_eyeballs_delay=NEXT_ADDRESS_S)
 
 
-def limit_unsent(transport: asyncio.Transport) -> None:
+def limit_unsent(transport: asyncio.Transport, bytes_max: int = UNSENT_BYTES_MAX) -> None:
     """Limit the unsent data in the socket's kernel buffer (`TCP_NOTSENT_LOWAT`). Ignore a closed socket.
 
     The rest stays in asyncio's write buffer, whose size shows whether the connection is still sending.
@@ -105,7 +105,7 @@ def limit_unsent(transport: asyncio.Transport) -> None:
     if hasattr(socket, "TCP_NOTSENT_LOWAT"):
         tcp = transport.get_extra_info("socket")
         with contextlib.suppress(*_GONE):
-            tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
+            tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, bytes_max)
 
 
 def probe_after(transport: asyncio.Transport, silence_s: int) -> None:

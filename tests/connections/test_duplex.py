@@ -179,7 +179,7 @@ def test_the_formats_byte_for_byte():
     (frame,) = end.frames(0)
     assert (
         frame.SerializeToString().hex(" ")
-        == "0a 0c 10 07 1a 06 0a 02 68 69 20 01 1a 00 12 0a 10 80 08 18 80 80 80 04 20 78 20 80 80 21 28 01"
+        == "0a 0c 10 07 1a 06 0a 02 68 69 20 01 1a 00 12 0a 10 80 08 18 80 80 80 04 20 78 20 80 80 1d 28 01"
     )
     assert reset_frame(499, "x").hex(" ") == "1a 06 08 f3 03 12 01 78"
     local = End(Side.SERVICE, bytes(range(16)), 258, "u", "pg")

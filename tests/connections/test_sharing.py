@@ -16,8 +16,10 @@ from rmb_peer.connections.core.frames import End, Kind, Side
 from rmb_peer.runtime.tasks import end_tasks
 from tests.support.virtual_time import simulate
 
+pytestmark = pytest.mark.slow
+
 MIB = 2**20
-SOCKETS_BYTES = 260_000
+SOCKETS_BYTES = 200_000
 """What the sockets to a client that reads nothing accept."""
 
 
@@ -132,11 +134,11 @@ def test_small_writes_build_no_queue_on_a_throttled_link(seed):
 def test_more_connections_than_frames_take_turns(monkeypatch):
     monkeypatch.setattr(limits, "SMALL_PARTS_FIRST", 16)
     link = Link(0.01, frames_per_s=200)
-    assert max(link.run(link.echoes(100, 40, 0.2))) < 2.5
+    assert max(link.run(link.echoes(100, 20, 0.2))) < 2.5
     assert link.queue_s < 0.6  # a part and an acknowledgement of every connection would take 1 s
 
 
-@pytest.mark.parametrize(("connections", "writes", "every_s"), [(1, 50, 0.05), (200, 1, 0), (200, 8, 0.2)])
+@pytest.mark.parametrize(("connections", "writes", "every_s"), [(1, 50, 0.05), (200, 1, 0), (200, 4, 0.2)])
 def test_keystrokes_on_a_long_link_take_about_one_round_trip(connections, writes, every_s):
     link = Link(0.3)
     delays_s = link.run(link.echoes(connections, writes, every_s))

@@ -30,7 +30,10 @@ OVERRUN = 3
 WINDOW_BYTES_MIN, WINDOW_BYTES_FIRST, IDLE_S = 16 * 1024, 64 * 1024, 2.0
 """A reader's least window, and the one that a writer assumes at the start and after a pause of `IDLE_S`."""
 
-BUFFERED_BYTES = 272 * 1024
+UNSENT_BYTES = 64 * 1024
+"""Unsent bytes that the kernel accepts for a client or server. Its default of megabytes hides the reader's pace."""
+
+BUFFERED_BYTES = UNSENT_BYTES + 144 * 1024
 """About what the sockets to a client accept even if it reads nothing. These first bytes earn no window."""
 
 LATE_S, BACKLOG_S = 0.1, 0.5

@@ -14,6 +14,7 @@ from typing import Any, cast
 from aiohttp import StreamReader, http_exceptions, web
 from aiohttp.abc import AbstractStreamWriter
 
+from rmb_peer.connections.core.limits import UNSENT_BYTES
 from rmb_peer.http.header_bytes import keep_header_bytes
 from rmb_peer.http.internals import overrides_fit
 from rmb_peer.http.messages import HttpResponse
@@ -22,15 +23,13 @@ from rmb_peer.http.proxy.half_close import HalfClosed
 from rmb_peer.http.proxy.request_parser import replace_parser
 from rmb_peer.http.sized_reads import ReadBudget, SizedReads
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.transport.tcp import limit_unsent
 
 HEADER_BYTES_MAX = 16 * 1024
 """Maximum length of the request line, and of one header."""
 
 READ_BYTES = 256 * 1024
 """aiohttp's limit for an unread body. `SizedReads` pauses a client before that."""
-
-UNSENT_BYTES = 64 * 1024
-"""Unsent bytes that the kernel accepts for a client. With its default of megabytes, slow reading looks like none."""
 
 _LOG = get_logger("proxy")
 
@@ -67,8 +66,7 @@ class Connections(web.Server):
 
     def connection_made(self, handler: web.RequestHandler, transport: asyncio.Transport) -> None:
         super().connection_made(handler, transport)
-        with suppress(AttributeError, OSError):  # not every system has the option
-            transport.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES)
+        limit_unsent(transport, UNSENT_BYTES)
         SizedReads(transport, self._reads, cast(_Connection, handler).last_body)
         self._open[handler] = transport
         self.set_idle(handler)
