@@ -8,7 +8,7 @@ from rmb_peer.bridges.positions import LEASE_KEY
 from rmb_peer.commands.shared.command_line import add_redis_flag, make_parser
 from rmb_peer.embedded.backup_commands import add_backup_flags, back_up_command
 from rmb_peer.embedded.valkey import STORE_FOLDER
-from rmb_peer.queues.keys import CONNECTION_ADVERT, FORMAT, INSTANCE, STANDBY, TOPIC_NUMBERS
+from rmb_peer.queues.keys import CONNECTION_ADVERT, CONNECTION_TRUST, FORMAT, INSTANCE, STANDBY, TOPIC_NUMBERS
 from rmb_peer.runtime import installed_units
 from rmb_peer.runtime.settings import path_type
 from rmb_peer.sdk.site_redis import EmbeddedUrl
@@ -20,7 +20,14 @@ PROG = "rmb-peer backup"
 GATEWAY = BackupScope(
     "gateway",
     FORMAT,
-    made_anew=(TOPIC_NUMBERS, CONNECTION_ADVERT, INSTANCE, *lease_keys(STANDBY), *lease_keys(LEASE_KEY)),
+    made_anew=(
+        TOPIC_NUMBERS,
+        CONNECTION_ADVERT,
+        CONNECTION_TRUST,
+        INSTANCE,
+        *lease_keys(STANDBY),
+        *lease_keys(LEASE_KEY),
+    ),
 )
 
 _EPILOG = """\

@@ -18,6 +18,7 @@ from nacl.public import Box, PrivateKey, PublicKey
 from redis.asyncio import Redis
 
 from rmb_peer.connections.core.frames import FRAME_BYTES_MAX
+from rmb_peer.connections.core.limits import SMALL_BYTES
 from rmb_peer.queues.keys import CONNECTION_LIST_PREFIX
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
@@ -52,24 +53,27 @@ class Advert(NamedTuple):
         socket: the address of a Unix socket.
         program_token, gateway_token: the first message on that socket, and its reply.
         key: the public key for the lists.
+        version: 1 for a gateway of 0.4.0, which knows only the first three kinds of messages.
     """
 
     socket: str
     program_token: bytes
     gateway_token: bytes
     key: bytes
+    version: int = 2
 
     def encode(self) -> bytes:
         """Return the value to store."""
-        return orjson.dumps([self.socket, *(field.hex() for field in self[1:])])
+        return orjson.dumps([self.socket, *(field.hex() for field in self[1:4]), self.version])
 
     @classmethod
     def decode(cls, value: bytes | str | None) -> "Advert | None":
         """Parse a stored value; `None` if it is missing or unusable."""
         with suppress(ValueError):
             match orjson.loads(value or b""):
-                case [str(socket), str(program), str(gateway), str(key), *_] if len(key) == 2 * _KEY_BYTES:
-                    return cls(socket, *map(bytes.fromhex, (program, gateway, key)))
+                case [str(socket), str(program), str(gateway), str(key), *rest] if len(key) == 2 * _KEY_BYTES:
+                    raw = bytes.fromhex
+                    return cls(socket, raw(program), raw(gateway), raw(key), 2 if rest else 1)
         return None
 
 
@@ -106,17 +110,28 @@ class SocketChannel(asyncio.BufferedProtocol):
         self._transport: asyncio.Transport | None = None
         self._buffer = memoryview(bytearray(_LENGTH.size + TOKEN_BYTES))
         self._start = self._end = 0
+        self._unsent: list[bytes] = []
 
     def send(self, head: bytes, frame: bytes | memoryview) -> None:
-        """Send a message, given in two pieces."""
+        """Send a message, given in two pieces. The small ones of one step of the event loop share a write."""
         transport = self._transport
         if transport is None or transport.is_closing() or transport.get_write_buffer_size() > BACKLOG_BYTES_MAX:
             self._counts[DROPPED] += 1
+        elif len(frame) > SMALL_BYTES:
+            self._write(_LENGTH.pack(len(head) + len(frame)) + head, frame)
         else:
-            transport.writelines((_LENGTH.pack(len(head) + len(frame)) + head, frame) if frame else (_framed(head),))
+            if not self._unsent:
+                asyncio.get_running_loop().call_soon(self._write)
+            self._unsent.append(_framed(head + frame))
+
+    def _write(self, *large: bytes | memoryview) -> None:
+        pieces, self._unsent = [b"".join(self._unsent), *large] if self._unsent else large, []
+        if pieces and self._transport is not None and not self._transport.is_closing():
+            self._transport.writelines(pieces)
 
     def close(self) -> None:
         """Close the socket at once."""
+        self._write()
         self._on_token = self._on_message = None
         if self._transport is not None:
             self._transport.abort()

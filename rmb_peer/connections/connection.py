@@ -96,10 +96,11 @@ class Connection:
         """How many of the unwritten bytes `write` does not wait for, so that the next ones can join them."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = math.inf
-        self._is_closed = False
+        self._is_closed = self._is_heard = False
         self.last_message: tuple[bytes, bytes] | None = None
         """Once it is complete: what lets a gateway repeat the final acknowledgement."""
-        self._flush()
+        self.register()
+        self._set_timer()
 
     @property
     def part_bytes(self) -> int:
@@ -169,6 +170,17 @@ class Connection:
                     self._writable.clear()
                     await self._writable.wait()
 
+    async def wait_heard(self) -> None:
+        """Wait for the other end's first frame, before anything is read.
+
+        Raises:
+            Reset: the connection has failed instead.
+        """
+        while not self._is_heard:
+            self._check()
+            self._readable.clear()
+            await self._readable.wait()
+
     async def wait_ended(self) -> None:
         """Wait until both ends have half-closed and all bytes have arrived.
 
@@ -184,7 +196,7 @@ class Connection:
         if self._is_closed:
             return
         self._is_closed = True
-        if self._merged_bytes and not self._ended.is_set():
+        if (self._merged_bytes or self._core.unacknowledged_bytes) and not self._ended.is_set():
             self._write_part(self._merged_bytes)
             self._flush()
         if not self._ended.is_set():
@@ -219,6 +231,7 @@ class Connection:
             if frame.HasField("reset"):
                 self._finish(tell=False)
                 return
+        self._is_heard = True
         self._readable.set()
         self._writable.set()
         self._flush()
@@ -241,7 +254,10 @@ class Connection:
                 self._peer.waiting[self] = None
                 return
             self._write_part(size_bytes)
-            self._flush()
+            if size_bytes > limits.SMALL_BYTES:
+                self._flush()
+            else:
+                self._loop.call_soon(self._flush)  # a half-close that follows at once shares the frame
 
     # ------------------------------------------------------------------------------------------------------------------
 
@@ -254,6 +270,8 @@ class Connection:
             self._writable.set()
 
     def _flush(self) -> None:
+        if self._ended.is_set():
+            return
         for frame in self._core.frames(time.monotonic()):
             self._send(self._head, frame.SerializeToString())
         if self._core.error is not None or self._core.is_complete:

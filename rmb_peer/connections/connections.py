@@ -1,80 +1,72 @@
-"""The connections of one program: opens them as a caller, accepts them as a service, and routes their frames."""
+"""The connections of one service, forward or proxy: opens them as a caller, and accepts them as a service."""
 
 import asyncio
 import os
 import time
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Self
-from weakref import WeakValueDictionary
 
-from rmb_peer.connections.connection import Connection, Peer, Reset
+from rmb_peer.connections.connection import Connection, Reset
 from rmb_peer.connections.core import frames
-from rmb_peer.connections.core.budget import PeerBudget, RecentPaths, Usage
 from rmb_peer.connections.core.frames import End, Key, Kind, Side
-from rmb_peer.connections.gateway_link import GatewayLink
+from rmb_peer.connections.program import Opening as Opening
+from rmb_peer.connections.program import Program, shared_program
 from rmb_peer.monitoring import prometheus
-from rmb_peer.protocol.envelope import FAIL_FAST
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.protocol.envelope import FAIL_FAST, NEED_WORKER
+from rmb_peer.queues.program_side import read_answer
+from rmb_peer.sdk.calls import Answer, Call, ResponseTracker, request_entry
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.errors import BAD_REQUEST, ServiceError
 from rmb_peer.sdk.handling import Request
 from rmb_peer.sdk.payloads import Payload
 from rmb_peer.streaming.core.limits import UID_CHARS_MAX
 
+NOW_OR_NEVER = f"{FAIL_FAST},{NEED_WORKER}"
+"""The tags of a request whose client waits: it fails if its site is offline, or its service is stopped."""
+
 NOT_SUPPORTED = 501
 _NO_GATEWAY = "gateway does not carry connections: it is not running, or is older than 0.4.0. Start or upgrade it"
 _PROGRAMS = {"tcp": "forward", "http": "proxy"}
-_EARLY_BYTES_MAX = 2 * frames.FRAME_BYTES_MAX
-_COMPLETED_MAX = 1024
-"""Number of the latest complete connections that a new gateway is told of."""
-
-
-@dataclass(slots=True)
-class Opening:
-    """A caller's end before the response. The service's first frames are faster than that, and wait here."""
-
-    end: End
-    early: list[tuple[int, bytes]] = field(default_factory=list)
-    early_bytes: int = 0
 
 
 class Connections:
-    """Use it with `async with`.
+    """Use it with `async with`. All of one event loop and Redis share a `Program`.
 
     Attributes:
-        counts: the events and bytes of all connections.
+        counts: the events and bytes of its own connections.
     """
 
     def __init__(self, redis_url: str) -> None:
         self.counts: Counter[str] = Counter()
-        self._link = GatewayLink(redis_url, self._on_message, self._register_all, self.counts)
+        self._url = redis_url
+        self._program: Program | None = None
         self._open: dict[Key, Connection] = {}
-        self._opening: dict[Key, Opening] = {}
-        self._peers: dict[int, Peer] = {}
-        self._usage = Usage()
-        self._paths = RecentPaths()
-        self._shares: WeakValueDictionary[int, Usage] = WeakValueDictionary()
-        self._last_messages: deque[tuple[bytes, bytes]] = deque(maxlen=_COMPLETED_MAX)
 
     async def __aenter__(self) -> Self:
-        self._task = asyncio.create_task(self._link.run())
+        self._sharing = shared_program(self._url)
+        self._program = await self._sharing.__aenter__()
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await asyncio.sleep(0)  # lets the socket write the last frames
-        await end_tasks([self._task])
+        self.reset_all(502, "the program at the other site has stopped")
+        await self._sharing.__aexit__(None, None, None)
+
+    @property
+    def program(self) -> Program:
+        """What it shares with the others."""
+        assert self._program is not None
+        return self._program
 
     @property
     def is_linked(self) -> bool:
         """Whether a gateway that carries connections is reached at this moment."""
-        return self._link.is_linked
+        return self._program is not None and self._program.link.is_linked
 
     def reset_all(self, code: int, text: str) -> None:
-        """Reset every open connection."""
+        """Reset its own open connections."""
         for connection in list(self._open.values()):
             connection.close(code, text)
 
@@ -85,11 +77,14 @@ class Connections:
             CallError, StoreUnavailable: the request failed, as in `Client.call`.
             Reset: the own gateway or the service does not support connections.
         """
-        if not await self._link.is_available():
+        if not await self.program.link.is_available():
             raise Reset(NOT_SUPPORTED, f"this site's {_NO_GATEWAY}, or correct --redis")
         with self.offer() as opening:
-            payload = Payload(frames.encode_opening(opening.end.id, protocol), frames.SCHEMA)
-            response = await client.call(site, command, payload, timeout_s=timeout_s, tag=FAIL_FAST)
+            payload = Payload(frames.encode_opening(opening.end.id, protocol, time.time()), frames.SCHEMA)
+            if self.program.link.takes_openings:
+                response = await self._ask(opening, Call(site, command, payload, tag=NOW_OR_NEVER), timeout_s)
+            else:
+                response = await client.call(site, command, payload, timeout_s=timeout_s, tag=NOW_OR_NEVER)
             try:
                 uid = frames.decode_acceptance(response.payload if response.schema == frames.SCHEMA else b"")
             except ValueError:
@@ -99,21 +94,37 @@ class Connections:
                 raise Reset(NOT_SUPPORTED, text) from None
             return self.establish(opening, response.twin, uid, command)
 
+    async def _ask(self, opening: Opening, call: Call, timeout_s: float) -> Answer:
+        """Like `Client.call`, over the socket."""
+        tracker, began_s = ResponseTracker(call), time.monotonic()
+        opening.response = asyncio.get_running_loop().create_future()
+        entry = request_entry(call, opening.end.id.hex(), "socket", timeout_s, None)
+        self.program.link.send(frames.message_head(Kind.OPEN, opening.end), entry)
+        try:
+            async with asyncio.timeout(timeout_s):
+                read = read_answer(await opening.response)
+        except TimeoutError:
+            raise tracker.overdue(timeout_s, taken=True)[0] from None
+        outcome = tracker.heard(read.source, read.payload, read.schema, read.error, time.monotonic() - began_s)
+        if isinstance(outcome, Answer):
+            return outcome
+        raise outcome or tracker.unreadable("it is from another site")
+
     @contextmanager
     def offer(self) -> Iterator[Opening]:
         """Register a caller's end, whose id a request can name. It is forgotten unless the block calls `establish`."""
         end = End(Side.CALLER, os.urandom(frames.ID_BYTES))
-        opening = self._opening[end.key] = Opening(end)
-        self._link.send(frames.message_head(Kind.FRAME, end), b"")
+        opening = self.program.opening[end.key] = Opening(end)
+        self.program.link.send(frames.message_head(Kind.FRAME, end), b"")
         try:
             yield opening
         finally:
-            if self._opening.pop(end.key, None) is not None:
-                self._link.send(frames.message_head(Kind.FORGET, end), b"")
+            if self.program.opening.pop(end.key, None) is not None:
+                self.program.link.send(frames.message_head(Kind.FORGET, end), b"")
 
     def establish(self, opening: Opening, twin: int, uid: str, command: str) -> Connection:
         """Return the connection for an offer that `twin` has accepted."""
-        del self._opening[opening.end.key]
+        del self.program.opening[opening.end.key]
         connection = self._add(End(Side.CALLER, opening.end.id, twin, uid, command))
         for sender, frame in opening.early:
             if sender == twin:
@@ -145,7 +156,7 @@ class Connections:
         if wanted not in (protocol, also) or (end := self.offered(request, id_.hex())) is None:
             text = f"this command offers {protocol.upper()}: use `rmb-peer {_PROGRAMS[protocol]}`"
             raise ServiceError(BAD_REQUEST, text)
-        if not await self._link.is_available():
+        if not await self.program.link.is_available():
             raise ServiceError(NOT_SUPPORTED, f"the serving site's {_NO_GATEWAY}")
         return end
 
@@ -155,15 +166,16 @@ class Connections:
         Raises:
             ServiceError: the caller has a connection with this id already.
         """
-        if end.key in self._open:
+        if end.key in self.program.open:
             raise ServiceError(BAD_REQUEST, "the id of the connection is in use")
         return self._add(end, share), Payload(frames.encode_acceptance(end.uid), frames.SCHEMA)
 
     def metrics(self) -> list[str]:
-        """Return the program's metrics of connections as Prometheus text lines."""
+        """Return its metrics, and those of the shared link, as Prometheus text lines."""
+        counts = {**self.counts, **(self._program.counts if self._program else {})}
         sizes: list[prometheus.Sample] = [({"way": way}, self.counts[f"{way} bytes"]) for way in ("sent", "received")]
         events: list[prometheus.Sample] = [
-            ({"event": name}, count) for name, count in sorted(self.counts.items()) if not name.endswith(" bytes")
+            ({"event": name}, count) for name, count in sorted(counts.items()) if not name.endswith(" bytes")
         ]
         return [
             *prometheus.family("rmb_connections", "gauge", "Open connections.", [({}, len(self._open))]),
@@ -172,35 +184,5 @@ class Connections:
         ]
 
     def _add(self, end: End, share: int | None = None) -> Connection:
-        if (peer := self._peers.get(end.twin)) is None:
-            shared = self._shares.setdefault(share or end.twin, Usage())
-            path = self._paths.get(end.twin, time.monotonic())
-            peer = self._peers[end.twin] = Peer(PeerBudget(self._usage, shared, path))
-        peer.connections += 1
-        self._open[end.key] = Connection(end, peer, self._link.send, self.counts, partial(self._remove, end, peer))
+        self._open[end.key] = self.program.add(end, share or end.twin, self.counts, partial(self._open.pop, end.key))
         return self._open[end.key]
-
-    def _remove(self, end: End, peer: Peer) -> None:
-        if (message := self._open.pop(end.key).last_message) is not None:
-            self._last_messages.append(message)
-        peer.connections -= 1
-        if not peer.connections:
-            self._peers.pop(end.twin).budget.close()
-            self._paths.keep(end.twin, peer.budget.path, time.monotonic())
-
-    def _register_all(self) -> None:
-        for opening in self._opening.values():
-            self._link.send(frames.message_head(Kind.FRAME, opening.end), b"")
-        for connection in self._open.values():
-            connection.register()
-        for message in self._last_messages:
-            self._link.send(*message)
-
-    def _on_message(self, message: memoryview) -> None:
-        kind, end, frame = frames.parse_message(message)
-        if (connection := self._open.get(end.key)) is not None:
-            if kind is Kind.RESET or end.twin == connection.end.twin:
-                connection.on_frame(frame)
-        elif (opening := self._opening.get(end.key)) is not None and opening.early_bytes < _EARLY_BYTES_MAX:
-            opening.early.append((end.twin, bytes(frame)))
-            opening.early_bytes += max(len(frame), 1024)

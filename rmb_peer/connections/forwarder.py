@@ -5,7 +5,7 @@ import logging
 import signal
 import socket
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 
 from rmb_peer.connections.connection import LOCAL_RESET, Reset
@@ -14,6 +14,7 @@ from rmb_peer.connections.drain import Drain
 from rmb_peer.connections.log_line import CountedPipe, LogLine
 from rmb_peer.connections.pipes import Pipe, StandardPipe, TcpPipe, join, reset_on_close
 from rmb_peer.connections.tcp_service import PROTOCOL
+from rmb_peer.connections.waiting_client import GONE, WaitingClient
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.error_text import clock_hint, without_wire_prefix
 from rmb_peer.runtime.logs import event, get_logger
@@ -39,10 +40,13 @@ class Target:
     timeout_s: float
 
 
-async def _forward(pipe: Pipe, connections: Connections, client: Client, target: Target) -> None:
+async def _forward(
+    pipe: Pipe, connections: Connections, client: Client, target: Target, waiting: WaitingClient | None = None
+) -> None:
     """Raise `Reset` for every failure."""
     try:
-        connection = await connections.open(client, target.site, target.command, PROTOCOL, target.timeout_s)
+        async with nullcontext() if waiting is None else waiting.watched():
+            connection = await connections.open(client, target.site, target.command, PROTOCOL, target.timeout_s)
     except (CallError, StoreUnavailable, Reset) as error:
         connections.counts["rejected"] += 1
         code = 502 if isinstance(error, StoreUnavailable) else error.code
@@ -52,6 +56,9 @@ async def _forward(pipe: Pipe, connections: Connections, client: Client, target:
                 code, text = 502, text.replace(" (code 0)", "")
             text += clock_hint(error.text, error.seconds, target.timeout_s)
         raise Reset(code, text) from None
+    if waiting is not None and waiting.has_gone():
+        connection.close(*GONE)
+        raise Reset(*GONE)
     await join(pipe, connection, "the client")
 
 
@@ -162,17 +169,17 @@ class Forwarder:
                 continue
             pipe, line = TcpPipe(accepted), LogLine(_LOG, self._target.site, self._target.command, client=address[0])
             if len(self._joined) < self._connections_max:
-                self._joined.keep(asyncio.create_task(self._join(pipe, line)))
+                self._joined.keep(asyncio.create_task(self._join(pipe, line, WaitingClient(accepted))))
                 continue
             pipe.close(cleanly=False)
             self._connections.counts["rejected"] += 1
             text = f"{len(self._joined)} connections are open: close some, or raise --connections-max"
             line.write(Reset(429, text), "connection failed")
 
-    async def _join(self, pipe: TcpPipe, line: LogLine) -> None:
+    async def _join(self, pipe: TcpPipe, line: LogLine, waiting: WaitingClient) -> None:
         failure: Reset | None = Reset(STOPPED, "the forward was stopped")
         try:
-            await _forward(CountedPipe(pipe, line), self._connections, self._client, self._target)
+            await _forward(CountedPipe(pipe, line), self._connections, self._client, self._target, waiting)
             failure = None
         except Reset as error:
             failure = error.with_traceback(None)

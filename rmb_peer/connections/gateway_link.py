@@ -1,6 +1,7 @@
 """A program's link to its gateway: the local socket if it can be reached, and otherwise Redis lists."""
 
 import asyncio
+import binascii
 import logging
 import socket
 from collections import Counter
@@ -10,7 +11,8 @@ from functools import partial
 
 from rmb_peer.connections.channels import DROPPED, REDIS_S_MAX, RETRY_S, Advert, ListChannel, Receiver, SocketChannel
 from rmb_peer.connections.connection import Send
-from rmb_peer.queues.keys import CONNECTION_ADVERT
+from rmb_peer.connections.core.frames import NO_END, Kind, message_head
+from rmb_peer.queues.keys import CONNECTION_ADVERT, CONNECTION_TRUST
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.tasks import end_tasks, is_set_within
@@ -23,7 +25,12 @@ _LOG = get_logger("connections")
 
 
 class GatewayLink:
-    """Follows the active gateway through restarts and takeovers."""
+    """Follows the active gateway through restarts and takeovers.
+
+    Attributes:
+        takes_services: whether the link is the socket of a gateway that can be told of services.
+        takes_openings: whether openings may use it too.
+    """
 
     def __init__(
         self,
@@ -31,8 +38,14 @@ class GatewayLink:
         on_message: Receiver,
         on_link: Callable[[], None],
         counts: Counter[str],
+        on_closed: Callable[[], None] = lambda: None,
     ) -> None:
-        """`on_link` is called whenever a gateway has been reached that does not know the program's ends yet."""
+        """`on_link` is called whenever a gateway has been reached that does not know the program's ends yet.
+
+        `on_closed` is called whenever the socket has closed.
+        """
+        self.takes_services = self.takes_openings = False
+        self._on_closed = on_closed
         self._redis = open_redis(redis_url)
         self._on_message, self._on_link, self._counts = on_message, on_link, counts
         self._send: Send | None = None
@@ -95,9 +108,13 @@ class GatewayLink:
             timer.cancel()
             self._advert = advert
             event(_LOG, logging.DEBUG, "connections use the gateway's local socket")
+            self.takes_services, self.takes_openings = advert.version > 1, bool(token)
+            if token:
+                channel.send(message_head(Kind.TRUST, NO_END), token)
             self._use(channel.send)
             return self._on_message
 
+        token = await self._token_of(advert)
         loop, channel = asyncio.get_running_loop(), SocketChannel(advert.gateway_token, admit, self._counts)
         connected = socket.socket(socket.AF_UNIX)
         connected.setblocking(False)
@@ -115,8 +132,19 @@ class GatewayLink:
             timer.cancel()
             channel.close()
             self._send = None
+            self.takes_services = self.takes_openings = False
+            self._on_closed()
         await asyncio.sleep(RETRY_S / 10)
         return channel.was_admitted
+
+    async def _token_of(self, advert: Advert) -> bytes:
+        """Return this gateway's token for openings; empty if it has none, or the login may not read it."""
+        with suppress(ValueError, *AWAY):
+            async with asyncio.timeout(REDIS_S_MAX):
+                stored = binascii.unhexlify(await self._redis.get(CONNECTION_TRUST) or b"")
+            if stored.startswith(advert.key):
+                return stored.removeprefix(advert.key)
+        return b""
 
     async def _use_lists(self, advert: Advert) -> None:
         """Use the lists until another gateway, or none, is active."""

@@ -23,9 +23,8 @@ from rmb_peer.connections.channels import (
     Receiver,
     SocketChannel,
 )
-from rmb_peer.connections.connection import Send
-from rmb_peer.connections.switch import Switch
-from rmb_peer.queues.keys import CONNECTION_ADVERT
+from rmb_peer.connections.switch import Send, Switch
+from rmb_peer.queues.keys import CONNECTION_ADVERT, CONNECTION_TRUST
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskGroup, is_set_within
 from rmb_peer.runtime.tunnel_reports import REPORT
@@ -97,11 +96,12 @@ class Listener:
             return None
 
     async def _advertise(self, advert: Advert) -> None:
-        call = self._redis.execute_command
+        call, trust = self._redis.execute_command, (advert.key + self._switch.token).hex()
         while True:
             with suppress(*AWAY):  # other parts of the gateway report a Redis outage
                 async with asyncio.timeout(REDIS_S_MAX):
-                    await call_despite_full(call, "SET", CONNECTION_ADVERT, advert.encode(), "EX", ADVERT_TTL_S)
+                    for key, value in ((CONNECTION_TRUST, trust), (CONNECTION_ADVERT, advert.encode())):
+                        await call_despite_full(call, "SET", key, value, "EX", ADVERT_TTL_S)
             self.is_known.set()
             await asyncio.sleep(ADVERT_EVERY_S)
             self._switch.review()

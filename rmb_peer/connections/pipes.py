@@ -63,7 +63,12 @@ class TcpPipe:
         self._wrote_end = False
 
     async def read(self, bytes_max: int) -> bytes:
-        data = await self._loop.sock_recv(self._socket, bytes_max)
+        try:
+            data = self._socket.recv(bytes_max)  # uvloop would first wait for the next step of the loop
+        except BlockingIOError:
+            data = None
+        if data is None:
+            data = await self._loop.sock_recv(self._socket, bytes_max)
         if not data and not self._wrote_end:
             # The kernel reports a reset once, perhaps to a write, and then the end of the stream.
             self._socket.getpeername()

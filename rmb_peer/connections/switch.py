@@ -1,9 +1,13 @@
 """The gateway's part in connections: authorizes their frames, and passes them between relays and local programs."""
 
+import hmac
+import os
 import time
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
+from typing import Protocol
 
+from rmb_peer.connections.channels import TOKEN_BYTES
 from rmb_peer.connections.core.frames import (
     FRAME_BYTES_MAX,
     HEAD_BYTES,
@@ -51,6 +55,18 @@ _SIDES = {bytes([side]): side for side in Side}
 Send = Callable[[bytes, bytes | memoryview], None]
 
 
+class Openings(Protocol):
+    """The gateway's handling of the openings in one direction."""
+
+    def from_program(self, program: Hashable, send: Send, kind: Kind, end: End, body: memoryview) -> None:
+        """Handle a message that is no frame, or ignore it."""
+        ...
+
+    def program_ended(self, program: Hashable) -> None:
+        """End what waits for a program that can no longer be reached."""
+        ...
+
+
 @dataclass(slots=True)
 class _Entry:
     end: End
@@ -64,9 +80,13 @@ class Switch:
 
     Attributes:
         counts: events, by the label that they have in the metrics.
+        token: lets a program send and get openings. A socket outlives a login, so applications do not get it.
     """
 
-    def __init__(self, endpoint: Endpoint) -> None:
+    def __init__(self, endpoint: Endpoint, openings: Sequence[Openings] = ()) -> None:
+        self.token = os.urandom(TOKEN_BYTES)
+        self._trusted: set[Hashable] = set()
+        self._openings = openings
         self._wire = Wire(endpoint)
         self.counts = self._wire.counts
         self._own_twin = endpoint.who.twin_id
@@ -94,8 +114,10 @@ class Switch:
             self._admits(entry, entry.end.twin)
 
     def stop(self) -> None:
-        """Forget all ends without resetting them."""
+        """Forget all ends without resetting them. Openings fail."""
         self._entries.clear()
+        for program in list(self._trusted):
+            self.program_ended(program)
 
     def programs(self) -> list[Hashable]:
         """Return the program of each local end."""
@@ -103,6 +125,9 @@ class Switch:
 
     def program_ended(self, program: Hashable) -> None:
         """Reset the connections of a program whose socket has closed."""
+        self._trusted.discard(program)
+        for openings in self._openings:
+            openings.program_ended(program)
         for entry in [entry for entry in self._entries.values() if entry.program == program]:
             self._reset(entry, *_STOPPED)
 
@@ -110,12 +135,7 @@ class Switch:
         """Handle a local program's message; `send` reaches that program. Raise `ValueError` if it is malformed."""
         kind, end, frame = parse_message(message)
         if kind is not Kind.FRAME:
-            self._entries.pop(end.key, None)
-            if not end.twin:
-                self._given_up.put(end.key, True)
-            if frame:
-                self._final_acks.put((end.key, end.twin), bytes(frame))
-                self._outsiders.await_from(end.twin, SILENCE_S)
+            self._control(program, send, kind, end, frame)
             return
         self._unknown_since_s.drop(end.key)
         entry = self._entries[end.key] = _Entry(end, program, send, time.monotonic())
@@ -123,6 +143,21 @@ class Switch:
             self._outsiders.await_from(end.twin, SILENCE_S)
             if frame:
                 self._send(end, frame)
+
+    def _control(self, program: Hashable, send: Send, kind: Kind, end: End, body: memoryview) -> None:
+        if kind is Kind.TRUST and hmac.compare_digest(body, self.token):
+            self._trusted.add(program)
+        elif kind in (Kind.TRUST, Kind.ACCEPTS, Kind.OPEN) and program not in self._trusted:
+            raise ValueError("openings need the token")
+        elif kind in (Kind.FORGET, Kind.RESET):
+            self._entries.pop(end.key, None)
+            if not end.twin:
+                self._given_up.put(end.key, True)
+            if body:
+                self._final_acks.put((end.key, end.twin), bytes(body))
+                self._outsiders.await_from(end.twin, SILENCE_S)
+        for openings in self._openings:
+            openings.from_program(program, send, kind, end, body)
 
     def takes(self, arrival: Arrival) -> bool:
         """Handle and settle a response whose uid starts with `STREAM_UID_PREFIX`, if it is a connection's frame."""

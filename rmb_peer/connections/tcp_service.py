@@ -3,16 +3,19 @@
 import asyncio
 import os
 import socket
+import time
 from collections.abc import Coroutine
 
-from aiohappyeyeballs import start_connection
+from aiohappyeyeballs import AddrInfoType, start_connection
 
 from rmb_peer.connections.admission import Admission
 from rmb_peer.connections.connection import Connection, Reset
-from rmb_peer.connections.connections import Connections
+from rmb_peer.connections.core.frames import is_fresh
 from rmb_peer.connections.drain import Drain
 from rmb_peer.connections.log_line import CountedPipe, LogLine
 from rmb_peer.connections.pipes import TcpPipe, join, reset_on_close
+from rmb_peer.connections.service import ConnectionService
+from rmb_peer.connections.turns import Turn
 from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.protocol.shares import share_of
 from rmb_peer.runtime.logs import get_logger
@@ -21,7 +24,6 @@ from rmb_peer.runtime.tasks import TaskSet, end_tasks
 from rmb_peer.sdk.errors import STOPPED, ServiceError
 from rmb_peer.sdk.handling import Request
 from rmb_peer.sdk.payloads import Payload
-from rmb_peer.sdk.service import Service
 from rmb_peer.transport.localhost import service_addresses
 
 PROTOCOL = "tcp"
@@ -31,8 +33,8 @@ _STOPPED = STOPPED, "the service was stopped"
 _LOG = get_logger("serve")
 
 
-class TcpService(Service):
-    """A `Service` for one command. Its workers only open connections, and are then free again."""
+class TcpService(ConnectionService):
+    """Connects to its server in the order of each caller's openings, at most `workers` times at once."""
 
     def __init__(
         self,
@@ -52,7 +54,8 @@ class TcpService(Service):
         self._counts = counts
         self._drain = Drain(drain_s, _LOG)
         self._admission = Admission(connections_max)
-        self._connections = Connections(self._url)
+        self._connecting = asyncio.Semaphore(workers)
+        self._turns: dict[int, dict[Turn, None]] = {}
         self._joined: TaskSet[asyncio.Task[None]] = TaskSet()
         self.add(command, self._accept, concurrency=workers, description=description)
 
@@ -92,16 +95,20 @@ class TcpService(Service):
             raise
 
     async def _open(self, request: Request, line: LogLine) -> Payload:
+        """Connect and then accept, unless the opening is late: the caller must then show that it still waits."""
         end, pipe = await self._connections.check(request, PROTOCOL), None
         share = share_of(request.twin, request.source_name)
         self._admission.enter(share)
+        turn = Turn(self._turns, request.twin)
         try:
-            pipe = TcpPipe(await self._connect())
+            if is_fresh(request.payload, time.time()):
+                pipe = TcpPipe(await self._connect(turn))
             connection, response = self._connections.accept(end, share)
         except BaseException:
+            turn.leave()
             self._leave(share, pipe, cleanly=False)
             raise
-        self._joined.keep(asyncio.create_task(self._join(pipe, connection, share, line)))
+        self._joined.keep(asyncio.create_task(self._join(pipe, connection, share, line, turn)))
         return response
 
     def _leave(self, share: int, pipe: TcpPipe | None, *, cleanly: bool) -> None:
@@ -109,15 +116,19 @@ class TcpService(Service):
         if pipe is not None:
             pipe.close(cleanly=cleanly)
 
-    async def _connect(self) -> socket.socket:
+    async def _connect(self, turn: Turn) -> socket.socket:
         """Errors are not encrypted, so they never name the address."""
+
+        def new_socket(info: AddrInfoType) -> socket.socket:
+            turn.leave()
+            return reset_on_close(socket.socket(*info[:3]))
+
         try:
             async with asyncio.timeout(CONNECT_S_MAX):
-                return await start_connection(
-                    await service_addresses(*self._address),
-                    happy_eyeballs_delay=0.25,
-                    socket_factory=lambda info: reset_on_close(socket.socket(*info[:3])),
-                )
+                addresses = await service_addresses(*self._address)
+                await turn.wait()
+                async with self._connecting:
+                    return await start_connection(addresses, happy_eyeballs_delay=0.25, socket_factory=new_socket)
         except TimeoutError:
             raise ServiceError(504, f"the TCP service did not accept within {CONNECT_S_MAX:g} s") from None
         except (socket.gaierror, UnicodeError):
@@ -126,13 +137,22 @@ class TcpService(Service):
             cause = os.strerror(error.errno) if error.errno else "no connection"
             raise ServiceError(502, f"the TCP service is not reachable ({cause}); check that it is running") from None
 
-    async def _join(self, pipe: TcpPipe, connection: Connection, share: int, line: LogLine) -> None:
+    async def _join(self, pipe: TcpPipe | None, connection: Connection, share: int, line: LogLine, turn: Turn) -> None:
         failure: Reset | None = Reset(*_STOPPED)
         try:
+            if pipe is None:
+                await connection.wait_heard()
+                pipe = TcpPipe(await self._connect(turn))
             await join(CountedPipe(pipe, line), connection, "the TCP service")
             failure = None
         except Reset as error:
             failure = error.with_traceback(None)
+        except ServiceError as error:
+            self._counts.errors[error.code] += 1
+            failure = Reset(error.code, error.text)
+            connection.close(error.code, error.text)
         finally:
+            turn.leave()
+            connection.close()
             self._leave(share, pipe, cleanly=failure is None)
             line.write(failure)

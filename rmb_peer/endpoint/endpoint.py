@@ -213,6 +213,7 @@ class Endpoint:
         responses = InFlightLimit(ANSWERS_MAX, ANSWERS_BYTES_MAX, guests.share)
         errors = InFlightLimit(ERRORS_MAX, ERRORS_BYTES_MAX, guests.share)
         self._replies = Replies(self.send, self._format_1, journal, self.counts, responses=responses, errors=errors)
+        self.respond = self._replies.respond
         self._renewals = Renewals(registry, tasks)
         self._keep_unverified: Callable[[Arrival, str], None] | None = None
         self.on_request(BUILTIN_PREFIX, answer_built_in)

@@ -16,6 +16,7 @@ from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.large import in_pieces
 from rmb_peer.gateway.dead_letter_quota import DeadLetterQuota
 from rmb_peer.gateway.extra_answers import ExtraAnswers
+from rmb_peer.gateway.incoming_openings import IncomingOpenings
 from rmb_peer.gateway.known_commands import KnownCommands
 from rmb_peer.gateway.outbox_writer import OutboxWriter
 from rmb_peer.gateway.pending import PendingRequests
@@ -59,7 +60,7 @@ from rmb_peer.streaming.core.limits import UID_CHARS_MAX
 from rmb_peer.streaming.store import request_mark, stream_id
 from rmb_peer.streaming.streams import Streams
 
-_STALE_RECORD_CODES = (InvalidSignature.code, CannotDecrypt.code)
+STALE_RECORD_CODES = (InvalidSignature.code, CannotDecrypt.code)
 _COPY_CODES = (MessageExpired.code, NotAllowed.code, ServiceQueueFull.code)
 """Error codes after which a request may still succeed: "message expired", "not allowed" and "service queue full".
 
@@ -122,6 +123,7 @@ class Inbound:
         """Handles a response if it is a frame of a connection, and returns whether it was."""
         self.on_queued: Callable[[Envelope, int], None] = lambda _request, _ends_s: None
         """Gets each request that was pushed, and the Unix time of its expiry."""
+        self.openings = IncomingOpenings(endpoint, journal)
         self.streams = streams
         self._names = names
         self._endpoint = endpoint
@@ -186,7 +188,7 @@ class Inbound:
         answers = [arrival.envelope.uid for arrival in batch if arrival.kind != "request"]
         waiting = iter(await self._pending.recall(answers) if answers else ())
         await self._learn_commands(batch)
-        arrivals, deliveries = [], []
+        arrivals, deliveries, openings = [], list[Delivery](), {}
         for arrival in batch:
             delivery = (
                 self._for_service(arrival) if arrival.kind == "request" else self._for_client(arrival, next(waiting))
@@ -194,10 +196,14 @@ class Inbound:
             if delivery is not None and not (arrival.envelope.stream and await self._rejects_stream(arrival)):
                 if len(arrival.payload) > PAYLOAD_BYTES_MAX:
                     delivery = await self._with_large_json(delivery, arrival)
+                if arrival.kind == "request" and self.openings.takes(arrival):
+                    openings[len(deliveries)], delivery = delivery.value, delivery._replace(value=b"")
                 arrivals.append(arrival)
                 deliveries.append(delivery)
         for index, result in enumerate(await self._queues.deliver(deliveries)):
             self._delivered(arrivals[index], deliveries[index], result)
+            if index in openings and result is DeliveryResult.DELIVERED:
+                self.openings.hand_over(arrivals[index].envelope, openings[index])
         for arrival in batch:
             arrival.settle()
 
@@ -308,7 +314,7 @@ class Inbound:
         if arrival.source.twin == 0 and len(waiting.destinations) > 1 and envelope.error.message == EXPIRED_AT_RELAY:
             self._drop("one of several copies has expired at a relay: the deadline names it", arrival)
             return None
-        if is_error and envelope.error.code in _STALE_RECORD_CODES:
+        if is_error and envelope.error.code in STALE_RECORD_CODES:
             self._endpoint.renew_record(arrival.source.twin)
         if waiting.stream and self._interrupts_stream(waiting, arrival):
             return None
@@ -341,7 +347,7 @@ class Inbound:
         return None if self._names is None else self._names.peek_name(arrival.source.twin)
 
     def _delivered(self, arrival: Arrival, delivery: Delivery, result: DeliveryResult) -> None:
-        if arrival.kind == "request" and result in _IN_LIST:
+        if arrival.kind == "request" and result in _IN_LIST and delivery.value:
             life_s = min(arrival.ttl_s, arrival.envelope.expiration)
             self.on_queued(arrival.envelope, _received_s(arrival) + life_s)
         if result is not DeliveryResult.DELIVERED:

@@ -17,6 +17,7 @@ from rmb_peer.gateway.inbound import Inbound
 from rmb_peer.gateway.known_commands import KnownCommands
 from rmb_peer.gateway.outbound import Outbound
 from rmb_peer.gateway.outbox_writer import OutboxWriter
+from rmb_peer.gateway.outgoing_openings import OutgoingOpenings
 from rmb_peer.gateway.pending import PendingRequests
 from rmb_peer.gateway.site_store import SiteStore
 from rmb_peer.gateway.timeout_causes import TimeoutCauses
@@ -102,7 +103,9 @@ class MessagePath:
         self.causes = TimeoutCauses(queues.store, endpoint, names.peek_name)
         tasks.create_task(self.waiting.run())
         tasks.create_task(self.unread.run())
-        self.connections = Switch(endpoint)
+        self.connections = Switch(endpoint, (self.inbound.openings, OutgoingOpenings(endpoint, names, journal, tasks)))
+        self.waiting.has_stopped = self.inbound.openings.has_stopped
+        tasks.create_task(self.inbound.openings.run(queues.call))
         self.inbound.takes_frame = self.connections.takes
         self.cancel_command = CancelCommand(
             CancelSearch(queues.store, queues.service_lists.removed),

@@ -20,7 +20,7 @@ from rmb_peer.protocol.discovery import (
 )
 from rmb_peer.protocol.errors import UnknownBuiltin
 from rmb_peer.queues import keys
-from rmb_peer.queues.leases import parse_lease
+from rmb_peer.queues.leases import LeaseList, parse_lease
 from rmb_peer.registry.persistent_cache import Call
 from rmb_peer.store.library import AWAY
 
@@ -77,11 +77,12 @@ class OfferedCommands:
         return Answer(orjson.dumps(listed), "application/json", LIFETIME_S)
 
 
-async def read_offered(call: Call) -> CommandList:
+async def read_offered(call: Call, ignores: Callable[[LeaseList], bool] = lambda _: False) -> CommandList:
     """Read from Redis all commands that local services have announced, with their live workers and descriptions.
 
     A worker is a registered lease list whose process has a heartbeat. The number is unknown for a command that shows no
-    sign of leases, because a service that only pops its list leaves no trace in Redis.
+    sign of leases, because a service that only pops its list leaves no trace in Redis. `ignores` selects leases that do
+    not count.
     """
     announced, lease_names = await _members(call, keys.COMMANDS), await _members(call, keys.LEASES)
     leases = [lease for lease in map(parse_lease, lease_names) if lease is not None]
@@ -91,7 +92,7 @@ async def read_offered(call: Call) -> CommandList:
     beats = await call("MGET", *(keys.ALIVE_PREFIX + lease.worker for lease in leases)) if leases else []
     workers = Counter[str]()
     for lease, beat in zip(leases, beats, strict=True):
-        workers[lease.command] += beat is not None
+        workers[lease.command] += not ignores(lease) and beat is not None
     texts, retries = await call("HMGET", keys.DESCRIPTIONS, *names), await call("HMGET", keys.RETRIES, *names)
     offered = (
         OfferedCommand(

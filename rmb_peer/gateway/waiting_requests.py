@@ -12,7 +12,7 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery
 from rmb_peer.queues.cancel_search import mark_of, twin_of
 from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.leases import ONE_WAY_SPARE_S
+from rmb_peer.queues.leases import ONE_WAY_SPARE_S, LeaseList
 from rmb_peer.queues.messages import OutgoingResponse
 from rmb_peer.queues.overdue_search import OverdueSearch
 from rmb_peer.queues.retrying_store import RetryingStore
@@ -54,6 +54,8 @@ class WaitingRequests:
         self._store, self._lists, self._journal, self._wall_clock = store, lists, journal, wall_clock
         self.search = OverdueSearch(store, self._removed, self._need_worker, wall_clock, keep_overdue=keep_overdue)
         self.unanswered = Unanswered()
+        self.has_stopped: Callable[[LeaseList], bool] = lambda _: False
+        """Returns whether a worker is known to have stopped, whatever its heartbeat says."""
         self._needed_s: dict[str, float] = {}
         """By command that may have a waiting request with `need-worker`: when to look for a worker."""
         self._stored_s: dict[str, float] = {}
@@ -156,11 +158,19 @@ class WaitingRequests:
 
         Return the lengths of their lists, those that may have a worker with a lease, and those with a busy plain one.
         """
-        offered = await read_offered(lambda *words: self._store.call(words))
+        stopped = set()
+
+        def has_stopped(lease: LeaseList) -> bool:
+            if found := self.has_stopped(lease):
+                stopped.add(lease.command)
+            return found
+
+        offered = await read_offered(lambda *words: self._store.call(words), has_stopped)
         workers, known = {one.command: one.workers for one in offered.commands}, self.unanswered
         names, now_s = list({*commands, *self._stored_s}), self._wall_clock()
         waiting = await self._lengths(names)
         busy = {name for name in names if not workers.get(name) and known.is_busy(name, waiting[name], now_s)}
+        busy -= stopped  # their unanswered requests are in the leases of the stopped workers
         if busy:  # a worker without leases may pop several lists, and be busy with another of them
             busy.update(one for one in names if (workers[one] is None if one in workers else known.answered_s.get(one)))
         return waiting, {name for name in names if workers.get(name) or offered.truncated}, busy

@@ -11,10 +11,10 @@ from typing import NamedTuple, cast
 
 import aiohttp
 
-from rmb_peer.connections.connections import Connections
 from rmb_peer.connections.core import frames
 from rmb_peer.connections.core.limits import CONNECTIONS_DEFAULT
 from rmb_peer.connections.drain import Drain
+from rmb_peer.connections.service import ConnectionService
 from rmb_peer.http.base_url import BaseUrl
 from rmb_peer.http.connected import SERVICE_STOPPED, ConnectedExchanges
 from rmb_peer.http.connection_pools import ConnectionPools
@@ -38,7 +38,6 @@ from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.sdk.errors import ServiceError
 from rmb_peer.sdk.handling import Request
 from rmb_peer.sdk.payloads import Payload
-from rmb_peer.sdk.service import Service
 
 keep_former_names(__name__)
 
@@ -74,7 +73,7 @@ class _First(NamedTuple):
     offer: str | None
 
 
-class HttpService(Service):
+class HttpService(ConnectionService):
     """A `Service` for one command, whose handler is an HTTP server."""
 
     def __init__(
@@ -138,7 +137,6 @@ class HttpService(Service):
         load = Load(workers, spare_workers) if workers_limit_load else None
         counts = counts or RequestCounts()
         self._upstream = Upstream(base, pools, counts, timeout_s, load, limits_pauses=limits_pauses, retries=retries)
-        self._connections = Connections(self._url)
         self._connected = ConnectedExchanges(self._connections, self._upstream, connections_max)
         self.add(command, self._respond, concurrency=workers, description=description)
 

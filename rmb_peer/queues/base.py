@@ -135,7 +135,7 @@ class Delivery(NamedTuple):
 
     Attributes:
         list_name: the Redis list.
-        value: the JSON message.
+        value: the JSON message; empty to record only the marks.
         marks: up to two deduplication keys; if one exists already, the value is not pushed.
         ttl_s: lifetime of the keys; for a response, capped at the time for which its request accepts responses.
         ending: for a response or error, which request it answers and for which destination twin; else `None`.

@@ -4,7 +4,7 @@
 -- ARGV: list length limit, dead letter group, prefixes of backlog, open and told keys, the "caller has gone" marker,
 --   expiry of an unread error, number of dead letters (each: kind, reason, raw, uid, list), number of outbox entries
 --   (each: id), number of keys of large entries among them (each: name), then for each delivery:
---   list, value, expiry of the marks, mark or "", second mark or "", mode: "1" to dead-letter it if the push fails, "0" not
+--   list, value ("" to set only the marks), expiry of the marks, mark or "", second mark or "", mode: "1" to dead-letter it if the push fails, "0" not
 --   to, or "p" if the value is the name of a one-element list, which is moved or deleted,
 --   or "x" to reject it because Redis is full, unless it is a duplicate, or "l" for "0" without the length limit,
 --   completion: "" none, "a" a response, "e" a local error; its uid, twin ("" if the only one), seconds to accept more,
@@ -102,6 +102,7 @@ local function deliver(list, value, ttl, mark, second, or_bury, how, uid, twin, 
     redis.call("DEL", mark, second)
     return 5
   end
+  if value == "" then return 0 end
   if how == "e" then
     if not tell(uid, twin) then
       if mark ~= "" then redis.call("DEL", mark, second) end

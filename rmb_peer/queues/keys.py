@@ -249,6 +249,9 @@ STREAMS_SENT = "rmb:streams:sent"
 CONNECTION_ADVERT = "rmb:connections:gateway"
 """String. How local programs pass the frames of connections to the running gateway. It expires without that."""
 
+CONNECTION_TRUST = "rmb:connections:trust"
+"""String. The running gateway's public key, and its token for openings on the socket. Applications cannot read it."""
+
 CONNECTION_LIST_PREFIX = "rmb:connections:to:"
 """Prefix of the lists with encrypted frames, for programs that cannot reach the gateway's socket. They expire."""
 

@@ -20,6 +20,8 @@ from rmb_peer.queues.scripts import script_source
 NO_WORKER = 404
 """The error code for a request with the tag `need-worker` that no worker is there to take."""
 
+NO_WORKER_TEXT = "no worker for '{}': check the command, or start its service; the request was not run"
+
 LIST_SPARE_S = 1
 """Seconds for which a list outlives its last request, so that the search finds and counts that request."""
 
@@ -103,8 +105,7 @@ class OverdueSearch(ListSearch[bytes]):
 
     async def fail_without_worker(self, command: str) -> None:
         """Replace the waiting requests for `command` that have the tag `need-worker` by errors to their callers."""
-        text = f"no worker for '{command}': check the command, or start its service; the request was not run"
-        error = orjson.dumps({"code": NO_WORKER, "message": text})
+        error = orjson.dumps({"code": NO_WORKER, "message": NO_WORKER_TEXT.format(command)})
         await self._search(("list", keys.command_list(command)), error, lambda: True)
 
     async def _step(self, at: int, place: tuple[str, ...], found: bytes) -> int:

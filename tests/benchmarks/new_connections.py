@@ -51,9 +51,8 @@ async def measure(folder, flags):
     async with AsyncExitStack() as stack:
         port = stack.enter_context(server("127.0.0.1"))
         ways = await named_sites(stack, folder, port), stack.enter_context(ssh_tunnel(folder, "127.0.0.1", port))
-        rounds = []
-        for count in (20, *[flags.connections] * flags.rounds):
-            rounds.append([await asyncio.to_thread(used_ms, *way, count, flags.at_once) for way in ways])
+        counts = (20, *[flags.connections] * flags.rounds)
+        rounds = [[await asyncio.to_thread(used_ms, *way, count, flags.at_once) for way in ways] for count in counts]
     del rounds[0]  # it has exchanged the keys
     totals = [(sum(own.values()), sum(ssh.values())) for own, ssh in rounds]
     return {

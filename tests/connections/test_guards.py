@@ -20,6 +20,7 @@ from rmb_peer.connections.core.budget import PeerBudget, Usage
 from rmb_peer.connections.core.frames import End, Kind, Side, is_reset, message_head
 from rmb_peer.connections.forwarder import Forwarder, Target
 from rmb_peer.connections.tcp_service import TcpService
+from rmb_peer.connections.turns import Turn
 from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.protocol.pb.stream_pb2 import ConnectionFrame
@@ -149,7 +150,7 @@ async def test_a_socket_of_serve_resets_from_the_moment_that_it_connects(stack, 
     service = TcpService(
         redis_url, "db", server.getsockname(), RequestCounts(), workers=1, connections_max=1, lease_s=9
     )
-    (await service._connect()).close()
+    (await service._connect(Turn({}, 1))).close()
     with server.accept()[0] as accepted, pytest.raises(ConnectionResetError):
         accepted.recv(1)
 

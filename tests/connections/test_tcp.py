@@ -8,15 +8,19 @@ import socket
 import struct
 import sys
 from contextlib import AsyncExitStack, suppress
+from fnmatch import fnmatch
 from pathlib import Path
 
 import pytest
 import pytest_asyncio
 
+from rmb_peer.apps import rights
 from rmb_peer.cli import main
-from rmb_peer.connections import gateway_link
+from rmb_peer.connections import gateway_link, turns, waiting_client
+from rmb_peer.connections.core import frames
 from rmb_peer.connections.core.frames import Kind, Side, parse_message
 from rmb_peer.connections.forwarder import Forwarder, Target
+from rmb_peer.connections.pipes import reset_on_close
 from rmb_peer.connections.tcp_service import TcpService
 from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.queues import keys
@@ -27,7 +31,7 @@ from tests.support.ipv6 import needs_ipv6
 from tests.support.ports import CLOSED
 from tests.support.processes import run_here
 from tests.support.programs import Program, network, running
-from tests.support.waiting import PATIENCE_S, until, until_slowly
+from tests.support.waiting import NEVER_S, PATIENCE_S, until, until_slowly
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
@@ -289,9 +293,13 @@ async def test_a_killed_program_gives_both_ends_a_reset(setup, victim):
     forward = Program("rmb_peer", "forward", "0", str(setup.far.twin), victim, "-r", setup.near.store.url)
     async with running(serve), running(forward):
         setup.port = int((await forward.event("listening"))["address"].rpartition(":")[2])
+        await serve.event("serving")
         ends = await setup.pair()
         await (serve if victim == "serve" else forward).kill()
         await is_reset(*ends)
+        if victim == "serve":
+            await is_reset(await setup.connect())
+            assert "was not run" in (await forward.event("connection failed", code=404))["reason"]
     logged = repr((serve.events, forward.events))
     assert "Traceback" not in logged and "Redis lists" not in logged
 
@@ -340,6 +348,89 @@ async def test_an_earlier_gateway_gives_a_clear_error(setup, caplog, monkeypatch
     await setup.serve()
     await setup.forward()
     await setup.is_rejected(caplog, f"{words} does not carry connections")
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+async def test_connections_reach_the_server_in_their_order(setup, channel, monkeypatch, is_late):
+    monkeypatch.setattr(frames, "FRESH_S", 0 if is_late else NEVER_S)
+    monkeypatch.setattr(turns, "WAIT_S_MAX", NEVER_S)
+    await setup.serve(host="localhost")
+    await setup.forward()
+    await setup.pair()
+    for number in range(20):
+        setup.stack.enter_context(socket.create_connection(("127.0.0.1", setup.port))).sendall(bytes([number]))
+    async with asyncio.timeout(PATIENCE_S):
+        assert [(await (await setup.accepted.get())[0].read(1))[0] for _ in range(20)] == list(range(20))
+
+
+async def test_an_opening_whose_client_has_gone_does_not_reach_the_server(setup, caplog, monkeypatch):
+    def has_logged(event):
+        return any(record.msg == event and record.fields["code"] == 499 for record in caplog.records)
+
+    caplog.set_level("INFO")
+    await setup.serve()
+    await setup.forward()
+    await setup.pair()
+    monkeypatch.setattr(frames, "FRESH_S", waiting_client.FIRST_LOOK_S / 2)
+    os.kill(setup.far.gateway.pid, signal.SIGSTOP)
+    try:
+        with reset_on_close(socket.create_connection(("127.0.0.1", setup.port))) as client:
+            client.sendall(b"INCR")
+        await until(lambda: has_logged("connection failed"))
+    finally:
+        os.kill(setup.far.gateway.pid, signal.SIGCONT)
+    await until(lambda: has_logged("connection reset"))
+    assert setup.accepted.empty()
+
+
+async def test_services_take_turns_without_a_list_and_each_stops_alone(setup, caplog):
+    async def pushes():
+        return [(await site.redis.info("commandstats")).get("cmdstat_lpush") for site in setup.net.sites]
+
+    await setup.forward("shared")
+    await setup.serve(command="shared")
+    first = setup.service
+    await setup.serve(command="shared")
+    await until(lambda: first._connections.is_linked and setup.service._connections.is_linked)
+    assert first._connections.program is setup.service._connections.program
+    before = await pushes()
+    one, other = await setup.pair(), await setup.pair()
+    first.stop()
+    await is_reset(*one)
+    await exchange(*other, b"more")
+    await setup.pair()
+    assert await pushes() == before
+    setup.service.stop()
+    await is_reset(*other)
+    await setup.is_rejected(caplog, "the request was not run")
+
+
+async def test_a_resent_opening_is_dropped(setup, monkeypatch):
+    def send_and_keep(link, head, frame):
+        if head[0] == Kind.OPEN:
+            sent.append((link, head, frame))
+        send(link, head, frame)
+
+    send, sent = gateway_link.GatewayLink.send, []
+    monkeypatch.setattr(gateway_link.GatewayLink, "send", send_and_keep)
+    monkeypatch.setattr(frames, "FRESH_S", NEVER_S)
+    await setup.serve()
+    await setup.forward()
+    await setup.pair()
+    send(*sent[0])
+    await setup.pair()
+    assert setup.accepted.empty()
+
+
+@pytest.mark.parametrize("kind", [Kind.TRUST, Kind.ACCEPTS, Kind.OPEN])
+async def test_what_an_application_can_read_permits_no_opening_on_the_socket(setup, kind):
+    assert not any(fnmatch(keys.CONNECTION_TRUST, pattern) for pattern in (*rights.READ, *rights.WRITTEN))
+    advert = gateway_link.Advert.decode(await setup.near.redis.get(keys.CONNECTION_ADVERT))
+    reader, writer = await asyncio.open_unix_connection(advert.socket)
+    setup.stack.callback(writer.close)
+    for message in (advert.program_token, frames.message_head(kind, frames.NO_END) + advert.program_token):
+        writer.write(len(message).to_bytes(4) + message)
+    assert (await asyncio.wait_for(reader.read(), PATIENCE_S))[4:] == advert.gateway_token
 
 
 async def test_the_socket_needs_the_token(setup):

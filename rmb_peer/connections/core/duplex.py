@@ -47,7 +47,8 @@ class Duplex:
         self._unread = Unread()
         self._early: dict[int, tuple[StreamParts, int]] = {}
         self._gap_s = math.inf
-        self._heard_s = self._ack_at_s = self._acked_s = now_s
+        self._heard_s = self._acked_s = now_s
+        self._ack_at_s = now_s + limits.ACK_DELAY_S  # the first bytes may take it along
         self._bytes_since_ack = self._unread_bytes = 0
         self._own_window = self._other_window = 0, limits.WINDOW_BYTES_FIRST
         """The latest windows of this end's reader and of the other's: their numbers, and their ends."""
@@ -251,7 +252,8 @@ class Duplex:
         if frames and not frames[0].parts.parts and self._is_probe_early(now_s):
             frames.clear()
         has_small_frame = bool(frames) and self.unacknowledged_bytes <= limits.SMALL_BYTES
-        if now_s >= self._ack_at_s or has_small_frame or self.is_complete:
+        is_first = bool(frames) and not self._own_window[0]
+        if now_s >= self._ack_at_s or has_small_frame or is_first or self.is_complete:
             if (report := self._report(now_s)) is not None and has_small_frame:
                 frames[0].MergeFrom(report)
             elif report is not None:

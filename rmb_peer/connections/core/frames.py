@@ -18,6 +18,7 @@ HEAD_BYTES = 1 + ID_BYTES
 """The size of what precedes a frame in an envelope's payload: its sender's side, and the connection's id."""
 
 FRAME_BYTES_MAX = 256 * 1024
+FRESH_S = 0.5
 
 parse_frame = BoundedParser(ConnectionFrame, fields_max=16_384).parse
 _RESET_TAG = ConnectionFrame(reset={}).SerializeToString()[:1]
@@ -74,6 +75,22 @@ class Kind(IntEnum):
     """From a program: the end is closed. If it was complete, the frame is its final acknowledgement."""
     RESET = 3
     """From the gateway: a frame with its own reason for ending the connection."""
+    TRUST = 4
+    """From a program: the token that permits `ACCEPTS` and `OPEN`."""
+    RUNS = 5
+    """From a program: the worker `uid` takes the requests for `command` from its list."""
+    ACCEPTS = 6
+    """Like `RUNS`, but the worker also takes openings from the socket."""
+    STOPS = 7
+    """From a program: that worker takes no more requests."""
+    OPEN = 8
+    """An opening from a caller or for a service, as the JSON of a request."""
+    RESPONSE = 9
+    """The response to `OPEN`, as JSON. A service that has stopped returns the opening with an empty one."""
+
+
+NO_END = End(Side.SERVICE, bytes(ID_BYTES))
+"""The end in a message that concerns no connection."""
 
 
 def message_head(kind: Kind, end: End) -> bytes:
@@ -112,9 +129,9 @@ def has_parts(frame: bytes | memoryview) -> bool:
     return frame[:1] == _PARTS_TAG
 
 
-def encode_opening(id_: bytes, protocol: str) -> bytes:
+def encode_opening(id_: bytes, protocol: str, now_s: float) -> bytes:
     """Return the payload of the request that opens a connection."""
-    return orjson.dumps({"id": id_.hex(), "protocol": protocol})
+    return orjson.dumps({"id": id_.hex(), "protocol": protocol, "time": round(now_s, 3)})
 
 
 def decode_opening(payload: bytes) -> tuple[bytes, str]:
@@ -127,6 +144,12 @@ def decode_opening(payload: bytes) -> tuple[bytes, str]:
         case {"id": str(id_), "protocol": str(protocol)} if len(bytes.fromhex(id_)) == ID_BYTES:
             return bytes.fromhex(id_), protocol
     raise ValueError("expected `id` and `protocol`")
+
+
+def is_fresh(opening: bytes, now_s: float) -> bool:
+    """Return whether a valid opening was made a moment ago. A wrong clock makes it look old."""
+    made_s = orjson.loads(opening).get("time")
+    return isinstance(made_s, int | float) and abs(now_s - made_s) < FRESH_S
 
 
 def encode_acceptance(uid: str) -> bytes:

@@ -12,6 +12,7 @@ from aiohttp import web
 from aiohttp.http import HttpProcessingError, StreamWriter
 
 from rmb_peer.connections.connection import Connection, Reset
+from rmb_peer.connections.connections import NOW_OR_NEVER
 from rmb_peer.connections.log_line import LogLine
 from rmb_peer.http.header_bytes import as_received
 from rmb_peer.http.messages import (
@@ -45,7 +46,6 @@ from rmb_peer.http.proxy.routes import Route
 from rmb_peer.http.raw_io import NO_TUNNEL, can_tunnel, read_head, tunnel
 from rmb_peer.http.references import with_references
 from rmb_peer.monitoring.request_counts import RequestCounts
-from rmb_peer.protocol.envelope import FAIL_FAST
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk.calls import Answer
 from rmb_peer.sdk.client import Client
@@ -143,7 +143,7 @@ class Exchange:
             payload = Payload(head + self._body, SCHEMA)
             self._body.clear()
             parts = await stack.enter_async_context(
-                client.stream(route.site, route.command, payload, timeout_s=self.limits.timeout_s, tag=FAIL_FAST)
+                client.stream(route.site, route.command, payload, timeout_s=self.limits.timeout_s, tag=NOW_OR_NEVER)
             )
             first = await _next_part(parts, self.limits.timeout_s)
             with _expecting_http():

@@ -1,0 +1,89 @@
+"""Notices that a TCP client has given up while its connection is being opened, without reading its bytes.
+
+A close and a half-close both arrive as a FIN. Linux tells them apart for a client on this machine. Otherwise the time
+decides: a client that ends its input at once has not waited for anything, and one that ends it later has given up.
+"""
+
+import asyncio
+import select
+import socket
+import struct
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+
+from rmb_peer.connections.connection import LOCAL_RESET, Reset
+
+FIRST_LOOK_S, LOOK_EVERY_S = 0.1, 0.5
+
+UNATTENDED_S = 5.0
+"""Timeout for the opening if the client had closed by the first look, like one that only sends a line to a log."""
+
+GONE = LOCAL_RESET, "the client has gone before the connection was open; none of its bytes were sent"
+
+_NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, _INODE_AT = 4, 20, 84
+
+
+class WaitingClient:
+    """Create it when the client is accepted."""
+
+    def __init__(self, accepted: socket.socket) -> None:
+        self._socket = accepted
+        self._loop = asyncio.get_running_loop()
+        self._since_s = self._loop.time()
+        self._has_waited = False
+
+    def has_gone(self) -> bool:
+        """Return whether the client's bytes must not be sent any more."""
+        waited_s = self._loop.time() - self._since_s
+        try:
+            self._socket.getpeername()
+        except OSError:
+            return True
+        if waited_s < FIRST_LOOK_S / 2:
+            return False
+        if _has_input_ended(self._socket) and not _is_open_here(self._socket):
+            return self._has_waited or waited_s > UNATTENDED_S
+        self._has_waited = True
+        return False
+
+    @asynccontextmanager
+    async def watched(self) -> AsyncIterator[None]:
+        """End the block with `Reset` if the client goes."""
+
+        def look() -> None:
+            nonlocal timer
+            if self.has_gone():
+                limit.reschedule(0)
+            else:
+                timer = self._loop.call_later(LOOK_EVERY_S, look)
+
+        timer = self._loop.call_later(FIRST_LOOK_S, look)
+        try:
+            async with asyncio.timeout(None) as limit:
+                yield
+        except TimeoutError:
+            raise Reset(*GONE) from None
+        finally:
+            timer.cancel()
+
+
+def _has_input_ended(accepted: socket.socket) -> bool:
+    poll = select.poll()
+    poll.register(accepted, getattr(select, "POLLRDHUP", select.POLLHUP))
+    return bool(poll.poll(0))
+
+
+def _is_open_here(accepted: socket.socket) -> bool:
+    """Return whether a local process still has the client's socket, which then has an inode (sock_diag(7))."""
+    if sys.platform == "linux":
+        with suppress(OSError), socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
+            ends, family = (accepted.getpeername(), accepted.getsockname()), accepted.family
+            ports = struct.pack("!HH", *(end[1] for end in ends))
+            hosts = (socket.inet_pton(family, end[0]) for end in ends)
+            query = struct.pack("=BBxxi4s16s16sIq", family, socket.IPPROTO_TCP, -1, ports, *hosts, 0, -1)
+            kernel.send(struct.pack("=IHHII", 16 + len(query), _SOCK_DIAG_BY_FAMILY, 1, 0, 0) + query)
+            reply = kernel.recv(4096, socket.MSG_DONTWAIT)
+            is_found = struct.unpack_from("=H", reply, 4)[0] == _SOCK_DIAG_BY_FAMILY and reply[20:24] == ports
+            return is_found and any(reply[_INODE_AT : _INODE_AT + 4])
+    return False
