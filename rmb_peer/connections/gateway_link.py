@@ -9,6 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
+from rmb_peer.apps.logins import USER_PREFIX
 from rmb_peer.connections.channels import DROPPED, REDIS_S_MAX, RETRY_S, Advert, ListChannel, Receiver, SocketChannel
 from rmb_peer.connections.connection import Send
 from rmb_peer.connections.core.frames import NO_END, Kind, message_head
@@ -139,6 +140,8 @@ class GatewayLink:
 
     async def _token_of(self, advert: Advert) -> bytes:
         """Return this gateway's token for openings; empty if it has none, or the login may not read it."""
+        if (self._redis.connection_pool.connection_kwargs.get("username") or "").startswith(USER_PREFIX):
+            return b""  # an attempt would appear in the server's ACL log
         with suppress(ValueError, *AWAY):
             async with asyncio.timeout(REDIS_S_MAX):
                 stored = binascii.unhexlify(await self._redis.get(CONNECTION_TRUST) or b"")
