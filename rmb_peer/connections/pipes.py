@@ -16,9 +16,8 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from rmb_peer.connections.connection import LOCAL_RESET, Connection, Reset
-from rmb_peer.connections.core.limits import PART_BYTES_MIN
+from rmb_peer.connections.core.limits import PART_BYTES_MIN, UNSENT_BYTES
 from rmb_peer.runtime.tasks import end_tasks
-from rmb_peer.transport.tcp import UNSENT_BYTES_MAX
 
 LAST_BYTES_S = 5.0
 """Seconds for which the bytes that preceded a reset are still delivered, such as a server's error message."""
@@ -59,7 +58,8 @@ class TcpPipe:
             reset_on_close(connected)
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
+            if hasattr(socket, "TCP_NOTSENT_LOWAT"):
+                connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES)
         self._wrote_end = False
 
     async def read(self, bytes_max: int) -> bytes:

@@ -27,6 +27,7 @@ from rmb_peer.http.messages import (
     decode_request,
     encode_response,
 )
+from rmb_peer.http.sized_reads import READ_BYTES_MIN
 from rmb_peer.http.upstream import BAD_GATEWAY, DROPPED, Upstream
 from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.protocol.shares import share_of
@@ -268,6 +269,8 @@ class HttpService(ConnectionService):
         bytes_max = PART_BYTES
         if has_offer and self._connected.is_preferred and not is_small:
             bytes_max = min(bytes_max, 2 * self._upstream.pools.reads.step_bytes)
+            if response.content_length is not None:  # the connection is needed anyway, and these bytes evade its window
+                bytes_max = READ_BYTES_MIN
         with suppress(TimeoutError):
             async with asyncio.timeout(GATHER_S):
                 while len(body) < bytes_max and not content.at_eof():
