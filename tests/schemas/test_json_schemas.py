@@ -71,7 +71,19 @@ def test_what_we_write_has_all_keys_in_order(name: str) -> None:
     trace is left out, for programs that know none, and `sealed` by gateways of other makes."""
     schema = SCHEMAS[name]
     optional = {"sealed", "proof", "traceparent", "keys", "roots", "prekey", "keys_signature", "member"}
-    optional |= {"run", "restarted", "json", "src_name", "one_way", "key", "uid", "dst", "receipt", "duplicate"}
+    optional |= {
+        "run",
+        "restarted",
+        "json",
+        "src_name",
+        "allowed_as",
+        "one_way",
+        "key",
+        "uid",
+        "dst",
+        "receipt",
+        "duplicate",
+    }
     optional |= {"payload_differs"}
     optional |= {"stream", "credit", "part", "more"}
     optional |= {"json_omitted", "expected", "received", "explanation"}
