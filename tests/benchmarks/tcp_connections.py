@@ -30,7 +30,7 @@ from rmb_peer.runtime.open_files import raise_open_files
 from tests.benchmarks.machine import cpu_s, peak_resident_bytes
 from tests.benchmarks.tunnels import nginx_hops, rmb_peer, ssh_tunnel
 from tests.benchmarks.wan.profiles import parse_profile
-from tests.benchmarks.wan.sites import two_sites
+from tests.benchmarks.wan.sites import require, two_sites
 
 BLOCK = os.urandom(2**18)
 GET = b"GET /%d HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
@@ -184,6 +184,7 @@ def link(folder, flags):
             a.start("serve", "rmb-peer", "serve", "tcp", "--tcp", f"{a.address}:{port}", *config)
             b.start("forward", "rmb-peer", "forward", 7001, a.twin, "tcp", *config)
             b.wait_for_port(7001)
+            require("serve", lambda: "serving" in (a.directory / "serve.log").read_text())
             download_s(ways["rmb-peer"], 1)
             rounds = [{name: download_s(way, size) for name, way in ways.items()} for _ in range(flags.rounds)]
             return {

@@ -62,6 +62,7 @@ async def offered(site, command, port, words, ready, **options):
             assert server.poll() is None
             serve = Program("rmb_peer", "serve", command, "--tcp", str(port), "-r", site.store.url)
             async with running(serve):
+                await serve.event("serving")
                 yield serve
         finally:
             server.send_signal(signal.SIGQUIT)

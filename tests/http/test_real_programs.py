@@ -41,6 +41,7 @@ async def tunnel(network, *serve_words):
     flags = ("--listen", "0", "--to", "lisbon/app", "--metrics", "0")
     proxy = Program("rmb_peer", "proxy", "-r", here.store.url, *flags)
     async with running(serve), running(proxy):
+        await serve.event("serving")
         yield int((await proxy.event("listening"))["address"].rpartition(":")[2]), serve, proxy
 
 

@@ -20,7 +20,7 @@ from tests.support.waiting import PATIENCE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
-shared = shared_network((), ("--allow", "*:web", "--allow", "*:raw"))
+shared = shared_network((), ("--allow", "*:web", "--allow", "*:raw", "--allow", "*:stopped"))
 
 
 async def test_errors_are_marked_and_say_what_to_do(setup):
@@ -49,9 +49,20 @@ async def test_errors_are_marked_and_say_what_to_do(setup):
     assert len(setup.server.requests) == 1
 
 
+async def test_a_request_for_a_stopped_service_fails_and_has_not_run(setup):
+    await setup.start()
+    status, headers, body = await setup.fetch("POST", f"{setup.root}/{setup.twin}/stopped")
+    assert status == 503 and b"was not run" in body and "X-Should-Retry" not in headers
+
+
 async def test_a_silent_service_times_out(setup):
+    async def silent(request):
+        await is_over.wait()
+
+    is_over = asyncio.Event()
     await setup.start(timeout_s=1)
-    status, headers, body = await setup.fetch(url=f"{setup.root}/{setup.twin}/raw")
+    status, headers, body = await setup.fetch(url=await setup.offer_raw(silent))
+    is_over.set()
     assert (status, headers["X-Should-Retry"]) == (504, "false"), body
 
 
