@@ -18,7 +18,7 @@ import secrets
 import threading
 import time
 from collections.abc import Callable, Coroutine
-from functools import cached_property, partial
+from functools import partial
 from pathlib import Path
 
 from rmb_peer.protocol.address import Address
@@ -81,11 +81,6 @@ class Service:
         self._rejection: Callable[[Entry], tuple[int, str] | None] = lambda _: None
         """Returns the error for a request that must not run. `rmb-peer tunnels` sets it."""
         self.aborted = False
-
-    @cached_property
-    def _worker(self) -> str:
-        """The name in this run's leases. It is chosen at first use, so that each forked copy gets its own."""
-        return secrets.token_hex(8)
 
     def command(
         self,
@@ -194,7 +189,7 @@ class Service:
         self._loop = asyncio.get_running_loop()
         redis = open_redis(self._url)
         descriptions = {c.name: c.description for c in self._commands if c.description is not None}
-        heart = LeaseHeartbeat(redis, self._url, self._worker, self._lease_s, descriptions=descriptions)
+        heart = LeaseHeartbeat(redis, self._url, secrets.token_hex(8), self._lease_s, descriptions=descriptions)
         streams = StreamConnections(self._url, heart.store.address, heart.store)
         self._slots = [slot for command in self._commands for slot in self._slots_of(command, heart, streams)]
         retries = {c.name: self._retries if c.retries is None else c.retries for c in self._commands}
@@ -210,7 +205,6 @@ class Service:
                     helper.cancel()
         finally:
             self._loop = None
-            del self._worker
             await heart.part()
             await streams.close()
             await redis.aclose()
