@@ -1,10 +1,12 @@
 """`serve --tcp`: a service that joins each caller's connection to one TCP address."""
 
 import asyncio
+import errno
 import os
 import socket
 import time
 from collections.abc import Coroutine
+from contextlib import suppress
 
 from aiohappyeyeballs import AddrInfoType, start_connection
 
@@ -20,7 +22,7 @@ from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.protocol.shares import share_of
 from rmb_peer.runtime.logs import get_logger
 from rmb_peer.runtime.server import run_tuned
-from rmb_peer.runtime.tasks import TaskSet, end_tasks
+from rmb_peer.runtime.tasks import TaskSet, end_tasks, is_set_within
 from rmb_peer.sdk.errors import STOPPED, ServiceError
 from rmb_peer.sdk.handling import Request
 from rmb_peer.sdk.payloads import Payload
@@ -28,9 +30,35 @@ from rmb_peer.transport.localhost import service_addresses
 
 PROTOCOL = "tcp"
 CONNECT_S_MAX = 10.0
+KNOWN_ADDRESS_S = 2.0
+"""Seconds after which the other addresses are tried if the last working one is silent."""
 
 _STOPPED = STOPPED, "the service was stopped"
 _LOG = get_logger("serve")
+
+
+def _new_socket(info: AddrInfoType) -> socket.socket:
+    return reset_on_close(socket.socket(*info[:3]))
+
+
+async def _connect_at_once(info: AddrInfoType) -> socket.socket:
+    """Connect, sending the SYN before any other task runs. uvloop's `sock_connect` does not keep the order of calls."""
+    tcp, loop, is_done = _new_socket(info), asyncio.get_running_loop(), asyncio.Event()
+    try:
+        tcp.setblocking(False)
+        with suppress(BlockingIOError):
+            tcp.connect(info[4])
+        loop.add_writer(tcp.fileno(), is_done.set)
+        try:
+            await is_set_within(is_done, KNOWN_ADDRESS_S)
+        finally:
+            loop.remove_writer(tcp.fileno())
+        if tcp.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) not in (errno.ECONNRESET, errno.EPIPE):
+            tcp.getpeername()  # it fails unless the server has accepted
+    except BaseException:
+        tcp.close()
+        raise
+    return tcp
 
 
 class TcpService(ConnectionService):
@@ -54,6 +82,7 @@ class TcpService(ConnectionService):
         self._counts = counts
         self._drain = Drain(drain_s, _LOG)
         self._admission = Admission(connections_max)
+        self._reached: str | None = None
         self._connecting = asyncio.Semaphore(workers)
         self._turns: dict[int, dict[Turn, None]] = {}
         self._joined: TaskSet[asyncio.Task[None]] = TaskSet()
@@ -118,17 +147,12 @@ class TcpService(ConnectionService):
 
     async def _connect(self, turn: Turn) -> socket.socket:
         """Errors are not encrypted, so they never name the address."""
-
-        def new_socket(info: AddrInfoType) -> socket.socket:
-            turn.leave()
-            return reset_on_close(socket.socket(*info[:3]))
-
         try:
             async with asyncio.timeout(CONNECT_S_MAX):
                 addresses = await service_addresses(*self._address)
                 await turn.wait()
                 async with self._connecting:
-                    return await start_connection(addresses, happy_eyeballs_delay=0.25, socket_factory=new_socket)
+                    return await self._connect_in_turn(addresses, turn)
         except TimeoutError:
             raise ServiceError(504, f"the TCP service did not accept within {CONNECT_S_MAX:g} s") from None
         except (socket.gaierror, UnicodeError):
@@ -136,6 +160,19 @@ class TcpService(ConnectionService):
         except OSError as error:
             cause = os.strerror(error.errno) if error.errno else "no connection"
             raise ServiceError(502, f"the TCP service is not reachable ({cause}); check that it is running") from None
+
+    async def _connect_in_turn(self, addresses: list[AddrInfoType], turn: Turn) -> socket.socket:
+        """The next one may follow once the SYN to the last working address is sent, or else after the whole search."""
+        if known := [info for info in addresses if info[4][0] == self._reached]:
+            turn.leave()
+            with suppress(OSError):
+                return await _connect_at_once(known[0])
+            self._reached = None
+        connected = await start_connection(addresses, happy_eyeballs_delay=0.25, socket_factory=_new_socket)
+        with suppress(OSError):
+            self._reached = connected.getpeername()[0]
+        turn.leave()
+        return connected
 
     async def _join(self, pipe: TcpPipe | None, connection: Connection, share: int, line: LogLine, turn: Turn) -> None:
         failure: Reset | None = Reset(*_STOPPED)

@@ -51,6 +51,8 @@ class WaitingClient:
     async def watched(self) -> AsyncIterator[None]:
         """End the block with `Reset` if the client goes."""
 
+        timer: asyncio.TimerHandle
+
         def look() -> None:
             nonlocal timer
             if self.has_gone():
