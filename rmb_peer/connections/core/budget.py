@@ -2,7 +2,6 @@
 
 from rmb_peer.connections.core import limits
 from rmb_peer.protocol.path_estimate import PathEstimate
-from rmb_peer.runtime.lru import Lru
 
 _SLACK_S = 3 * limits.ACK_DELAY_S
 """Added to the window's duration, because on a short path the delays in the programs exceed the round trip."""
@@ -16,11 +15,14 @@ class RecentPaths:
     """The estimates for peers without a connection, so that the next one need not start slowly."""
 
     def __init__(self) -> None:
-        self._paths: Lru[int, tuple[PathEstimate, float]] = Lru(limits.PATHS_KEPT_MAX)
+        self._paths: dict[int, tuple[PathEstimate, float]] = {}
 
     def keep(self, twin: int, path: PathEstimate, now_s: float) -> None:
         """Record that the last connection to `twin` has ended."""
-        self._paths.put(twin, (path, now_s))
+        self._paths.pop(twin, None)
+        self._paths[twin] = path, now_s
+        if len(self._paths) > limits.PATHS_KEPT_MAX:
+            del self._paths[next(iter(self._paths))]
 
     def get(self, twin: int, now_s: float) -> PathEstimate | None:
         """Return the estimate, unless it is too old."""
