@@ -17,6 +17,7 @@ from statistics import median
 from tests.benchmarks.machine import children, cpu_s
 from tests.benchmarks.many_services import start_site
 from tests.benchmarks.network_setup import start_relay
+from tests.support.processes import background
 
 PROGRAM = """
 import asyncio, sys, time
@@ -56,17 +57,18 @@ async def measure(python, folder, *load):
     process = await asyncio.create_subprocess_exec(
         python, "-I", "-c", PROGRAM, *map(str, load), cwd=folder, stdout=asyncio.subprocess.PIPE
     )
-    own_s = float((await process.communicate())[0])
+    async with background(process):
+        own_s = float((await process.communicate())[0])
     return own_s, own_s + descendants_cpu_s(os.getpid()) - before_s
 
 
-async def main(baseline, rounds):
+async def main(baseline, rounds, calls):
     async with AsyncExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         relay = await start_relay(stack, folder / "relay", "--network", "acme")
         for name in ("porto", "lisbon"):
             await start_site(stack, folder / name, relay, "")
-        for load in ((256, 3072), (1, 300)):
+        for load in ((256, calls), (1, calls // 10)):
             pairs = [[await measure(one, folder, *load) for one in (sys.executable, baseline)] for _ in range(rounds)]
             own, total = (median(new[at] / old[at] for new, old in pairs) for at in (0, 1))
             print(f"{load[0]} in flight: SDK {own:.2f}, all processes {total:.2f}", flush=True)
@@ -76,4 +78,5 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--baseline", required=True, help="the Python of the other installation")
     parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--calls", type=int, default=4096, help="per round; a multiple of 256")
     asyncio.run(main(**vars(parser.parse_args())))
