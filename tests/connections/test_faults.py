@@ -155,7 +155,7 @@ async def test_it_survives_full_redis_servers_and_a_new_one_is_rejected_with_a_r
         async with transfer(setup):
             for place in world.net.sites:
                 await place.redis.config_set("maxmemory", 1)
-        await setup.is_rejected(caplog, "maxmemory")
+        await setup.is_rejected(caplog, "Redis is full")
     finally:
         for place in world.net.sites:
             await place.redis.config_set("maxmemory", 0)
@@ -182,6 +182,7 @@ async def test_it_survives_a_takeover_by_a_standby(world, setup):
         await world.standby.event("standby")
         async with transfer(setup):
             await setup.far.gateway.kill()
+        await setup.pair()
     finally:
         await world.standby.stop()
         await setup.far.gateway.start()

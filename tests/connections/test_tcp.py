@@ -22,6 +22,7 @@ from rmb_peer.connections.core.frames import Kind, Side, parse_message
 from rmb_peer.connections.forwarder import Forwarder, Target
 from rmb_peer.connections.pipes import reset_on_close
 from rmb_peer.connections.tcp_service import TcpService
+from rmb_peer.gateway.offered_commands import read_offered
 from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.queues import keys
 from rmb_peer.sdk import Client, RemoteError, Service
@@ -72,6 +73,12 @@ class Setup:
             connections_max=connections_max, lease_s=30, drain_s=drain_s,
         )  # fmt: skip
         await self.stack.enter_async_context(serving(self.service))
+
+        async def has_worker():
+            offered = await read_offered(self.far.redis.execute_command)
+            return any(one.command == command and one.workers for one in offered.commands)
+
+        await until(has_worker)
 
     async def forward(self, command="db", site=None, drain_s=0):
         listener = self.stack.enter_context(socket.create_server(("127.0.0.1", 0)))
