@@ -7,6 +7,8 @@ from typing import NamedTuple
 
 import orjson
 
+from rmb_peer.store.url import APP_USER_PREFIX
+
 LOGINS = "rmb:apps"
 """Hash. By application: its `Login` as JSON."""
 
@@ -17,7 +19,7 @@ CHANGED, APPLIED = "rmb:apps:changed", "rmb:apps:applied:"
 """Channels. A command publishes a token to the first. The gateway applies `LOGINS`, and publishes to the second plus
 that token why it cannot listen, as a JSON object by address."""
 
-USER_PREFIX = "app-"
+USER_PREFIX = APP_USER_PREFIX
 
 
 class Login(NamedTuple):

@@ -9,7 +9,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from rmb_peer.apps.logins import USER_PREFIX
 from rmb_peer.connections.channels import DROPPED, REDIS_S_MAX, RETRY_S, Advert, ListChannel, Receiver, SocketChannel
 from rmb_peer.connections.connection import Send
 from rmb_peer.connections.core.frames import NO_END, Kind, message_head
@@ -18,6 +17,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.tasks import end_tasks, is_set_within
 from rmb_peer.store.library import AWAY, open_redis
+from rmb_peer.store.url import APP_USER_PREFIX
 
 LAST_WORDS_S_MAX = 2.0
 """Timeout for pushing the last resets to Redis when the program stops."""
@@ -140,7 +140,7 @@ class GatewayLink:
 
     async def _token_of(self, advert: Advert) -> bytes:
         """Return this gateway's token for openings; empty if it has none, or the login may not read it."""
-        if (self._redis.connection_pool.connection_kwargs.get("username") or "").startswith(USER_PREFIX):
+        if (self._redis.connection_pool.connection_kwargs.get("username") or "").startswith(APP_USER_PREFIX):
             return b""  # an attempt would appear in the server's ACL log
         with suppress(ValueError, *AWAY):
             async with asyncio.timeout(REDIS_S_MAX):

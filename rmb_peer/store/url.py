@@ -50,6 +50,9 @@ _PARAMETERS = re.compile(r"[?#]|[&;,\s][\w-]*=|[\w-]*password[\w-]*=", re.IGNORE
 _PASSWORD_PARAMETER = re.compile(r"[?&;][\w-]*password=", re.IGNORECASE)
 _PERCENT_ALONE = re.compile(r"%(?![0-9A-Fa-f]{2})")
 
+APP_USER_PREFIX = "app-"
+"""The start of the user name in an application's login."""
+
 
 @dataclass(frozen=True, slots=True)
 class Primary:

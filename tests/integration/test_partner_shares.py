@@ -58,7 +58,9 @@ async def test_connections(sites, protocol):
                 await connections.open(client, to, protocol, protocol, PATIENCE_S)
 
         flags = (f"--{protocol}", server.url.removeprefix("http://" * (protocol == "tcp")), "--connections-max", "8")
-        await stack.enter_async_context(running(Program("rmb_peer", "serve", protocol, "-r", hq.store.url, *flags)))
+        serve = Program("rmb_peer", "serve", protocol, "-r", hq.store.url, *flags)
+        await stack.enter_async_context(running(serve))
+        await serve.event("serving")
         await connect(one, HQ, 7)
         with pytest.raises(RemoteError, match="7 connections are open"):
             await connect(two, HQ, 1)
