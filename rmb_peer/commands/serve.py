@@ -47,7 +47,7 @@ It must not exceed `CONCURRENCY_MAX`.
 """
 
 HTTP_WORKERS_DEFAULT = 32
-"""Default of `--workers` with `--http`. A browser opens 6 connections, and each worker has one to Redis."""
+"""Default of `--workers` with `--http`. A browser opens 6 connections."""
 
 TIMEOUT_S_DEFAULT = 60.0
 OUTPUT_BYTES_DEFAULT = 8 * 2**20

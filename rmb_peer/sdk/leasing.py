@@ -29,7 +29,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk.reconnect import PAUSE_S_MAX, RedisRetryBackoff
 from rmb_peer.sdk.request_reader import OrderedReader, RequestReader
 from rmb_peer.store.address import Command, StoreAddress
-from rmb_peer.store.connection import LARGE_BYTES
+from rmb_peer.store.connection import LARGE_BYTES, pack
 from rmb_peer.store.full import pipeline_despite_full
 from rmb_peer.store.library import AWAY
 from rmb_peer.store.script import KeyedScript
@@ -53,7 +53,7 @@ If the deletion fails, the key expires by itself.
 """
 
 _FINISH = KeyedScript(script_source("finish.lua"))
-_FORGET = script_source("forget.lua")
+_FORGET = KeyedScript(script_source("forget.lua"))
 _LOG = get_logger("serve")
 
 
@@ -331,10 +331,11 @@ class LeaseHeartbeat:
     async def part(self) -> None:
         """Delete this worker's heartbeat key, so that the next scan for dead workers requeues its requests."""
         alive = keys.ALIVE_PREFIX + self.worker
-        forget = [("EVAL", _FORGET, 3, keys.LEASES, slot.lease.list_name, alive) for slot in self._slots]
+        forget = [_FORGET.packed((keys.LEASES, slot.lease.list_name, alive), ()) for slot in self._slots]
         try:
             with contextlib.suppress(*AWAY):
                 async with asyncio.timeout(PART_S_MAX):
-                    await self.store.call_many([("DEL", alive), *forget])
+                    connection = await self.store.connect()
+                    await connection.send_many([pack(("DEL", alive)), pack(_FORGET.load), *forget])
         finally:
             await self.store.close()

@@ -10,7 +10,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable
 from itertools import islice
 
-from redis.exceptions import OutOfMemoryError, RedisError, ResponseError
+from redis.exceptions import NoPermissionError, OutOfMemoryError, RedisError, ResponseError
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.scripts import script_source
@@ -147,6 +147,7 @@ class OrderedReader(RequestReader):
         self._identified: StoreConnection | None = None
         self._client_id = 0  # of `_identified`; 0 if CLIENT UNBLOCK is not permitted
         self._is_moving = self._is_unblocking = False
+        self._may_batch = True
 
     async def stop(self) -> None:
         await super().stop()
@@ -183,13 +184,16 @@ class OrderedReader(RequestReader):
             replies = await connection.send_many([*moves, pack(("LLEN", self._queue))])
         finally:
             self._is_moving = False
+        entries = [reply if isinstance(reply, bytes) else None for reply in replies[:-1]]
+        if len(names) > 1 and isinstance(replies[0], NoPermissionError):  # this Redis user may have only BLMOVE
+            self._may_batch = False
+            return entries
         for reply in replies:
             if isinstance(reply, RedisError) and not isinstance(reply, OutOfMemoryError):
                 raise reply
-        entries = [reply if isinstance(reply, bytes) else None for reply in replies[:-1]]
         if isinstance(replies[0], OutOfMemoryError) and not any(entries):
             entries[0] = await self._move_when_full(names[0])
-        else:
+        elif self._may_batch:
             self._batch = max(1, min(replies[-1], batch_size(entries)))
         return entries
 

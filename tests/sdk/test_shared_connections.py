@@ -1,7 +1,7 @@
 """Services and clients use few Redis connections, and a broken one loses nothing of a batch. On a real Valkey."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from urllib.parse import urlsplit
 
 import pytest
@@ -124,7 +124,7 @@ async def read_all(url):
     return [raw.decode() for batch in batches for raw in batch]
 
 
-@pytest.mark.parametrize("marker", [b"u-000", b"u-010", b"u-090", b"LTRIM", b"\n-65\r"])
+@pytest.mark.parametrize("marker", [b"u-000", b"u-010", b"u-090", b"LTRIM", b"\n0\r\n$2\r\n-2\r", b"\n-65\r"])
 async def test_responses_arrive_once_and_in_order_despite_a_broken_connection(redis_url, redis, marker):
     await redis.lpush("replies", *UIDS)
     async with Breaking(redis_url, marker) as door:
@@ -150,3 +150,36 @@ async def test_unused_connections_of_streams_are_closed(redis_url, redis, monkey
         assert await asyncio.gather(*(pops.pop("parts", PATIENCE_S) for _ in range(3))) == [b"a"] * 3
         await until(none_is_left)
     await pops.close()
+
+
+@asynccontextmanager
+async def user_without(redis, url, command):
+    await redis.execute_command("ACL", "SETUSER", "narrow", "reset", "on", ">pw", "~*", "+@all", f"-{command}")
+    try:
+        yield url.replace("://", "://narrow:pw@")
+    finally:
+        await redis.acl_deluser("narrow")
+
+
+@pytest.mark.parametrize("command", ["blmove", "lrange", "ltrim", "lrem"])
+async def test_a_client_needs_no_command_for_batches(redis_url, redis, command):
+    await redis.lpush("replies", *UIDS)
+    async with user_without(redis, redis_url, command) as url:
+        client, read = open_redis(url), []
+        reader = ReplyReader(StoreAddress.of(client), "replies", 1)
+        try:
+            while len(read) < len(UIDS):
+                read += map(bytes.decode, await reader.read())
+        finally:
+            await reader.close()
+            await client.aclose()
+    assert (read, await redis.llen("replies")) == (UIDS, 0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("command", ["lmove", "eval"])
+async def test_a_service_needs_no_command_for_batches(redis_url, redis, command):
+    runs = []
+    async with user_without(redis, redis_url, command) as url, serving(recording(url, runs)):
+        await ask_all(redis)
+    assert (runs, await redis.scard(keys.LEASES)) == (UIDS, 0)
