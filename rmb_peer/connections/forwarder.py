@@ -14,7 +14,7 @@ from rmb_peer.connections.drain import Drain
 from rmb_peer.connections.log_line import CountedPipe, LogLine
 from rmb_peer.connections.pipes import Pipe, StandardPipe, TcpPipe, join, reset_on_close
 from rmb_peer.connections.tcp_service import PROTOCOL
-from rmb_peer.connections.waiting_client import GONE, WaitingClient
+from rmb_peer.connections.waiting_client import GONE, ClientGone, WaitingClient
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.error_text import clock_hint, without_wire_prefix
 from rmb_peer.runtime.logs import event, get_logger
@@ -49,6 +49,8 @@ async def _forward(
             connection = await connections.open(client, target.site, target.command, PROTOCOL, target.timeout_s)
     except (CallError, StoreUnavailable, Reset) as error:
         connections.counts["rejected"] += 1
+        if isinstance(error, ClientGone):
+            raise
         code = 502 if isinstance(error, StoreUnavailable) else error.code
         text = f"cannot connect: {without_wire_prefix(str(error))}"
         if isinstance(error, CallError):
@@ -58,7 +60,7 @@ async def _forward(
         raise Reset(code, text) from None
     if waiting is not None and waiting.has_gone():
         connection.close(*GONE)
-        raise Reset(*GONE)
+        raise ClientGone(*GONE)
     await join(pipe, connection, "the client")
 
 

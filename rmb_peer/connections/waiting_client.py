@@ -5,6 +5,7 @@ decides: a client that ends its input at once has not waited for anything, and o
 """
 
 import asyncio
+import logging
 import select
 import socket
 import struct
@@ -16,12 +17,20 @@ from rmb_peer.connections.connection import LOCAL_RESET, Reset
 
 FIRST_LOOK_S, LOOK_EVERY_S = 0.1, 0.5
 
-UNATTENDED_S = 5.0
-"""Timeout for the opening if the client had closed by the first look, like one that only sends a line to a log."""
+AT_ONCE_S = 0.5
+"""A client that ends its input within this time is served, like one that only sends a line to a log."""
 
 GONE = LOCAL_RESET, "the client has gone before the connection was open; none of its bytes were sent"
 
 _NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, _INODE_AT = 4, 20, 84
+
+
+class ClientGone(Reset):
+    """A reset that is logged as a warning, because the client cannot learn that its bytes were dropped."""
+
+    @property
+    def log_level(self) -> int:
+        return logging.WARNING
 
 
 class WaitingClient:
@@ -40,10 +49,10 @@ class WaitingClient:
             self._socket.getpeername()
         except OSError:
             return True
-        if waited_s < FIRST_LOOK_S / 2:
+        if waited_s < AT_ONCE_S:
             return False
         if _has_input_ended(self._socket) and not _is_open_here(self._socket):
-            return self._has_waited or waited_s > UNATTENDED_S
+            return self._has_waited
         self._has_waited = True
         return False
 
@@ -65,7 +74,7 @@ class WaitingClient:
             async with asyncio.timeout(None) as limit:
                 yield
         except TimeoutError:
-            raise Reset(*GONE) from None
+            raise ClientGone(*GONE) from None
         finally:
             timer.cancel()
 

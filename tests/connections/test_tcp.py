@@ -387,6 +387,7 @@ async def test_an_opening_whose_client_has_gone_does_not_reach_the_server(setup,
     finally:
         os.kill(setup.far.gateway.pid, signal.SIGCONT)
     await until(lambda: has_logged("connection reset"))
+    assert {record.levelname for record in caplog.records if record.msg == "connection failed"} == {"WARNING"}
     assert setup.accepted.empty()
 
 
