@@ -108,11 +108,11 @@ def main(argv: list[str]) -> int:
         gateway = Gateway(config, identity)
         gateway.relay_file = flags["config"] and relay_file(flags["config"])
         gateway.reloads.on_changes(("debug", "log_format"), lambda new: setup_logging(new.debug, new.log_format))
-        gateway.tunnels.read = lambda: with_tables(gateway.reloads.config, flags["config"]).tables
+        gateway.tunnels.read = lambda: with_tables(config_of(layers_of(flags)), flags["config"])
         return gateway
 
     def reload(gateway: Gateway) -> None:
-        if gateway.reloads.reload(lambda: with_tables(config_of(layers_of(flags)), flags["config"])):
+        if gateway.reloads.reload(gateway.tunnels.read):
             gateway.tunnels.reloaded()
 
     try:

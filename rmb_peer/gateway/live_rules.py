@@ -50,7 +50,7 @@ class LiveRules:
         groups: the source of the network's groups. The caller attaches it to the registry.
         topics: gets the changes of topic settings; `None` while the gateway does not run.
         refresher: resolves the site names in the rules. The caller runs it.
-        tunnels: applies the tables that `rmb-peer tunnels` has reloaded. The caller runs it.
+        tunnels: follows the reloads of `rmb-peer tunnels`. The caller runs it.
     """
 
     def __init__(self, reloads: Reloads[GatewayConfig], names: Callable[[], SiteNames | None]) -> None:
@@ -78,7 +78,7 @@ class LiveRules:
         self._names = names
         self._digest: tuple[GatewayConfig, ClosedTopics, str] | None = None
         self._enforced_at: tuple[Gate, int] | None = None
-        self.tunnels = Tunnels(reloads, self._apply_access)
+        self.tunnels = Tunnels(reloads)
         reloads.on_changes(
             ("allow", "deny", "tables", "own_sites", "group", "topic_members", "topic_peers"), self._apply_access
         )

@@ -1,7 +1,6 @@
 """The gateway's side of `rmb-peer tunnels`: keeps its reports for the status, and follows its reloads."""
 
 import asyncio
-import logging
 import secrets
 import time
 from collections.abc import Callable, Hashable, Iterator
@@ -15,10 +14,9 @@ from rmb_peer.connections.channels import REDIS_S_MAX
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.error_text import without_wire_prefix
-from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.reloads import Reloads
 from rmb_peer.runtime.tasks import is_set_within
-from rmb_peer.runtime.tunnel_reports import Outline, Report
+from rmb_peer.runtime.tunnel_reports import Report
 from rmb_peer.store.library import AWAY
 
 CHECK_S, ASK_S, SILENCE_S = 3.0, 6.0, 15.0
@@ -28,20 +26,18 @@ PROCESSES_MAX, PAUSE_S = 8, 0.1
 """Limits on the reports that are kept, and on how often they make the gateway read its file and write its status."""
 
 NO_PROCESS = "`rmb-peer tunnels` is not running, or does not reach this gateway"
-_LOG = get_logger("gateway")
 
 
 class Tunnels:
     """Any local program can send a report, so none has a rule: the tables come only from the gateway's own file.
 
     Attributes:
-        read: returns the tables that this file has now, or raises `LocalError`.
+        read: returns the settings that this file has now, or raises `LocalError`.
     """
 
-    def __init__(self, reloads: Reloads[GatewayConfig], apply: Callable[[GatewayConfig], None]) -> None:
-        """`apply` enforces the access rules of new settings, or raises `LocalError` and changes nothing."""
-        self.read: Callable[[], Outline] = lambda: reloads.config.tables
-        self._reloads, self._apply = reloads, apply
+    def __init__(self, reloads: Reloads[GatewayConfig]) -> None:
+        self.read: Callable[[], GatewayConfig] = lambda: reloads.config
+        self._reloads = reloads
         self._reports: dict[Hashable, tuple[Report, float]] = {}
         self._changed = asyncio.Event()
         self._failure = ""
@@ -99,7 +95,7 @@ class Tunnels:
             return
         for failure in {report.failure for report in reports} - {""}:
             yield f"`rmb-peer tunnels` has rejected the changed settings: {failure}", "correct the file, and reload it"
-        if self._other_digests():
+        if any(report.digest != self._reloads.config.tables.digest for report in reports):
             text = "The gateway and `rmb-peer tunnels` have different tables, so a caller must be allowed by both"
             yield (
                 ": ".join(filter(None, (text, self._failure))),
@@ -109,17 +105,18 @@ class Tunnels:
             if cause:
                 yield f"The entry `{name}` is not running: {cause}", "remove that cause, or change its table and reload"
 
-    def _other_digests(self) -> set[str]:
-        return {report.digest for report, _ in self._reports.values()} - {self._reloads.config.tables.digest}
-
     def _follow(self) -> None:
-        """Apply the file's tables, and none of its other settings, if a process runs just these tables."""
-        self._failure = ""
+        """Reload if a process runs just the file's tables, and they are new or the last reload was rejected."""
+        self._failure, old = "", self._reloads.config
+        wanted = {report.digest for report, _ in self._reports.values()}
+        if not self._reloads.failure:
+            wanted.discard(old.tables.digest)
         try:
-            if (wanted := self._other_digests()) and (tables := self.read()).digest in wanted:
-                self._apply(config := replace(self._reloads.config, tables=tables))
-                self._reloads.config = config
-                event(_LOG, logging.INFO, "tables reloaded", entries=tables.names)
+            if not wanted or (new := self.read()).tables.digest not in wanted:
+                return
+            # Tables come last. A file without any may be half written, and any program can report its digest.
+            if new.tables.names or (replace(old, tables=new.tables) == new and old.stays_closed == new.stays_closed):
+                self._reloads.reload(lambda: new)
         except LocalError as error:
             self._failure = without_wire_prefix(str(error))
 

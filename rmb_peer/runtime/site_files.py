@@ -2,7 +2,7 @@
 
 import logging
 import os
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -102,15 +102,15 @@ def read_config_file(path: Path) -> dict[str, Any]:
     return with_resolved_paths(settings, path)
 
 
-def read_tunnel_tables(path: Path) -> list[Table]:
-    """Read the tables of `rmb-peer tunnels` from a TOML file, or from `gateway.toml` in a directory.
+def read_tunnel_tables(path: Path, settings: Collection[str] = ()) -> list[Table]:
+    """Read the tables of `rmb-peer tunnels` from a TOML file, or from `gateway.toml` in a directory; see `tables_of`.
 
     Raises:
         BadRequest: the file is unreadable or invalid; the message names the line.
     """
     path = config_file(path)
     try:
-        return tables_of(read_text_file(path, CONFIG_BYTES_MAX), str(path))
+        return tables_of(read_text_file(path, CONFIG_BYTES_MAX), str(path), settings)
     except OSError as error:
         raise BadRequest(f"cannot read the configuration {path}: {error.strerror}") from None
     except (NotText, TooLarge) as error:

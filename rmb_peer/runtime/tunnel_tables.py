@@ -4,7 +4,7 @@ Only what the gateway needs is checked here: a service's command, and who may ca
 `commands/tunnelling/entries.py` gives to the parsers of the three commands.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -47,14 +47,23 @@ class Table:
         return BadRequest(f"{self.file}, line {self.lines.get(key, self.line)}: {header} {without_wire_prefix(text)}")
 
 
-def tables_of(text: str, file: str) -> list[Table]:
-    """Return the tables of a settings file, in its order.
+def tables_of(text: str, file: str, settings: Collection[str] = ()) -> list[Table]:
+    """Return the tables of a settings file, in its order. If `settings` are given, it may have no others.
 
     Raises:
         ValueError: the text is not TOML.
         BadRequest: a table is invalid; the message names `file` and the line.
     """
-    found = {name: value for name, value in parse_toml(text).items() if _key(name) in KINDS}
+    document, known = parse_toml(text), [*KINDS, *map(_key, settings)]
+    for name in document:
+        if settings and _key(name) not in known:
+            from difflib import get_close_matches  # every command imports this module
+
+            close = get_close_matches(_key(name), known, n=1)
+            advice = f"did you mean {close[0]}?" if close else "correct or remove it"
+            line = _places(text)[name][0][0]
+            raise BadRequest(f"{file}, line {line}: unknown setting or table {name[:80]!r}: {advice}")
+    found = {name: value for name, value in document.items() if _key(name) in KINDS}
     places = _places(text) if found else {}
     tables = []
     for name, value in found.items():

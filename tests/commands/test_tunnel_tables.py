@@ -61,6 +61,7 @@ def test_a_table_means_what_the_flags_mean(file):
         ('[[serve]]\ncommand = "pg"\nallow = ["7:pg"] #!', "without a command"),
         ('[[serve]]\nallow = []\ncommand = "greet" #!', "line 4 already serves"),
         ('[[serve]]\nallow = []\ncommand = "-h" #!', "hyphen"),
+        ('[[server]] #!\ncommand = "pg"', "did you mean serve?"),
         (SERVE + "tcp = 1\nworkers = 0 #!", "] workers: "),
         (SERVE + "tcp = 1\nworker = 1 #!", "did you mean workers"),
         (SERVE + 'tcp = 1\ndeny = ["7:*"] #!', "above the first table"),
@@ -93,6 +94,12 @@ def test_commands_reject_an_invalid_table(file, command, capsys):
     file.write_text(VALID + "workers = 0")
     assert main([*command, "--config", str(file), "--redis", f"unix://{file}.sock"]) == 2
     assert "line 25: [[serve]] workers" in capsys.readouterr().err
+
+
+def test_an_unknown_setting_is_rejected_even_without_tables(file):
+    file.write_text('Own_Sites = "deny"\nbogus = 1\n[bridge]')
+    with pytest.raises(BadRequest, match="line 2: unknown setting or table 'bogus'"):
+        read_entries(file)
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])

@@ -65,6 +65,16 @@ def test_an_unusable_word_is_reported_with_its_line(tmp_path, word):
         with_tables(GatewayConfig(), file)
 
 
+@pytest.mark.parametrize(("deny", "wanted"), [((), {7}), (("9:*",), {7, 8, 20, 21})])
+def test_a_report_loads_a_file_without_tables_only_if_it_has_lost_nothing_else(tmp_path, deny, wanted):
+    (file := tmp_path / "gateway.toml").write_text(TABLE.format([7]))
+    rules = LiveRules(Reloads(with_tables(GatewayConfig(deny=("9:*",)), file)), lambda: None)
+    rules.tunnels.read = lambda: GatewayConfig(deny=deny)
+    rules.tunnels.on_report("any", Report("1", "", "", {}).encode())
+    rules.tunnels._follow()
+    assert callers(rules, "pg") == wanted
+
+
 async def test_a_report_loads_only_the_same_tables_and_lasts_as_long_as_its_connection(
     tmp_path, redis_url, monkeypatch
 ):
@@ -74,7 +84,7 @@ async def test_a_report_loads_only_the_same_tables_and_lasts_as_long_as_its_conn
     config = with_tables(replace(GatewayConfig(), deny=("9:*",)), file)
     rules, published = LiveRules(Reloads(config), lambda: None), asyncio.Queue()
     side = rules.tunnels
-    side.read = lambda: with_tables(config, file).tables
+    side.read = lambda: with_tables(config, file)
     task = asyncio.create_task(side.run(open_redis(redis_url), lambda: published.put_nowait(side.status())))
     file.write_text("group = {staff = [8, 9]}\n" + TABLE.format(["staff"]))
     try:
@@ -83,7 +93,7 @@ async def test_a_report_loads_only_the_same_tables_and_lasts_as_long_as_its_conn
         assert callers(rules, "pg") == {7}
         assert (await published.get())["entries"] == {"serve pg": tunnels.NO_PROCESS}
 
-        report = Report("2", side.read().digest, "", {"serve pg": ""})
+        report = Report("2", side.read().tables.digest, "", {"serve pg": ""})
         async with open_redis(redis_url) as redis:
             await redis.client_setname(report.client_name)
             side.on_report("same", report.encode())

@@ -53,7 +53,7 @@ def read_entries(path: Path) -> list[Entry]:
     Raises:
         BadRequest: the file is unreadable or invalid; the message names the line.
     """
-    entries = [_entry(table) for table in read_tunnel_tables(path)]
+    entries = [_entry(table) for table in read_tunnel_tables(path, (*SETTINGS, "bridge"))]
     for first, second in combinations((entry for entry in entries if entry.table.kind != SERVE), 2):
         if _overlap(first.arguments.listen, second.arguments.listen):
             raise second.table.error(f"listen: the table in line {first.table.line} already uses this port", "listen")
