@@ -16,7 +16,7 @@ class Drain:
     """One server's wait for its connections. The server stops accepting before it, and resets the rest after it."""
 
     def __init__(self, seconds: float, log: logging.Logger) -> None:
-        self._seconds, self._log = seconds, log
+        self.seconds, self._log = seconds, log
         self._aborted = asyncio.Event()
 
     def abort(self) -> None:
@@ -25,11 +25,11 @@ class Drain:
 
     async def wait(self, count: Callable[[], int]) -> None:
         """Return when `count` finds no open connection, when the time is over, or after `abort`."""
-        if not self._seconds or not count() or self._aborted.is_set():
+        if not self.seconds or not count() or self._aborted.is_set():
             return
-        event(self._log, logging.INFO, "waiting for open connections", connections=count(), seconds=self._seconds)
+        event(self._log, logging.INFO, "waiting for open connections", connections=count(), seconds=self.seconds)
         extend_at_s = began_s = time.monotonic()
-        while count() and (now_s := time.monotonic()) < began_s + self._seconds:
+        while count() and (now_s := time.monotonic()) < began_s + self.seconds:
             if now_s >= extend_at_s:  # repeated, because a stop can follow the reload that began this wait
                 extend_at_s = now_s + _EXTEND_EVERY_S
                 extend_stop()

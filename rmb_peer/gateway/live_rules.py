@@ -73,12 +73,15 @@ class LiveRules:
         self._group_peers: dict[LiveSet, list[int]] = {}
         self.closed_topics = ClosedTopics()
         self.topics: Topics | None = None
-        self.refresher = NameRefresher(lambda: reloads.config.site_names(), lambda: self._apply_names(reloads.config))
+        self.refresher = NameRefresher(
+            lambda: reloads.config.site_names().union(reloads.config.tables.sites),
+            lambda: self._apply_names(reloads.config),
+        )
         self._reloads = reloads
         self._names = names
         self._digest: tuple[GatewayConfig, ClosedTopics, str] | None = None
         self._enforced_at: tuple[Gate, int] | None = None
-        self.tunnels = Tunnels(reloads)
+        self.tunnels = Tunnels(reloads, self.refresher.failures)
         reloads.on_changes(
             ("allow", "deny", "tables", "own_sites", "group", "topic_members", "topic_peers"), self._apply_access
         )

@@ -36,6 +36,10 @@ class NameRefresher:
         names.hide(groups.names)
         self._configured.warn(name_warnings(config.site_names(), groups, config.local_names))
 
+    def failures(self) -> dict[str, str]:
+        """Return the reason for each name that is not resolved."""
+        return self._configured.failures
+
     def wake(self) -> None:
         """Resolve the names again at once, because the settings or the guests have changed."""
         self._reloaded.set()

@@ -35,9 +35,10 @@ class Tunnels:
         read: returns the settings that this file has now, or raises `LocalError`.
     """
 
-    def __init__(self, reloads: Reloads[GatewayConfig]) -> None:
+    def __init__(self, reloads: Reloads[GatewayConfig], unresolved: Callable[[], dict[str, str]]) -> None:
+        """`unresolved` returns the reason for each site name in the settings that has no twin id."""
         self.read: Callable[[], GatewayConfig] = lambda: reloads.config
-        self._reloads = reloads
+        self._reloads, self._unresolved = reloads, unresolved
         self._reports: dict[Hashable, tuple[Report, float]] = {}
         self._changed = asyncio.Event()
         self._failure = ""
@@ -74,7 +75,7 @@ class Tunnels:
     def status(self) -> dict[str, Any]:
         """Return the field `tunnels` of the gateway's status."""
         tables, now_s = self._reloads.config.tables, time.monotonic()
-        reports = [report for report, _ in self._reports.values()]
+        reports = [report for report, _ in self._reports.values() if not report.stopping]
         missing = "`rmb-peer tunnels` has not loaded it" if reports else NO_PROCESS
         entries = {
             name: min((report.states[name] for report in reports if name in report.states), default=missing)
@@ -89,13 +90,17 @@ class Tunnels:
         }
 
     def _problems(self, entries: dict[str, str], reports: list[Report]) -> Iterator[tuple[str, str]]:
+        tables, unresolved = self._reloads.config.tables, self._unresolved()
+        for site in sorted(unresolved.keys() & {*tables.sites, *(word for _, words in tables.allow for word in words)}):
+            text = f"A table names the site {site}, which is not resolved: {without_wire_prefix(unresolved[site])}"
+            yield text, "correct the name and reload, or let that site join"
         if entries and not reports:
             advice = "start it with this site's settings, or run `rmb-peer service install tunnels`"
             yield f"No entry is running: {NO_PROCESS}", advice
             return
         for failure in {report.failure for report in reports} - {""}:
             yield f"`rmb-peer tunnels` has rejected the changed settings: {failure}", "correct the file, and reload it"
-        if any(report.digest != self._reloads.config.tables.digest for report in reports):
+        if any(report.digest != tables.digest for report in reports):
             text = "The gateway and `rmb-peer tunnels` have different tables, so a caller must be allowed by both"
             yield (
                 ": ".join(filter(None, (text, self._failure))),

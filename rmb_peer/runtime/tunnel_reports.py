@@ -23,11 +23,13 @@ class Outline:
         names: the names of all entries.
         allow: each served command, with who may call it. The file's groups are replaced by their members.
         digest: the same for files with the same tables; empty if there are none.
+        sites: the site names to which the forwards lead.
     """
 
     names: tuple[str, ...] = ()
     allow: tuple[tuple[str, tuple[str, ...]], ...] = ()
     digest: str = ""
+    sites: tuple[str, ...] = ()
 
 
 class Report(NamedTuple):
@@ -38,12 +40,14 @@ class Report(NamedTuple):
         digest: that of its tables.
         failure: why its last reload was rejected; empty if it was not.
         states: by entry, why it is not running; empty if it is.
+        stopping: whether it only finishes its requests and connections.
     """
 
     load: str
     digest: str
     failure: str
     states: dict[str, str]
+    stopping: bool = False
 
     @property
     def client_name(self) -> str:
@@ -53,13 +57,13 @@ class Report(NamedTuple):
     def encode(self) -> bytes:
         """Return the bytes that follow `REPORT`."""
         states = {name: text[:TEXT_CHARS_MAX] for name, text in self.states.items()}
-        return orjson.dumps([self.load, self.digest, self.failure[:TEXT_CHARS_MAX], states])
+        return orjson.dumps([self.load, self.digest, self.failure[:TEXT_CHARS_MAX], states, self.stopping])
 
     @classmethod
     def decode(cls, data: bytes) -> "Report":
         """Parse the result of `encode`, or raise `ValueError`."""
         match orjson.loads(data):
-            case [str(load), str(digest), str(failure), dict(states), *_]:
+            case [str(load), str(digest), str(failure), dict(states), bool(stopping), *_]:
                 texts = {name: str(text)[:TEXT_CHARS_MAX] for name, text in states.items()}
-                return cls(load, digest, failure[:TEXT_CHARS_MAX], texts)
+                return cls(load, digest, failure[:TEXT_CHARS_MAX], texts, stopping)
         raise ValueError("malformed report")

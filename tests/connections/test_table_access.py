@@ -20,6 +20,7 @@ from rmb_peer.inspection.health import TUNNELS, site_problems
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.sdk import Client, RemoteError
 from tests.connections.test_tunnels_command import respond
+from tests.support.ports import server_port
 from tests.support.programs import network
 from tests.support.waiting import PATIENCE_S, until_slowly
 
@@ -117,6 +118,21 @@ async def test_either_reload_is_enough_and_a_mismatch_allows_nothing(tmp_path, m
             with pytest.raises(RemoteError, match="present `allow`"):
                 await connections.open(client, far.twin, "db", "tcp", PATIENCE_S)
 
+        forward = f'[[forward]]\nlisten = {server_port()}\nsite = "lsbon"\ncommand = "db"'
+        (own_file := file).write_text(wide.replace("porto", "prto") + forward)
+        runner.reload()
+        await shows("the site prto")
+        await shows("the site lsbon")
+
+        connection = await connections.open(client, far.twin, "db", "tcp", PATIENCE_S)
+        stack.callback(connection.close)
+        file.write_text(wide + 'drain = "1h"')
+        runner.reload()
+        await shows(access="porto")
         runner.stop()
         await shows("No entry is running")
         assert "service install tunnels" in doctor()
+        file.write_text(narrow)
+        runner.reload()
+        with pytest.raises(Reset, match="allow"):  # neither the new `drain` nor the stop has ended it
+            await asyncio.wait_for(connection.read(), PATIENCE_S)

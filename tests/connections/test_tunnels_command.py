@@ -93,15 +93,21 @@ async def test_entries_start_fail_and_change_independently(tmp_path):
         (tmp_path / "token").write_text("5e" * 32)
         await up(f"forward {changed}", f"proxy {proxy}")
         await tunnels.event("serving metrics")
-        assert await works(await connect(changed))
+        assert await works(draining := await connect(changed))
 
-        text = "".join(reversed(tables)).replace("[98]", "[99]").replace("t = 50", "t = 51").replace("old", "new")
+        text = (
+            "".join(reversed(tables))
+            .replace("[98]", "[99]")
+            .replace("t = 50", "t = 51\ndrain = 3600")
+            .replace("old", "new")
+        )
         done = await reload(text, "configuration reloaded")
         assert sorted(done["stopped"]) == [f"forward {changed}", f"proxy {proxy}", "serve greet"]
         await up(*done["stopped"])
         done = await reload(tables[0] + "workers = 0", "configuration not reloaded, the old one stays")
         assert "line 5" in done["reason"]
         assert await works(session)
+        assert await works(draining)
         assert await works(await connect(changed))
         assert await get(proxy, f"{site.twin}/web/") == "ok"
         assert (await client.call(site.twin, "greet", b"!")).payload == b"new!"

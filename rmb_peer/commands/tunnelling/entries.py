@@ -76,10 +76,12 @@ def allowed_by(table: Table, groups: Groups) -> tuple[str, ...]:
 def outline_of(entries: Sequence[Entry]) -> Outline:
     """Return what the gateway needs of a file's entries."""
     texts = sorted(ascii((entry.name, entry.allow, sorted(entry.table.values.items()))) for entry in entries)
+    sites = {entry.arguments.site for entry in entries if entry.table.kind == FORWARD}
     return Outline(
         tuple(entry.name for entry in entries),
         tuple((entry.table.command, entry.allow) for entry in entries if entry.table.kind == SERVE),
         hashlib.sha256("".join(texts).encode()).hexdigest() if entries else "",
+        tuple(sorted(site for site in sites if isinstance(site, str))),
     )
 
 

@@ -34,9 +34,11 @@ class _Job:
     server: Server | None = None
     stopping: asyncio.Event = field(default_factory=asyncio.Event)
 
-    def stop(self) -> None:
+    def stop(self, successor: Entry | None = None) -> None:
         self.stopping.set()
         if self.server is not None:
+            if successor and not successor.program and self.server.drain:
+                self.server.drain.seconds = successor.arguments.drain
             self.server.stop()
 
 
@@ -68,7 +70,7 @@ class Runner:
             await self._stopping.wait()
             for job in self._jobs.values():
                 job.stop()
-            await end_tasks([reporting])  # an entry that only finishes its connections is not running
+            self._reporter.changed.set()
             if self._tasks:
                 await asyncio.wait(self._tasks)
         finally:
@@ -88,8 +90,6 @@ class Runner:
 
     def reload(self) -> None:
         """Read the file again. Only entries that have changed are stopped or started, and none if it is invalid."""
-        if self._stopping.is_set():
-            return
         try:
             entries, self.failure = self._read(), ""
         except BadRequest as error:
@@ -107,7 +107,7 @@ class Runner:
                 self.reload()
 
     def _state(self) -> Report:
-        return Report(self._load, self._digest, self.failure, self.states())
+        return Report(self._load, self._digest, self.failure, self.states(), self._stopping.is_set())
 
     def states(self) -> dict[str, str]:
         """Return, by the name of each entry, why it is not running; an empty string if it is."""
@@ -125,10 +125,13 @@ class Runner:
     def _apply(self, entries: Sequence[Entry]) -> tuple[list[str], list[str]]:
         """Return the names of the entries that it stops, and of those that it starts."""
         self._load, self._digest = secrets.token_hex(8), outline_of(entries).digest
+        if self._stopping.is_set():  # the gateway follows, and ends the connections that are no longer allowed
+            self._reporter.changed.set()
+            return [], []
         wanted = {entry.name: entry for entry in entries}
         stopped = [name for name, job in self._jobs.items() if wanted.get(name) != job.entry]
         for name in stopped:
-            self._jobs.pop(name).stop()
+            self._jobs.pop(name).stop(wanted.get(name))
         for name, job in self._jobs.items():
             job.entry = wanted.pop(name)  # its line or `allow` may be new
         finishing = {task: job.entry.name for task, job in self._tasks.items() if job.stopping.is_set()}

@@ -12,6 +12,7 @@ from functools import partial
 from rmb_peer.commands import forward, proxy, serve
 from rmb_peer.commands.tunnelling.entries import Entry
 from rmb_peer.connections.connection import Reset
+from rmb_peer.connections.drain import Drain
 from rmb_peer.connections.log_line import LogLine
 from rmb_peer.monitoring.status_page.access import read_token
 from rmb_peer.protocol.errors import BadRequest, NotAllowed
@@ -38,6 +39,7 @@ class Server:
         run: serves until `stop`; may raise `Unavailable`.
         listening: set once it has its port; None if it needs none.
         abort: ends it at once; None if cancelling `run` does that.
+        drain: its wait for connections after `stop`; None for a program.
     """
 
     run: Callable[[], Coroutine[None, None, None]]
@@ -45,6 +47,7 @@ class Server:
     metrics: Callable[[], list[str]]
     listening: asyncio.Event | None = None
     abort: Callable[[], None] | None = None
+    drain: Drain | None = None
 
 
 def make_server(entry: Entry, redis_url: str, stack: ExitStack, allow: Allow) -> Server:
@@ -78,9 +81,8 @@ def _service(arguments: Namespace, program: list[str], allow: Allow) -> Server:
         raise Unavailable(serve.not_found(program[0]))
     service, metrics = serve.make_service(arguments, program)
     service._rejection = partial(_rejection, allow)
-    return Server(
-        partial(_in_thread, service) if program else service.serve, service.stop, metrics, None, service.abort
-    )
+    run = partial(_in_thread, service) if program else service.serve
+    return Server(run, service.stop, metrics, None, service.abort, getattr(service, "_drain", None))
 
 
 async def _in_thread(service: Service) -> None:
@@ -99,7 +101,7 @@ def _forwarder(arguments: Namespace, stack: ExitStack) -> Server:
     except OSError as error:
         raise Unavailable(forward.cannot_listen(error)) from None
     server = forward.make_forwarder(arguments, listeners)
-    return Server(server.run, server.stop, server.metrics, server.listening, server.abort)
+    return Server(server.run, server.stop, server.metrics, server.listening, server.abort, server._drain)
 
 
 def _proxy(arguments: Namespace) -> Server:
@@ -114,4 +116,4 @@ def _proxy(arguments: Namespace) -> Server:
         except OSError as error:
             raise Unavailable(proxy.cannot_listen(arguments, error)) from None
 
-    return Server(run, server.stop, server.metrics, server.listening, server.abort)
+    return Server(run, server.stop, server.metrics, server.listening, server.abort, server._drain)
