@@ -79,6 +79,7 @@ OUTPUTS = {
 }
 
 OWN_TESTS = {"rmb-peer join", "rmb-peer dev", "rmb-peer twin accept", "remaphore run"}
+OWN_TESTS |= {"rmb-peer tunnels"}  # in tests/connections/test_tunnels_command.py
 
 SAME_CODE = {
     # a tested command: those that write through the same function
