@@ -4,6 +4,7 @@ import argparse
 import re
 from functools import partial
 
+from relay.commands.backup_identity import other_relay
 from relay.commands.common import make_parser
 from relay.commands.network_restore import stored_network
 from relay.commands.relay_locator import LOCATOR_HELP, find_relay
@@ -44,6 +45,7 @@ RELAY = BackupScope(
     _CLUSTER,
     newest=NEW_KEY_FORMAT,
     spared=(DIRECTORY_REPLACED,),
+    other_identity=other_relay,
 )
 
 _EPILOG = f"""\

@@ -19,16 +19,19 @@ from relay.directory.alarm import note_loss
 from relay.directory.history.records import KEPT
 from relay.directory.identity import NetworkIdentity, parse_network
 from relay.directory.store import KEY_REPLACED, PAGE, DirectoryStore
+from relay.entrance.certificates import CertificateBad
+from relay.entrance.own_certificate import parse_key
 from relay.store import keys
 from relay.store.answers import answer_of
 from rmb_peer.protocol.directory.entry import Entry
+from rmb_peer.protocol.directory.facts import INVITATIONS, PRIMARY_PLACE
 from rmb_peer.protocol.directory.keys_fact import KEYS_PLACE
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
+from rmb_peer.protocol.tls_pins import pin_of_key
 from rmb_peer.registry.errors import RegistryUnavailable
-from rmb_peer.store.archive import entries_of
+from rmb_peer.store.archive import check_archive, strings_of
 from rmb_peer.store.backup import BackupFailed
 from rmb_peer.store.data_format import RESTORING
-from rmb_peer.store.dump_payload import string_of
 
 _MALFORMED = (ValueError, KeyError, TypeError, BadRequest, InvalidSignature)
 _INVITATIONS = b"invitations"
@@ -44,17 +47,38 @@ def stored_network(redis: Any) -> NetworkIdentity | None:
     return network
 
 
+def network_in(stored: bytes | None) -> NetworkIdentity | None:
+    """Parse a backup's value of `keys.NETWORK`; `None` if it is missing or unreadable."""
+    with suppress(*_MALFORMED):
+        return parse_network(stored or b"")
+    return None
+
+
+def stored_pin(redis: Any) -> str | None:
+    """Return the pin of the key of `--tls own`; `None` if there is none, or it is unreadable."""
+    with suppress(CertificateBad, ResponseError):
+        return pin_of_key(parse_key(redis.get(keys.TLS_KEY) or b"", keys.TLS_KEY).public_key())
+    return None
+
+
+def _is_unused(redis: Any) -> bool:
+    """Return whether the directory shows that no site, partner or second relay has ever joined."""
+    places = {place.decode(errors="replace") for place in redis.hkeys(keys.DIRECTORY_ENTRIES)}
+    facts = {place for place in places if place.partition(" ")[0] not in (*KEPT, INVITATIONS)}
+    return str(PRIMARY_PLACE) in facts and len(facts) <= 2  # the other one is the relay's own entry
+
+
 def keep_directory(redis: Any, network: NetworkIdentity, file: Path) -> None:
     """Set the directory of `network` and the hashes of its invitations aside before a restore from `file` replaces it.
 
     Raises:
-        BackupFailed: the backup is not one of this network, or has a signing key that was replaced.
+        BackupFailed: the backup would delete a network that is in use, or has a signing key that was replaced.
     """
-    found = [entry.value for entry in entries_of(file) if entry.key == keys.NETWORK.encode()]
-    other = None
-    with suppress(*_MALFORMED):
-        other = parse_network(string_of(found[0])) if found else None
+    check_archive(file)
+    other = network_in(*strings_of(file, keys.NETWORK))
     if other is None or other.key != network.key:
+        if _is_unused(redis):
+            return
         source = f"another network ({other.name}, with another key)" if other else "no named network"
         raise BackupFailed(
             f"{file} holds {source}, and would delete the network {network.name} and its key: nothing was "

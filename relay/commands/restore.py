@@ -7,12 +7,13 @@ from typing import TYPE_CHECKING
 from relay.commands.access_review import read_access, review, review_network
 from relay.commands.backup import RELAY
 from relay.commands.backup_check import verify_restored
+from relay.commands.backup_identity import other_relay
 from relay.commands.common import make_parser, printable
-from relay.commands.network_restore import keep_directory, merge_kept, stored_network
+from relay.commands.network_restore import keep_directory, merge_kept, stored_network, stored_pin
 from relay.commands.relay_locator import LOCATOR_HELP, find_relay
 from relay.commands.store import add_store_flags
 from relay.settings.config import DATA_FOLDER
-from relay.store.keys import DIRECTORY_REPLACED, PROCESSES
+from relay.store.keys import DIRECTORY_REPLACED, PROCESSES, REPLACED_KEYS
 from rmb_peer.embedded.backup_commands import add_check_flag, check_command, restore_command
 from rmb_peer.runtime.settings import path_type
 from rmb_peer.store.backup import BackupFailed, CopyResult, restore
@@ -80,8 +81,11 @@ def main(argv: list[str]) -> int:
                 before = read_access(redis, int(time.time()))
         if (arguments.replace or redis.hexists(RELAY.format_key, RESTORING)) and (network := stored_network(redis)):
             keep_directory(redis, network, arguments.file)
+        discarded_pin = stored_pin(redis) if arguments.replace and other_relay(redis, arguments.file) else None
 
         def finish() -> None:
+            if discarded_pin and stored_pin(redis) not in (None, discarded_pin):
+                redis.hset(REPLACED_KEYS, discarded_pin, "1")  # the next start then overwrites that key's file
             merged.extend(merge_kept(redis, arguments))
 
         is_kept = redis.exists(DIRECTORY_REPLACED)

@@ -12,6 +12,7 @@ import hashlib
 import re
 import unicodedata
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import Any
 
@@ -22,6 +23,7 @@ from relay.signin.admission import TICKETS_MAX, Admitted, hash_of, not_admitted
 from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import (
     ABOUT,
+    FORMER_KEYS,
     INVITATIONS,
     INVITED,
     INVITED_ONCE,
@@ -266,6 +268,9 @@ class Invitations:
 
         Subcommands of `rmb-relay`, such as `invite`, read them from there.
         """
+        with suppress(ValueError, KeyError, TypeError):  # a damaged description is just replaced
+            if (former := await self.about()) and former.key != about.key:
+                await self._store.sadd(FORMER_KEYS, former.key)
         fields = {name: value for name, value in asdict(about).items() if value is not None}
         await self._store.set(ABOUT, orjson.dumps(fields))  # older commands reject a field that they do not know
 

@@ -399,6 +399,9 @@ ARRIVALS = _REGISTRY + "arrivals"
 REPLACED_KEYS = "relay.replaced-keys"
 """Key of a Redis hash whose fields are this relay's replaced public keys and TLS pins. `pending` has new secrets."""
 
+FORMER_KEYS = "relay.former-keys"
+"""Key of a Redis set with the public keys (hex) that this relay had before, by which it recognises its backups."""
+
 NETWORK = "relay.network"
 """Key of a Redis string with the name, the public key and the secret key of the relay's network, as JSON."""
 

@@ -21,11 +21,12 @@ from rmb_peer.runtime.output_files import ownership_advice
 from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.quantities import read_duration
 from rmb_peer.runtime.settings import flag_type, path_type
-from rmb_peer.store.backup import PAUSE_S_DEFAULT, BackupScope, CopyResult, back_up, restore
+from rmb_peer.store.backup import PAUSE_S_DEFAULT, BackupScope, CopyResult, NotEmpty, back_up, restore
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.library import AWAY, open_synchronous_redis
 from rmb_peer.store.replica_setting import split_replicas
 from rmb_peer.store.replicas import UNCONFIRMED
+from rmb_peer.store.url import public_url
 from rmb_peer.store.whole_cluster import restore_problem, whole_store
 
 if TYPE_CHECKING:
@@ -173,6 +174,9 @@ def _run(
             done = _with_client(url, lambda redis: work(redis, False))
         else:
             done = asyncio.run(with_embedded(folder, work))
+    except NotEmpty as error:
+        place = public_url(url) if url else (folder / STORE_FOLDER).absolute()
+        reason = f"{place}: {error}. It may hold waiting messages that the backup lacks"
     except (LocalError, EmbeddedServerFailed) as error:
         reason = str(error)
     except OSError as error:

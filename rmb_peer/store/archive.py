@@ -8,7 +8,7 @@ import json
 import os
 import struct
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, fields
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
@@ -16,6 +16,7 @@ from typing import BinaryIO, NamedTuple
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.output_files import check_output, replacing
 from rmb_peer.runtime.printable import printable
+from rmb_peer.store.dump_payload import string_of
 
 MARK = "rmb-backup"
 VERSION = 1
@@ -162,6 +163,17 @@ def entries_of(path: Path) -> Iterator[Entry]:
     with path.open("rb") as file:
         _read_header(file, path)
         yield from _entries(file, path)
+
+
+def strings_of(path: Path, *keys: str) -> list[bytes | None]:
+    """Return the values of Redis strings in a backup; `None` for each that is missing, or lost to damage."""
+    found: dict[bytes, bytes | None] = dict.fromkeys(key.encode() for key in keys)
+    with suppress(BackupBad):
+        for entry in entries_of(path):
+            if entry.key in found:
+                with suppress(ValueError):
+                    found[entry.key] = string_of(entry.value)
+    return list(found.values())
 
 
 def _read_header(file: BinaryIO, path: Path) -> Header:

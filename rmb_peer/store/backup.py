@@ -56,6 +56,10 @@ class BackupFailed(LocalError):
     """A failed backup or restore; nothing was written. The message says what to do."""
 
 
+class NotEmpty(BackupFailed):
+    """A restore that would overwrite data."""
+
+
 @dataclass(frozen=True, slots=True)
 class ClusterKeys:
     """The differences between a program's keys on a cluster and on a single server.
@@ -84,6 +88,7 @@ class BackupScope:
         cluster: the keys on a cluster; `None` if the program cannot use one.
         newest: the newest data format that the program reads.
         spared: keys that are neither backed up nor replaced.
+        other_identity: says whose an existing backup is; `None` if it is of the identity in this Redis, or of none.
     """
 
     of: str
@@ -93,6 +98,7 @@ class BackupScope:
     cluster: ClusterKeys | None = None
     newest: int = field(default=FORMAT, kw_only=True)
     spared: tuple[str, ...] = field(default=(), kw_only=True)
+    other_identity: "Callable[[Redis, Path], str | None]" = field(default=lambda redis, path: None, kw_only=True)
 
     @property
     def staging(self) -> bytes:
@@ -132,7 +138,7 @@ def back_up(redis: "Redis", kept: BackupScope, path: Path, *, pause_s: float | N
     Args:
         redis: the source; for a cluster, the client from `whole_store`.
         kept: the keys to back up.
-        path: the backup file; an existing backup is replaced at the end.
+        path: the backup file; an existing backup of the same identity is replaced at the end.
         pause_s: maximum time to pause writes; `None` for no pause, if no other client uses Redis.
 
     Raises:
@@ -157,6 +163,11 @@ def back_up(redis: "Redis", kept: BackupScope, path: Path, *, pause_s: float | N
             archive.add(entry._replace(key=key))
 
     with new_archive(path, header) as archive, steady_primaries(redis) as servers:
+        if path.exists() and (other := kept.other_identity(redis, path)):
+            raise BackupFailed(
+                f"{path} was not replaced, because it is the backup of {other}. If this {kept.of} has lost its data, "
+                "restore that backup. Otherwise choose another name, or move the file away"
+            )
         for server in servers:
             entries = _read(server, kept.keys(server), shard=names is not None)
             paused_s = max(paused_s, _copy_paused(server, entries, add, pause_s, kept.of))
@@ -209,7 +220,7 @@ def restore(
     header = _check_backup(kept, path)
     interrupted = redis.hexists(kept.format_key, RESTORING)
     if not (replace or interrupted) and (redis.exists(kept.format_key) or next(kept.keys(redis), None) is not None):
-        raise BackupFailed("the Redis database is not empty: restore into another data directory or database")
+        raise NotEmpty("the Redis database is not empty: restore into another data directory or database")
     _server_version(redis)
     names = _cluster_keys(redis, kept)
     target = _Target(redis, kept.staging if replace and not names else b"", kept.staging, header)

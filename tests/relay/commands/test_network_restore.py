@@ -83,6 +83,7 @@ async def test_a_check_opens_the_keys_and_the_directory(tmp_path):
             (("SET", keys.IDENTITY), "not a seed"),
         ):
             await redis.execute_command(*damage, "damaged")
+            (tmp_path / "backup").unlink()
             await relay.command("backup", backup)
             code, _, errors = await relay.command("restore", "--check", backup)
             assert code == 1 and reason in errors
