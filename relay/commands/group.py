@@ -18,6 +18,7 @@ from relay.commands.network import (
 )
 from relay.commands.relay_locator import LOCATOR_HELP
 from relay.network.listing import SiteListing, group_names, has_members, members_of
+from relay.network.pending_withdrawals import RECORDED
 from rmb_peer.registry.errors import RegistryRefused
 from rmb_peer.runtime.settings import flag_type
 
@@ -60,11 +61,11 @@ def build_parser() -> argparse.ArgumentParser:
     return parser
 
 
-async def check_group(network: OpenNetwork, group: str) -> None:
-    """Raise `RegistryRefused` unless the group exists."""
+async def check_group(network: OpenNetwork, group: str, note: str = "") -> None:
+    """Raise `RegistryRefused` unless the group exists. `note` ends the error's text."""
     if not await has_members(network.writer.store, group):
         hint = await _similar(network, group) or "`rmb-relay group list` lists the groups"
-        raise RegistryRefused(f"the network has no group {group}: {hint}")
+        raise RegistryRefused(f"the network has no group {group}: {hint}{note}")
 
 
 async def _similar(network: OpenNetwork, group: str) -> str | None:
@@ -76,13 +77,13 @@ async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
     if flags.command == "list":
         return await _list(flags, network)
     group, directory = flags.group, network.writer.store
+    is_new = not await has_members(directory, group)
     if flags.command == "remove":
-        await network.writer.check_primary()
-        await check_group(network, group)
         outcomes = await network.changes.regroup(group, flags.site, is_member=False)
+        if is_new:
+            await check_group(network, group, f" ({RECORDED}.)")
         report("group", flags, outcomes, (f"has left @{group}", f"was not in @{group}"), group=group)
         return EXIT_OK
-    is_new = not await has_members(directory, group)
     outcomes = await network.changes.regroup(group, flags.site, is_member=True)
     if is_new and not flags.json:
         print(f"created group @{group}")

@@ -36,6 +36,7 @@ from relay.directory.store import DirectoryStore
 from relay.directory.writer import DirectoryWriter
 from relay.network.changes import check_group_is_no_site, check_name_is_no_group
 from relay.network.invitations import NetworkInvitations, other_relays
+from relay.network.pending_withdrawals import RECORDED
 from relay.signin.invitations import UNNAMED, InvitationRecord, Invitations, RelayDescription, TooMany, site_name_for
 from relay.store import keys
 from relay.store.client import STORE_ERRORS, Store
@@ -202,7 +203,7 @@ async def _run(flags: argparse.Namespace) -> int:
             return EXIT_OK
         if flags.revoke and network is not None:
             effect = "sites that have joined stay: `rmb-relay remove` removes them"
-            return _revoked(flags, await invitations.revoke(flags.revoke), None, effect)
+            return _revoked(flags, await invitations.revoke(flags.revoke), None, effect, f". {RECORDED}")
         if flags.revoke:
             used = {twin for one, twins in await invitations.listed() if one.name == flags.revoke for twin in twins}
             _, advice = await what_else(store, "suspend", sorted(used))
@@ -356,9 +357,9 @@ def _qr_code(text: str) -> str:
     return "\n" + drawn.getvalue() if len(lines[0]) <= size.columns and len(lines) < size.lines else ""
 
 
-def _revoked(flags: argparse.Namespace, count: int, advice: str | None, effect: str) -> int:
+def _revoked(flags: argparse.Namespace, count: int, advice: str | None, effect: str, if_none: str = "") -> int:
     if not count:
-        complain(NAME, f"there is no invitation for {flags.revoke}; see --list")
+        complain(NAME, f"there is no invitation for {flags.revoke}; see --list{if_none}")
         return EXIT_FAILED
     if flags.json:
         print(json.dumps({"revoked": flags.revoke, "count": count}))

@@ -19,7 +19,6 @@ from relay.directory.identity import read_network
 from relay.directory.store import DirectoryStore
 from relay.directory.writer import DirectoryWriter
 from relay.network.changes import Outcome, SiteChanges
-from relay.registry.store import RegistryStore
 from relay.signin.admission import parse_twin
 from relay.signin.invitations import Invitations
 from relay.store import keys
@@ -50,7 +49,7 @@ class OpenNetwork(NamedTuple):
     @property
     def changes(self) -> SiteChanges:
         """The operator's changes to sites."""
-        return SiteChanges(self.writer, RegistryStore(self.store))
+        return SiteChanges(self.store, self.writer)
 
 
 def unix_user() -> str:

@@ -13,7 +13,8 @@ from relay.commands.relay_locator import LOCATOR_HELP
 from relay.commands.terminal import ask, is_terminal
 from relay.network.at_risk import AtRisk, at_risk
 from relay.network.peer_state import PeerState, PeerStates
-from relay.network.relay_changes import HAND_ON_S, relay_id, relays_to_retire, retire_relays
+from relay.network.pending_withdrawals import RECORDED, Withdrawal, record_withdrawal
+from relay.network.relay_changes import HAND_ON_S, UnknownRelay, relay_id, relays_to_retire, retire_relays
 from rmb_peer.protocol.directory.facts import COMMON
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.registry.errors import RegistryRefused
@@ -128,7 +129,11 @@ async def _remove(flags: argparse.Namespace, network: OpenNetwork) -> None:
     writer, risk = network.writer, AtRisk([], [])
     await writer.check_primary()
     await writer.store.catch_up(directory := Directory(), COMMON)
-    found = relays_to_retire(directory, writer.relay_key, flags.name, hand_on=flags.hand_on is not False)
+    try:
+        found = relays_to_retire(directory, writer.relay_key, flags.name, hand_on=flags.hand_on is not False)
+    except UnknownRelay as error:
+        await record_withdrawal(network.store, writer, Withdrawal("retire", flags.name))
+        raise RegistryRefused(f"{error.detail}. {RECORDED}") from None
     # A holder of the network's key could list itself again anyway, so only others gain anything from the delay.
     hand_on = all(relay.has_key for relay in found) if flags.hand_on is None else flags.hand_on
     if any(relay.key in directory.relays for relay in found):

@@ -147,6 +147,7 @@ class DirectoryStore:
         self._redis: Any = redis
         self._on_change = on_change
         self.after_merge: list[Callable[[list[Merged]], Awaitable[None]]] = []
+        self.before_receive: list[Callable[[list[Entry]], Awaitable[None]]] = []
         self.after_receive: list[Callable[[list[Merged], list[Entry]], Awaitable[None]]] = []
         self._merge = merge_script or self._redis.register_script(MERGE_SCRIPT)
         self._labelled = self._redis.register_script(read_lua("relay.directory", "labelled"))
@@ -174,10 +175,13 @@ class DirectoryStore:
     async def receive(self, entries: Sequence[Entry]) -> list[Merged]:
         """Like `merge`, for entries from another party. Those with an impossible version are left out.
 
-        `after_receive` gets the added entries and those left out.
+        `before_receive` gets the others. `after_receive` gets the added entries and those left out.
         """
         now_s = time.time()
-        merged = await self.merge([one for one in entries if one.version.is_possible(now_s)]) or []
+        possible = [one for one in entries if one.version.is_possible(now_s)]
+        for prepare in self.before_receive:
+            await prepare(possible)
+        merged = await self.merge(possible) or []
         for listener in self.after_receive:
             await listener(merged, [one for one in entries if not one.version.is_possible(now_s)])
         return merged
@@ -222,15 +226,17 @@ class DirectoryStore:
 
     async def get(self, places: Iterable[Place | str]) -> list[Entry]:
         """Return the entries of those places that have one."""
-        return [entry for _, entry in await self._numbered(list(map(str, places)))]
+        return [entry for _, entry in await self.numbered(places)]
 
     async def not_held(self, entries: Sequence[Entry]) -> list[Entry]:
         """Return those of the entries that a merge would add."""
         held = {entry.place: entry for entry in await self.get({entry.place for entry in entries})}
         return [entry for entry in dict.fromkeys(entries) if wins(entry, held.get(entry.place))]
 
-    async def _numbered(self, places: list[str]) -> list[tuple[int, Entry]]:
-        return [(one.number, Entry.from_json(orjson.loads(one.json))) for one in await self._stored(places)]
+    async def numbered(self, places: Iterable[Place | str]) -> list[tuple[int, Entry]]:
+        """Like `get`, with the change number of each entry."""
+        stored = await self._stored(list(map(str, places)))
+        return [(one.number, Entry.from_json(orjson.loads(one.json))) for one in stored]
 
     async def _stored(self, places: list[str]) -> list[Stored]:
         values = await answer_of(self._redis.hmget(keys.DIRECTORY_ENTRIES, places)) if places else []
@@ -262,7 +268,7 @@ class DirectoryStore:
         """Return the entries of a channel, or of `EVERY_CHANNEL`, that this copy got after a change number."""
         listed = await self._listed([channel], after, limit)
         last = listed[-1][0] if listed else after
-        current = await self._numbered([place for _, place in listed])
+        current = await self.numbered([place for _, place in listed])
         kept = [one for one in current if one[0] <= last]  # an entry may have been replaced between the two reads
         return Page(kept, last, len(listed) == limit or len(kept) < len(current))
 

@@ -1,6 +1,7 @@
 """The changes that an operator makes to a named network: names, groups, suspensions and removals.
 
 Each change is all or nothing. It is planned from the directory, and planned again if that changes meanwhile.
+It is written even if this copy agrees with it: after a restore, a site may hold a later entry that does not.
 """
 
 import secrets
@@ -10,8 +11,11 @@ from typing import NamedTuple
 from relay.directory.store import DirectoryStore
 from relay.directory.writer import DirectoryWriter
 from relay.network.listing import has_members
+from relay.network.pending_withdrawals import OTHERS_UNCHANGED, RECORDED, Action, Withdrawal, record_withdrawal
 from relay.registry.store import RegistryStore
+from relay.store.client import Store
 from rmb_peer.protocol.directory.facts import (
+    COMMON,
     NEW_ID_MAX,
     NEW_ID_MIN,
     Fact,
@@ -32,8 +36,8 @@ from rmb_peer.registry.errors import RegistryRefused
 SiteWord = int | str | bytes
 """How an operator refers to a site: by its id, its name or one of its keys."""
 
-SitePlan = Callable[[Directory, int], Awaitable[list[Fact]]]
-"""A function that returns the facts to add for a site, given the part of the directory about it and its id."""
+SitePlan = Callable[[Directory, int], Awaitable[tuple[list[Fact], bool]]]
+"""A function that returns a site's new facts and whether they change it, given its part of the directory and its id."""
 
 
 class Outcome(NamedTuple):
@@ -87,18 +91,20 @@ async def new_id(directory: DirectoryStore, planned: Container[int] = ()) -> int
     """Return a random twin id that the directory has never had, and that is not among `planned`."""
     while True:
         twin = NEW_ID_MIN + secrets.randbelow(NEW_ID_MAX - NEW_ID_MIN + 1)
-        if twin not in planned and not await directory.get([site_place(twin), removal_place(twin), guest_place(twin)]):
+        places = [site_place(twin), removal_place(twin), guest_place(twin), Suspension(twin).place]
+        if twin not in planned and not await directory.get(places):
             return twin
 
 
 class SiteChanges:
     """Changes the sites of a network at its primary. Methods raise `RegistryRefused` or `RegistryUnavailable`."""
 
-    def __init__(self, writer: DirectoryWriter, registry: RegistryStore) -> None:
-        """Write with `writer`; `registry` has the records of the sites."""
+    def __init__(self, redis: Store, writer: DirectoryWriter) -> None:
+        """Write with `writer`, whose directory is in `redis`."""
+        self._redis = redis
         self._writer = writer
         self._directory = writer.store
-        self._registry = registry
+        self._registry = RegistryStore(redis)
 
     async def add(self, accounts: Sequence[bytes]) -> dict[bytes, int]:
         """Make accounts sites without a name, unless they are sites already, and return their ids."""
@@ -122,49 +128,102 @@ class SiteChanges:
     async def rename(self, word: SiteWord, name: str) -> Outcome:
         """Give a site a name that no other site and no group has."""
 
-        async def facts(part: Directory, twin: int) -> list[Fact]:
+        async def facts(part: Directory, twin: int) -> tuple[list[Fact], bool]:
             site = _member(part, twin)
             if (holder := await self._directory.holder(name)) == twin:
-                return []
+                return [], False
             if holder is not None:
                 raise unchanged(f"twin {holder} has the name {name}", "Rename or remove that site first")
             await check_name_is_no_group(self._directory, name)
             if former := part.name_of(twin):
-                return [site._replace(name=name), Naming(former), Naming(name, twin)]
-            return [site._replace(name=name), *await succession(self._directory, self._registry, name, twin)]
+                return [site._replace(name=name), Naming(former), Naming(name, twin)], True
+            return [site._replace(name=name), *await succession(self._directory, self._registry, name, twin)], True
 
         return (await self._change([word], facts))[0]
 
     async def regroup(self, group: str, words: Sequence[SiteWord], *, is_member: bool) -> list[Outcome]:
         """Put sites into a group, or take them out."""
 
-        async def facts(part: Directory, twin: int) -> list[Fact]:
+        async def facts(part: Directory, twin: int) -> tuple[list[Fact], bool]:
             _member(part, twin)
             if is_member:
                 await check_group_is_no_site(self._directory, group)
-            return [] if (twin in part.members(group)) == is_member else [Membership(twin, group, is_member)]
+            return [Membership(twin, group, is_member)], (twin in part.members(group)) != is_member
 
+        if not is_member:
+            await self.withdraw_unknown(words, lambda twin: Membership(twin, group, is_member=False), "leave", group)
         return await self._change(words, facts)
 
     async def suspend(self, words: Sequence[SiteWord], *, is_suspended: bool) -> list[Outcome]:
         """Suspend or resume sites."""
 
-        async def facts(part: Directory, twin: int) -> list[Fact]:
-            _member(part, twin)
-            return [] if (twin in part.suspended) == is_suspended else [Suspension(twin, is_suspended)]
+        async def facts(part: Directory, twin: int) -> tuple[list[Fact], bool]:
+            if twin in part.removed or twin not in part.suspended:
+                _member(part, twin)
+            return [Suspension(twin, is_suspended)], (twin in part.suspended) != is_suspended
 
+        if is_suspended:
+            await self.withdraw_unknown(words, Suspension, "suspend")
         return await self._change(words, facts, is_strict=True)
 
     async def remove(self, words: Sequence[SiteWord]) -> list[Outcome]:
-        """Remove sites for good, and bar their keys."""
+        """Remove sites for good, and bar their keys. A site whose keys are unknown is suspended until it returns."""
 
-        async def facts(part: Directory, twin: int) -> list[Fact]:
-            if twin in part.removed:
-                return []
-            site = _member(part, twin)
-            return [Removal(twin, await self._keys_of(site), site.invitation)]
+        async def facts(part: Directory, twin: int) -> tuple[list[Fact], bool]:
+            return [part.removed.get(twin) or await self.removal_of(_member(part, twin))], twin not in part.removed
 
+        await self.withdraw_unknown(words, Suspension, "remove")
         return await self._change(words, facts, is_strict=True)
+
+    async def removal_of(self, site: Site) -> Removal:
+        """Return the fact that removes a site."""
+        return Removal(site.twin_id, await self._keys_of(site), site.invitation)
+
+    async def withdraw_unknown(
+        self, words: Sequence[SiteWord], fact_for: Callable[[int], Fact], action: Action, scope: str = ""
+    ) -> None:
+        """Record a withdrawal for the sites that the directory lacks, and then raise, because each may be a typo."""
+        await self._writer.check_primary()
+        unknown = []
+        for word in words:
+            if label := await self._unknown(word):
+                unknown.append(label)
+            elif not isinstance(word, str) or not await self._is_vacant(word):
+                continue
+            subject = word.hex() if isinstance(word, bytes) else word
+            twins = await self._ids_without_site(word)
+            await record_withdrawal(self._redis, self._writer, Withdrawal(action, subject, scope))
+            await self._writer.add(*map(fact_for, twins))
+        if unknown:
+            rest = OTHERS_UNCHANGED * (len(unknown) < len(words))
+            reason = f"the network has no {' and no '.join(unknown)}: `rmb-relay sites` lists the sites"
+            raise RegistryRefused(f"{reason}. {RECORDED}{rest}")
+
+    async def _unknown(self, word: SiteWord) -> str | None:
+        """Describe a word that stands for no present or former site."""
+        if isinstance(word, int):
+            return None if await self._directory.get([site_place(word), removal_place(word)]) else f"twin {word}"
+        if isinstance(word, bytes):
+            return None if await self.owners_of(word) else "site with this account (to bar it, run `twins add` first)"
+        return None if any(await self.former_holders(word, None)) else f"site named {word}"
+
+    async def _is_vacant(self, name: str) -> bool:
+        """Return whether only removed sites had a name. A restore may have lost their successor."""
+        remaining, _ = await self.former_holders(name, None)
+        return not remaining
+
+    async def _ids_without_site(self, word: SiteWord) -> set[int]:
+        """Return the ids that a word stands for in the entries that any gateway returns."""
+        await self._directory.catch_up(common := Directory(), COMMON)
+        if isinstance(word, int):
+            if word in common.partners.guests:
+                raise unchanged(f"the network has no twin {word}", "It is a partner's site: see `rmb-relay partner`")
+            return {word}
+        exports = (export for of_partner in common.partners.exports.values() for export in of_partner.values())
+        twins = {export.twin_id for export in exports if export.is_shared and word in (export.name, export.account)}
+        if isinstance(word, str) and (holder := common.namings.get(word)):
+            twins.add(holder)
+        return twins - common.removed.keys()
 
     async def _change(self, words: Sequence[SiteWord], facts: SitePlan, *, is_strict: bool = False) -> list[Outcome]:
         """Add the facts for each site. With `is_strict`, reject a name that has moved from one site to another."""
@@ -177,8 +236,9 @@ class SiteChanges:
                 twin, former = await self.find(word, is_strict)
                 if twin not in outcomes:
                     part = await self._directory.about_site(twin)
-                    planned += (own := await facts(part, twin))
-                    outcomes[twin] = Outcome(twin, part.name_of(twin), bool(own), former)
+                    own, is_changed = await facts(part, twin)
+                    planned += own
+                    outcomes[twin] = Outcome(twin, part.name_of(twin), is_changed, former)
             return planned
 
         await self._writer.change(plan)

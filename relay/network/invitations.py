@@ -18,6 +18,7 @@ from relay.directory.store import PAGE, DirectoryStore
 from relay.directory.writer import DirectoryWriter
 from relay.network.invitation_migration import migrate_invitations
 from relay.network.peer_state import PeerState, PeerStates
+from relay.network.pending_withdrawals import Withdrawal, record_withdrawal
 from relay.routing_rules import Refusal
 from relay.signin.admission import TICKETS_MAX, Admitted, not_admitted
 from relay.signin.invitations import EXPIRED, USED, InvitationRecord, Invitations, ticket_digest
@@ -140,6 +141,7 @@ class NetworkInvitations(Invitations):
         count = 0
         while ended := await self._writer.change(plan):
             count += len(ended)
+        await record_withdrawal(self._store, self._writer, Withdrawal("revoke", name, kind or ""))
         return count
 
     async def find(self, digests_of: Callable[[str], Iterable[str]]) -> Held | None:

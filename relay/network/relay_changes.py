@@ -16,6 +16,10 @@ HAND_ON_S = 15 * 60
 _ID_BYTES = 8
 
 
+class UnknownRelay(RegistryRefused):
+    """Error for a word that stands for no relay in the directory."""
+
+
 def relay_id(relay: Relay) -> str:
     """Return the short form of a relay's key, by which an operator can refer to it."""
     return relay.key[:_ID_BYTES].hex()
@@ -76,5 +80,5 @@ def _meant(relays: Collection[Relay], word: str) -> list[Relay]:
         listed = ", ".join(sorted(f"{one.key.hex()} ({one.name})" for one in both))
         raise RegistryRefused(f"{word} matches several relays; give one of these keys: {listed}")
     if not (by_id or named):
-        raise RegistryRefused(f"no relay of this network is named {word}: give its id from `rmb-relay relays`")
+        raise UnknownRelay(f"no relay of this network is named {word}: give its id from `rmb-relay relays`")
     return by_id or named

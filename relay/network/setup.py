@@ -32,6 +32,7 @@ from relay.network.peers.joining import join_network
 from relay.network.peers.own_entry import without_domain
 from relay.network.peers.rivals import Process
 from relay.network.peers.service import Peers
+from relay.network.returned_grants import ReturnedGrants
 from relay.network.returns import Returns
 from relay.network.writes import NetworkWrites
 from relay.registry.interfaces import Routes
@@ -227,6 +228,7 @@ async def open_network(
             raise StartFailed("the network has disappeared from Redis: start the relay again")
         own = own._replace(has_key=network.seed is not None)
         live = LiveDirectory(redis, network, own.key, shared=None if shared is None else shared.directory)
+        live.store.before_receive.append(ReturnedGrants(redis, live).withdraw)
         live.store.after_receive.append(partial(report_foreign, redis, live, count_foreign))
         await live.sync()
         if not config.domains:

@@ -411,6 +411,9 @@ NETWORK_PEERS = "relay.network-peers"
 NETWORK_RESTORED = "relay.network-restored"
 """Key of a Redis string with the directory's `version` and the keys of its `relays` at the last restore, as JSON."""
 
+NETWORK_WITHDRAWALS = "relay.network-withdrawals"
+"""Key of a Redis hash that maps each pending `Withdrawal`, as a JSON list, to its sequence number."""
+
 NETWORK_LOGGED = "relay.network-logged"
 """Key of a Redis string with the generation, epoch and sequence of the latest change that was logged, as JSON."""
 

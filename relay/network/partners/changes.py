@@ -26,7 +26,7 @@ from relay.network.partners.handshake import (
     read_acceptance,
 )
 from relay.network.partners.invitations import ASK_AGAIN, PartnerInvitations, partnership_of
-from relay.registry.store import RegistryStore
+from relay.network.pending_withdrawals import OTHERS_UNCHANGED, RECORDED, Withdrawal, record_withdrawal
 from relay.store.client import Store
 from rmb_peer.protocol.directory.facts import COMMON, Fact
 from rmb_peer.protocol.directory.keys import NetworkKeys
@@ -58,6 +58,11 @@ class Shared(NamedTuple):
     is_exported: bool = False
 
 
+def _no_partner(name: str, *, has_ended: bool) -> RegistryRefused:
+    reason = f"the partnership with {name} has ended" if has_ended else f"the network has no partner {name}"
+    return RegistryRefused(f"{reason}: see `rmb-relay partner list`. {RECORDED}")
+
+
 class PartnerChanges:
     """Changes partnerships. Methods raise `RegistryRefused`, or `RegistryUnavailable` if Redis is unavailable."""
 
@@ -65,7 +70,8 @@ class PartnerChanges:
         """Write with `writer`, whose directory is in `redis`."""
         self._writer = writer
         self._network = writer.network
-        self._sites = SiteChanges(writer, RegistryStore(redis))
+        self._sites = SiteChanges(redis, writer)
+        self._redis = redis
         self._invitations = PartnerInvitations(redis, writer)
         self._directory = Directory()
         self._after = 0
@@ -185,6 +191,8 @@ class PartnerChanges:
             return [*facts, *exports.facts] if partners.is_active(key) else facts
 
         known = (await self._read()).partners
+        if not is_shared:
+            await self._unshare_unknown(name, words)
         before = dict(known.exports.get(key := self._partner(name, may_be_dormant=not is_shared).key, {}))
         await write_all(self._writer, plan)
         named = await Coverage(self._writer.store, known).sites(results)
@@ -193,6 +201,35 @@ class PartnerChanges:
         await self._restate(key, [one.what for one in results.values() if not one.is_changed], kept)
         count = len(exported) if known.is_active(key) else 0
         return [one._replace(is_exported=one.what in exported) for one in results.values()], count
+
+    async def _unshare_unknown(self, name: str, words: Sequence[int | str]) -> None:
+        """Like `SiteChanges.withdraw_unknown`, also for an unknown group or partner."""
+        partners = self._directory.partners
+        if (partner := partners.named(name)) is None or not (partner.is_active or partner.is_dormant(time.time())):
+            for word in words:
+                await record_withdrawal(self._redis, self._writer, Withdrawal("unshare", word, name))
+            raise _no_partner(name, has_ended=partner is not None)
+        errors = []
+        for word in words:
+            try:
+                await self._unshare_if_unknown(partner, word)
+            except RegistryRefused as error:
+                errors.append(error.detail)
+        if errors:
+            raise RegistryRefused(". ".join(errors) + OTHERS_UNCHANGED * (len(errors) < len(words)))
+
+    async def _unshare_if_unknown(self, partner: Partner, word: int | str) -> None:
+        shares = self._directory.partners.shares.get(partner.key, {})
+        if isinstance(word, str):
+            group = word.removeprefix("@")
+            if group in shares or await has_members(self._writer.store, group):
+                return
+            if word.startswith("@"):
+                await record_withdrawal(self._redis, self._writer, Withdrawal("unshare", word, partner.name))
+                raise RegistryRefused(f"the network has no group {group}: see `rmb-relay group list`. {RECORDED}")
+        if word not in shares or not shares[word].is_shared:
+            ended = partial(Share, partner.key, is_shared=False)
+            await self._sites.withdraw_unknown([word], ended, "unshare", partner.name)
 
     async def _restate(self, key: bytes, named: Sequence[int | str], twin_ids: Sequence[int]) -> None:
         """Sign shares and exports again. After a restore, the partner or a gateway may hold later versions of them."""
@@ -230,16 +267,22 @@ class PartnerChanges:
     async def end(self, name: str) -> tuple[bool, int]:
         """End a partnership and revoke invitations to it. Return whether that is news, and their number."""
         partner = (await self._read()).partners.named(name)
+        await record_withdrawal(self._redis, self._writer, Withdrawal("end", name))
         revoked = await self._invitations.revoke(name)
         if partner is None:
             if not revoked:
-                self._partner(name)
+                raise _no_partner(name, has_ended=False)
             return False, revoked
 
         async def plan() -> Sequence[Fact]:
             return ending(await self._read(), partner)
 
+        async def again() -> Sequence[Fact]:
+            return [(await self._read()).partners.known[partner.key]]
+
         await write_all(self._writer, plan)
+        if not (partner.is_active or partner.may_resume):  # a restore may have lost a later partnership
+            await self._writer.change(again)
         return partner.is_active or partner.may_resume, revoked
 
     def _partner(self, name: str, *, may_be_dormant: bool = False) -> Partner:

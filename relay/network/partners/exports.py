@@ -13,7 +13,7 @@ from relay.directory.writer import DirectoryWriter, NotPrimary, Plan
 from relay.network.listing import members_of
 from relay.network.partners.link_state import LinkStates
 from rmb_peer.protocol.directory.entry import Entry
-from rmb_peer.protocol.directory.facts import SITES, Fact, fact_of, group_channel
+from rmb_peer.protocol.directory.facts import SITES, Fact, Membership, fact_of, group_channel
 from rmb_peer.protocol.directory.partner_facts import SHARED_MAX, Export, Guest, PartnerRelay, Share, former_after
 from rmb_peer.protocol.directory.partners import Partners
 from rmb_peer.registry.errors import RegistryUnavailable
@@ -61,9 +61,13 @@ class Coverage:
 
     async def exports(self, key: bytes, shares: Iterable[Share]) -> Exports:
         """Return the exports for a partner, given all its shares."""
+        shares = list(shares)
         covered = await self.sites([share.what for share in shares if share.is_shared])
         places = self._partners.export_places[key]
         before, held = dict(places.chosen), places.facts()
+        for twin, export in before.items():
+            if twin not in covered and _is_in_force(export) and not await self._is_withdrawn(export, shares):
+                covered.add(twin)
         present = {one.twin_id for one in held if one.is_shared}
         wanted: dict[int, Export] = {}
         known = (one for one in covered if one in before or not self._partners.is_excluded(one))
@@ -75,6 +79,28 @@ class Coverage:
         wanted = {twin: await self._with_former(one, before.get(twin)) for twin, one in wanted.items()}
         over_limit = sum(not self._partners.is_excluded(one) for one in left)
         return Exports(_changes(before, held, wanted, covered & self._suspended), {*wanted}, over_limit)
+
+    async def _is_withdrawn(self, export: Export, shares: list[Share]) -> bool:
+        """Return whether an entry ends an export that no share covers. A restore may have lost those that cover it.
+
+        An entry counts if it is later than the export, or arrived later: the export may have been signed without it.
+        """
+        twin = export.twin_id
+        ended = [one for one in shares if not one.is_shared and (isinstance(one.what, str) or one.what == twin)]
+        left = {one.what: Membership(twin, one.what, is_member=False) for one in shares if isinstance(one.what, str)}
+        endings: list[Share | Membership] = [*ended, *left.values()]
+        numbered = await self._store.numbered([export.place, *(fact.place for fact in endings)])
+        held = {fact_of(entry): (number, entry.version) for number, entry in numbered}
+        if export not in held or any(share not in held for share in ended):  # it is being written
+            return True
+        places = {entry.place for _, entry in numbered}
+        export_number, export_version = held[export]
+        for fact in filter(held.__contains__, endings):
+            number, version = held[fact]
+            names_site = isinstance(fact, Membership) or isinstance(fact.what, int) or left[fact.what].place in places
+            if version > export_version or (names_site and number > export_number):
+                return True
+        return False
 
     async def sites(self, named: Iterable[int | str]) -> set[int]:
         """Return the ids that these ids and groups stand for."""
@@ -96,7 +122,7 @@ class Coverage:
         return export._replace(former=tuple(name for name in former if self._holders[name] in (None, export.twin_id)))
 
     async def _describe(self, key: bytes, twin_ids: list[int]) -> dict[int, Export]:
-        """Return an export for each of the sites that is a member."""
+        """Return an export for each of the sites that is a member. One without a `Site` keeps the export it has."""
         unread = [one for one in twin_ids if one not in self._sites]
         for start in range(0, len(unread), PAGE):
             part = await self._store.about_site(*(page := unread[start : start + PAGE]))
@@ -104,7 +130,18 @@ class Coverage:
             for one in page:
                 site = None if part.is_excluded(one) else part.site(one)
                 self._sites[one] = None if site is None else (site.account, part.name_of(one))
-        return {one: Export(key, one, *found) for one in twin_ids if (found := self._sites[one]) is not None}
+        described = {}
+        for twin in twin_ids:
+            held = self._partners.exports.get(key, {}).get(twin)
+            if (found := self._sites[twin]) is not None:
+                described[twin] = Export(key, twin, *found)
+            elif held and _is_in_force(held) and not self._partners.is_excluded(twin):
+                described[twin] = Export(key, twin, held.account, held.name)
+        return described
+
+
+def _is_in_force(export: Export) -> bool:
+    return export.is_shared or export.is_suspended
 
 
 def _changes(

@@ -97,8 +97,9 @@ async def test_a_mistake_changes_nothing_and_a_moved_name_hits_no_site_silently(
     for line in ("rename 3 shops", "group add porto lisbon", "invite --for shops", "invite --group porto"):
         code = await asyncio.to_thread(main, [*line.split(), "--redis", acme.url])
         assert code and "could confuse" in acme.capsys.readouterr().err, line
-    for line in ("sites --group shop", "group remove shop porto"):
-        assert "did you mean shops?" in await acme.rejected(line)
+    assert "did you mean shops?" in await acme.rejected("sites --group shop")
+    assert "did you mean shops?" in (await acme.run("group remove shop porto", 1)).err
+    assert await acme.sites("porto") == [("porto", 2, ["shops"])]
     out, err = await acme.run("group add shop lisbon")
     assert out.startswith("created group @shop\n") and "did you mean shops?" in err
     for line in ("rename porto Porto", "group add 'a b' porto", "remove 0"):
