@@ -59,10 +59,8 @@ class Readdressing:
                 self._settled[name], has_changed = (count, former), True
         return has_changed
 
-    async def prepare(self, destination: str) -> bool:
+    async def prepare(self, destination: str) -> None:
         """Check the names of a twin id or name before a transfer, and move the messages that it must not get.
-
-        Return whether a new signing key has left a name without a holder. Its next one does not change `version`.
 
         Raises:
             RegistryUnavailable: no relay has confirmed the directory since this site was offline, or the name awaits
@@ -73,7 +71,6 @@ class Readdressing:
         if names:
             await self._confirm_directory()
         await asyncio.gather(*map(self.names.resolve, names), return_exceptions=True)  # `current_id` has the result
-        has_void_name = None in map(self.names.pinned_id, names)
         for name in names:
             if twin in self._former_holders(name):
                 async with self._accepting:
@@ -81,7 +78,6 @@ class Readdressing:
         is_vacant = not twin and self.names.changes.awaits_successor(self.names.peek_id(destination))
         if is_vacant and self.names.current_id(destination) is None:
             raise RegistryUnavailable(f"{destination} was removed, and no other site has its name yet")
-        return has_void_name
 
     async def _confirm_directory(self) -> None:
         async with self._confirming:

@@ -82,7 +82,6 @@ class _Destination:
         heard_s: the monotonic time at which its last request arrived.
         reasons: by queue, the last reason to wait, which was logged.
         version: `Readdressing.version` when its names were last checked.
-        has_void_name: the result of that check.
     """
 
     name: str
@@ -102,7 +101,6 @@ class _Destination:
     heard_s: float = -math.inf
     reasons: dict[str, str] = field(default_factory=dict)
     version: tuple[int, int] | None = None
-    has_void_name: bool = False
 
 
 class Sender:
@@ -231,9 +229,9 @@ class Sender:
         name, version = destination.name, destination.version
         if (names := self._readdressing) is not None:
             is_removed = self.departures.may_have_left(destination.twin)
-            if version != names.version() or is_removed or destination.has_void_name or not name.isdecimal():
+            if version != names.version() or is_removed or not name.isdecimal():
                 version = names.version()
-                destination.has_void_name = await names.prepare(name)
+                await names.prepare(name)
         destination.twin = int(name) if name.isdecimal() else await self._resolve(name)
         destination.version = version
 
@@ -378,6 +376,7 @@ class Sender:
             destination.unsupported, destination.reached_s = 0, time.monotonic()
             return None
         if isinstance(result, UnknownDestination):
+            destination.version = None  # the next holder of a void twin's name is not announced
             await self._fail_reports_if_void(destination.twin)
         sign = _sign_of_no_support(result, responds_to_others)
         destination.unsupported = destination.unsupported + 1 if sign else 0

@@ -342,11 +342,10 @@ class KnownTwins:
             found = await ScopedTable(self._pins, self._scope).matching("*")
         return {int(key): pin.account for key, raw in found.items() if key.isdecimal() and (pin := _decode(raw))}
 
-    async def drop(self, twin_id: int) -> None:
-        """Delete a twin's pin and records in this registry, or raise `RegistryUnavailable`."""
-        async with storage("the pinned keys"):
-            for table in filter(None, (self._more.cached, self._records, self._changed, self._pins)):
-                await ScopedTable(table, self._scope).delete(str(twin_id))
+    async def drop_cached(self, twin_id: int) -> None:
+        """Delete a twin's cached record in this registry, or raise `RegistryUnavailable`. Its pin stays."""
+        async with storage("the cached records"):
+            await self.cached_table().delete(str(twin_id))
 
     async def forget(self) -> int:
         """Delete the pinned keys, pinned names and saved records of all registries; return the number of keys.

@@ -60,9 +60,10 @@ class NameChanges:
     async def check(self, pins: NamePins, name: str, pin: NamePin | None, twin: Twin) -> None:
         """Like `NamePins.check`, but follow an announced holder. A relay's word is not enough: it may be outdated."""
         if self.follows and self._view is not None and pin is not None and pin.twin_id != twin.id:
-            if self.announced(name) != twin.id:
-                await self._view.guests.confirm()
-            if self.announced(name) == twin.id:
+            is_current = self.announced(name) == twin.id or await self._view.guests.confirm() is None
+            # A new signing key undoes a forged rename by omitting its announcement.
+            is_first_holder = self._view.keys.generation > 0 and name not in self._view.directory.namings
+            if self.announced(name) == twin.id or (is_current and is_first_holder):
                 await pins.replace(name, twin)
                 event(_LOG, logging.WARNING, "a name has a new holder", site=name, twin=twin.id, former=pin.twin_id)
         await pins.check(name, twin)

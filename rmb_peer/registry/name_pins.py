@@ -180,11 +180,10 @@ class NamePins:
             await self._pins.put(_HOLDERS + field, _encode_ids(holders))
             await self._pins.put(field, _encode(NamePin(twin.id, twin.account)))
 
-    async def drop(self, name: str) -> None:
-        """Delete a name's pin and conflict. Deny rules with it go on applying to its former holders."""
+    async def drop_conflict(self, name: str) -> None:
+        """Delete the answer that waits to be accepted for a name. Its pin stays."""
         async with self._storage():
-            for table in (self._changed, self._pins):
-                await table.delete_many([f"{name} {registry}" for registry in self._registries])
+            await self._changed.delete_many([f"{name} {registry}" for registry in self._registries])
 
     async def note_holder(self, name: str, twin_id: int) -> None:
         """Store the only twin that is known to have had a name. This does not pin the name."""

@@ -97,10 +97,6 @@ class Pins:
         """Return the latest record of each twin."""
         return list(filter(None, map(self._seen.get, list(self._seen))))
 
-    def drop(self, twin_id: int) -> None:
-        """Forget a twin's record."""
-        self._seen.drop(twin_id)
-
     def accept(self, twin: Twin) -> None:
         """Trust a twin's record without verifying it, and check later records against it.
 

@@ -44,6 +44,8 @@ class SenderLookup:
         self._spawn = spawn
         self._ask_again_s = METERED_ASK_AGAIN_S if metered else ASK_AGAIN_S
         self._asked_s: Lru[int, float] = Lru(SENDERS_MAX)
+        if (view := cache.network()) is not None:
+            view.void_listeners.append(lambda twins, names: self._asked_s.clear())  # the labels are gone
 
     def peek(self, twin_id: int) -> Twin | NotCached | None:
         """Return the cached record, or `NOT_CACHED` if the record or the name must be looked up first."""

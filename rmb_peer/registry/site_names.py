@@ -79,7 +79,7 @@ class SiteNames:
         if view is not None:
             view.guests.listeners.append(self._guest_changed)
             view.name_listeners.append(self._name_changed)
-            view.void_listeners.append(self._unpin)
+            view.void_listeners.append(self._key_replaced)
         self.changes = NameChanges(view, follow, excluded)
         self._local_ids = dict(local_table)
         self._local_names = {twin_id: name for name, twin_id in reversed(self._local_ids.items())}
@@ -91,8 +91,8 @@ class SiteNames:
         self._holders: dict[str, frozenset[int]] = {}
         self._claimants: dict[str, int] = {}
         """For each stored name, the last other twin that was seen under it. It is one of the holders."""
-        self._unpinnings = 0
-        """How often pins were deleted. A lookup that was in progress then may have read one of them."""
+        self._replacements = 0
+        """How often the signing key was replaced. A lookup that was in progress then may have a void result."""
         self._labels = NameLabels(self._changed)
         self._last_labelled: Lru[str, int] = Lru(ENTRIES_MAX)
         self._lookups = NameLookups(self._find, self.changes.announced, clock, quiet=quiet)
@@ -256,7 +256,7 @@ class SiteNames:
         if self._view is not None and self._guest_changed in self._view.guests.listeners:
             self._view.guests.listeners.remove(self._guest_changed)
             self._view.name_listeners.remove(self._name_changed)
-            self._view.void_listeners.remove(self._unpin)
+            self._view.void_listeners.remove(self._key_replaced)
         await self._lookups.close()
 
     async def _confirm_directory(self, full_name: str) -> str | None:
@@ -282,15 +282,18 @@ class SiteNames:
             self._labels.put(twin_id, name, pinned=pinned == twin_id)
         return name
 
-    def _unpin(self, twins: Collection[int], names: Collection[str]) -> None:
-        self._unpinnings += 1
+    def _key_replaced(self, twins: Collection[int], names: Collection[str]) -> None:
+        """Forget what was looked up under the former signing key. The pins stay."""
+        self._replacements += 1
         self._lookups.fresh_until.clear()
-        for twin_id in twins:
+        for twin_id in set(self._labels.by_twin).difference(self._guests):
             self._labels.drop_twin(twin_id)
-        for name in {*names, *(name for name, twin_id in self._pinned.items() if twin_id in twins)}:
-            self._pinned.pop(name, None)
-            self._labels.drop_name(name)
+            if twin_id not in twins:
+                self._lookups.start_if_due(twin_id)
+        of_void_twins = [name for name, twin_id in self._pinned.items() if twin_id in twins]
+        for name in {*names, *of_void_twins, *self.changes.conflicts}.difference(self._local_ids, self._groups):
             self._unresolve(name)
+            self._lookups.start_if_due(name)
             self.changes.tell(name)
 
     def _name_changed(self, name: str) -> None:
@@ -321,7 +324,7 @@ class SiteNames:
 
     async def _find_twin(self, name: str) -> None:
         announced, was_disputed = self.changes.announced(name), name in self._pinned and self._is_disputed(name)
-        before, unpinnings = self.pinned_id(name), self._unpinnings
+        before, replacements = self.pinned_id(name), self._replacements
         if (pins := self._registry.name_pins()) is None:
             twin = await self._registry.get_by_name(name)
             twin_id, is_listed = (None, False) if twin is None else (twin.id, True)
@@ -334,9 +337,7 @@ class SiteNames:
                 self._note(name, await pins.stored(name))
                 raise
             self._note(name, await pins.stored(name))
-        if unpinnings != self._unpinnings and pins is not None and (await pins.stored(name)).pin is None:
-            self._pinned.pop(name, None)
-        if (holder := self.changes.announced(name)) != announced or unpinnings != self._unpinnings:
+        if (holder := self.changes.announced(name)) != announced or replacements != self._replacements:
             await self._find_twin(name)
             return
         if loss := self.changes.loss(name, twin_id):
@@ -364,8 +365,10 @@ class SiteNames:
         if guest is None or guest.twin_id not in partners.shared_by(guest.partner):
             former = pin or guest
             return None if former is None else former.twin_id, False
-        account = pin.account if pin is not None and pin.twin_id == guest.twin_id else guest.account
-        await self.changes.check(pins, name, pin, Twin(guest.twin_id, account, frozenset(), None))
+        twin = Twin(guest.twin_id, guest.account, frozenset(), None)
+        if pin is not None and pin.twin_id == twin.id and not pin.fits(twin):  # only a record can show a handover
+            twin = (await _try(self._registry.get(twin.id), CONFIRM_S))[1] or twin
+        await self.changes.check(pins, name, pin, twin)
         return guest.twin_id, True
 
     async def _find_pinned(self, name: str, pins: NamePins) -> tuple[int | None, bool]:
@@ -392,7 +395,7 @@ class SiteNames:
         return pin.twin_id, False
 
     async def _find_name(self, twin_id: int) -> None:
-        pins, unpinnings = self._registry.name_pins(), self._unpinnings
+        pins, replacements = self._registry.name_pins(), self._replacements
         pinned = None if pins is None else await pins.name_of(twin_id)
         asking = self._registry.name_of(twin_id)
         answered, listed = (True, await asking) if pinned is None else await _try(asking)
@@ -414,7 +417,7 @@ class SiteNames:
                 raise TwinChanged(
                     f"twin {twin_id} is listed as {name}, which was {pin}: run `rmb-peer twin show {name}`"
                 )
-        if unpinnings != self._unpinnings:
+        if replacements != self._replacements:
             await self._find_name(twin_id)
         elif name is None:
             self._labels.drop_twin(twin_id)

@@ -261,7 +261,8 @@ def unavailable(entries):
     raise RegistryUnavailable("busy")
 
 
-async def test_messages_for_the_name_of_a_void_site_reach_a_site_that_gets_it_later(acme, monkeypatch):
+async def test_messages_for_the_name_of_a_void_site_reach_its_next_holder_once_that_is_accepted(acme, monkeypatch):
+    monkeypatch.setattr("rmb_peer.registry.site_names.RECHECK_S", 0.1)
     monkeypatch.setattr("rmb_peer.registry.site_names.FAILURE_S", 0.1)
     lisbon, relay = await acme.site("lisbon"), acme.primary
     genuine, void = await facts_at(relay), await acme.site("porto")
@@ -278,4 +279,7 @@ async def test_messages_for_the_name_of_a_void_site_reach_a_site_that_gets_it_la
 
     await until(is_unknown)
     porto = await acme.site("porto", "successor")
+    await until(lambda: lisbon.gateway.names.changes.conflicts, equals={"porto": porto.id})
+    assert await porto.redis.llen(INBOX) == 0
+    await lisbon.gateway.names._registry.name_pins().accept("porto")
     await until(lambda: porto.redis.llen(INBOX), equals=1)

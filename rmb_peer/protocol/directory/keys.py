@@ -1,6 +1,5 @@
 """Which key signs a network's directory, as far as one party knows (spec directory 8). No I/O."""
 
-import json
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import NamedTuple, Self
@@ -8,7 +7,7 @@ from typing import NamedTuple, Self
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import fact_of
 from rmb_peer.protocol.directory.keys_fact import KEYS_PLACE, Keys
-from rmb_peer.protocol.errors import BadRequest, InvalidSignature
+from rmb_peer.protocol.errors import InvalidSignature
 
 
 class OtherRecoveryKey(InvalidSignature):
@@ -49,12 +48,6 @@ class NetworkKeys(NamedTuple):
                 stated = self._stated_by(entry)
                 if not self.is_later_than(stated):
                     return stated
-        return self
-
-    def after_proof(self, proof: str | None) -> Self:
-        """Like `after`, for one entry as JSON text, which may be missing or malformed."""
-        with suppress(ValueError, RecursionError, BadRequest):
-            return self.after([Entry.from_json(json.loads(proof or ""))])
         return self
 
     def verify(self, entry: Entry) -> None:

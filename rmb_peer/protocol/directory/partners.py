@@ -79,7 +79,6 @@ class Partners:
 
     Attributes:
         known: all partners, including those whose partnership has ended.
-        proofs: the `PartnerKeys.proof` of each.
         guests: the sites that partners share or have shared, by twin id. Such an id is never that of an own site.
         relays, shares, exports: the facts about each partner, including those that have been withdrawn.
         export_places, guest_places: the facts behind `exports` and `guests`.
@@ -89,7 +88,6 @@ class Partners:
     def __init__(self, is_excluded: Callable[[int], bool]) -> None:
         """`is_excluded` returns whether an own site is removed or suspended."""
         self.known: dict[bytes, Partner] = {}
-        self.proofs: dict[bytes, str | None] = {}
         self.guests: dict[int, Guest] = {}
         self.relays: dict[bytes, dict[bytes, PartnerRelay]] = {}
         self.shares: dict[bytes, dict[int | str, Share]] = {}
@@ -108,7 +106,7 @@ class Partners:
     def clear(self) -> None:
         """See `Directory.clear`."""
         self.guest_places = SitePlaces()
-        shown = (self.known, self.proofs, self.guests, self.relays, self.shares, self.exports, self.export_places)
+        shown = (self.known, self.guests, self.relays, self.shares, self.exports, self.export_places)
         for index in (*shown, self._displaced, self._shared_by, self._named, self._formerly, self._by_name, self._keys):
             index.clear()
 
@@ -121,7 +119,6 @@ class Partners:
                 self._by_name = {one.name: one for one in ordered}
             case PartnerKeys():
                 self._keys[fact.partner] = NetworkKeys(*fact[:4])
-                self.proofs[fact.partner] = fact.proof
             case PartnerRelay():
                 self.relays.setdefault(fact.partner, {})[fact.key] = fact
             case Share():

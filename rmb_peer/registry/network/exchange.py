@@ -17,7 +17,7 @@ from rmb_peer.registry.http import Reply
 from rmb_peer.registry.network.copy import DirectoryCopy
 from rmb_peer.registry.network.key_changes import KeyChanges
 from rmb_peer.registry.network.relays import Address, NetworkHosts
-from rmb_peer.registry.network.void_pins import VoidPins
+from rmb_peer.registry.network.void_pins import VoidReview
 from rmb_peer.registry.read_limits import failing_alone
 from rmb_peer.registry.relay_hosted import unusable
 from rmb_peer.runtime.logs import event, get_logger
@@ -53,7 +53,7 @@ class Compared(NamedTuple):
 class Exchange:
     """Compares a `DirectoryCopy` with relays. Its methods raise `RegistryUnavailable` if that fails."""
 
-    def __init__(self, hosts: NetworkHosts, copy: DirectoryCopy, keys: KeyChanges, pins: VoidPins) -> None:
+    def __init__(self, hosts: NetworkHosts, copy: DirectoryCopy, keys: KeyChanges, pins: VoidReview) -> None:
         self._keys, self._pins = keys, pins
         self._hosts, self._copy, self._view = hosts, copy, copy.view
         self._comparing: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)

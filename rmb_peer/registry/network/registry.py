@@ -23,11 +23,11 @@ from rmb_peer.registry.network.copy import DirectoryCopy
 from rmb_peer.registry.network.exchange import Exchange
 from rmb_peer.registry.network.feed import NetworkFeed
 from rmb_peer.registry.network.key_changes import KeyChanges
-from rmb_peer.registry.network.partner_names import PartnerNames
 from rmb_peer.registry.network.relays import NetworkHosts
 from rmb_peer.registry.network.stored import StoredDirectory
 from rmb_peer.registry.network.tls_changes import TlsChanges
-from rmb_peer.registry.network.void_pins import VoidPins
+from rmb_peer.registry.network.void_pins import VoidReview
+from rmb_peer.registry.network.void_sites import VoidSites
 from rmb_peer.registry.network_view import NetworkView, name_mismatch
 from rmb_peer.registry.pins import PINS_MAX
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
@@ -75,14 +75,13 @@ class NetworkRegistry(RelayHostedRegistry):
         self._account = None if credentials is None or credentials.signer is None else credentials.signer.account
         self._copy = DirectoryCopy(view, self._account)
         self._keys = KeyChanges(relays, self._copy, trust, metered=metered)
-        self._exchange = Exchange(hosts, self._copy, self._keys, VoidPins(self, view, self._pins))
+        self._exchange = Exchange(hosts, self._copy, self._keys, VoidReview(self, view, self._pins))
         self._feed = self._changes = NetworkFeed(hosts, self._copy, self._exchange, metered=metered)
         self._sites: Lru[int, Entry] = Lru(PINS_MAX)
         self._recent_names: Lru[int, tuple[str, float]] = Lru(10_000)
         hosts.prepare, hosts.introduce = self._copy.prepare, self._exchange.introduce
         hosts.find_more, self._changes.on_doubt = self._keys.find_relays, self._keys.doubt
         self._copy.ask_keys, self._copy.on_new_key = self._keys.ask_rarely, self._on_new_key
-        self._copy.on_confirmed = PartnerNames(self, view).review
         trust.recheck = TlsChanges(hosts, self._copy, trust, self._keys).recheck
         hosts.referred = self._copy.add_attached
         self._changes.on_gap = self._on_gap
@@ -313,6 +312,8 @@ class NetworkRegistry(RelayHostedRegistry):
         if guests.is_outdated(twin_id, twin.version):
             label = self._view.directory.partners.label(twin_id)
             raise RegistryUnavailable(f"the relay has only an outdated record of {label}: try again")
+        if self._view.keys.generation and (known := self.known_twins()) is not None:
+            await VoidSites(known, self._view.key).readmit(twin_id)
         return twin
 
     def _check_descent(self, twin: Twin, found: _Found | None) -> None:

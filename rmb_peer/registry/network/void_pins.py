@@ -1,6 +1,6 @@
-"""Deletes the pins of twins and names that only the entries of a replaced signing key have backed.
+"""Finds the pinned twins and names that the directory of a new signing key contradicts.
 
-All other pins stay, so a replacement neither revives a revoked working key nor accepts a removed site's successor.
+No pin changes: the thief of a network without a recovery key can replace its signing key too.
 """
 
 import logging
@@ -9,7 +9,6 @@ from typing import NamedTuple
 
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import COMMON
-from rmb_peer.protocol.directory.partners import Partners
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.site_names import is_full_name
 from rmb_peer.protocol.twin import Twin
@@ -27,53 +26,51 @@ _LOG = get_logger("registry")
 
 
 class Review(NamedTuple):
-    """The `twins` and `names` whose pins were deleted, and the ids that were found to be the network's own `sites`."""
+    """The void `twins`, the `names` to look up again, and the ids that are the network's own `sites`."""
 
     twins: set[int]
     names: set[str]
     sites: set[int]
 
 
-class VoidPins:
+class VoidReview:
     """Compares the pins of a registry client, in its memory and in its store, with a new directory."""
 
     def __init__(self, registry: RelayHostedRegistry, view: NetworkView, in_memory: Pins) -> None:
         self._registry, self._view, self._in_memory = registry, view, in_memory
-        self._found = Review(set(), set(), set())
-        """It outlasts a review that is interrupted after some deletions."""
 
     async def review(self, pending: Directory, look_up: LookUp) -> Review:
-        """Delete the void pins if `pending` is still the view's, or raise `RegistryUnavailable`."""
+        """Delete void records and conflicts if `pending` is still the view's, or raise `RegistryUnavailable`."""
         view, store, name_pins = self._view, self._registry.known_twins(), self._registry.name_pins()
         records = {twin.id: twin for twin in self._in_memory.twins()}
-        names = {name: one.pin for name, one in (await name_pins.all_stored())[0].items() if one.pin is not None}
+        names, _ = await name_pins.all_stored()
         accounts = {(twin.id, twin.account) for twin in records.values()}
         if store is not None:
             accounts.update((await store.accounts(READ_S_MAX)).items())
-        ids = {twin_id for twin_id, _ in (*accounts, *names.values())}.union(view.guests.known)
+        ids = {twin_id for twin_id, _ in accounts}.union(view.guests.known)
         unknown = ids.difference(pending.removed, pending.partners.guests, [view.twin_id])
         sites = await look_up(unknown, [name for name in names if not is_full_name(name)])
         directory = Directory([*pending.entries(COMMON), *sites])
-        found = self._found
+        found = Review(set(), set(), set())
         if view.pending is not pending:
             return found
         found.sites.update(filter(directory.site, ids))
-        for name, pin in names.items():
-            is_backed = await self._is_backed(directory, *pin, records.get(pin.twin_id))
-            if not is_backed or self._is_misnamed(directory, name, pin.twin_id):
+        for name, (pin, conflict, _) in names.items():
+            holder = _holder(directory, name)
+            if conflict is not None or (pin is not None and holder not in (None, pin.twin_id)):
                 found.names.add(name)
-                await name_pins.drop(name)
+            if conflict is not None and conflict.twin_id != holder:
+                await name_pins.drop_conflict(name)
         for twin_id, account in accounts:
             if twin_id != view.twin_id and not await self._is_backed(directory, twin_id, account, records.get(twin_id)):
                 found.twins.add(twin_id)
-                self._in_memory.drop(twin_id)
                 if store is not None:
                     await VoidSites(store, view.key).note([twin_id], is_due=True)
-                    await store.drop(twin_id)
-        if found.twins or found.names:
-            text = "deleted the pins that the new signing key does not confirm"
-            event(_LOG, logging.WARNING, text, twins=sorted(found.twins)[:20], names=sorted(found.names)[:20])
-        self._found = Review(set(), set(), set())
+                    await store.drop_cached(twin_id)
+        if found.twins:
+            event(
+                _LOG, logging.WARNING, "the new signing key does not admit some twins", twins=sorted(found.twins)[:20]
+            )
         return found
 
     async def _is_backed(self, directory: Directory, twin_id: int, account: bytes, record: Twin | None) -> bool:
@@ -85,16 +82,9 @@ class VoidPins:
             record = saved.twin
         return record is not None and record.descends_from(site.account) and record.descends_from(account)
 
-    def _is_misnamed(self, directory: Directory, name: str, twin_id: int) -> bool:
-        """Return whether a thief may have given a name to a twin. Each genuine change of its holder has a `Naming`."""
-        if is_full_name(name):
-            return is_misnamed_guest(directory.partners, name, twin_id)
-        if (holder := directory.holder(name)) is None:
-            return name not in directory.namings and name in self._view.directory.namings
-        return holder != twin_id and not (name in directory.namings and twin_id in directory.removed)
 
-
-def is_misnamed_guest(partners: Partners, name: str, twin_id: int) -> bool:
-    """Return whether a full name is known not to be that of a guest, or another shared one has it."""
-    holder = partners.holder(name)
-    return partners.has_lost(twin_id, name) or (holder is not None and holder.is_shared and holder.twin_id != twin_id)
+def _holder(directory: Directory, name: str) -> int | None:
+    if not is_full_name(name):
+        return directory.holder(name)
+    guest = directory.partners.holder(name)
+    return None if guest is None else guest.twin_id

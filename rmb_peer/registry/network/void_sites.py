@@ -1,6 +1,6 @@
 """The twins that only a replaced signing key had admitted, so that the gateway can withdraw their requests.
 
-They are stored because any program of the site may be the one that deletes their pins. The value is `due` until the
+They are stored because any program of the site may be the one that finds them. The value is `due` until the
 gateway has searched for the requests, and then `done`.
 """
 
@@ -17,7 +17,8 @@ class VoidSites:
     """Reads and writes these notes. Its methods raise `RegistryUnavailable` if the store fails."""
 
     def __init__(self, known: KnownTwins, network_key: bytes) -> None:
-        self._known, self._table, self._prefix = known, known.directory_table(), f"{network_key.hex()} {VOID_SITE} "
+        self._table = known.directory_table()
+        self._prefix = f"{network_key.hex()} {VOID_SITE} "
 
     async def note(self, twins: Iterable[int], *, is_due: bool) -> None:
         """Store that twins are void, and whether their requests may still wait."""
@@ -26,11 +27,14 @@ class VoidSites:
                 await self._table.put_many(fields)
 
     async def read(self) -> dict[int, bool]:
-        """Return whether each void twin is due. One that is done is forgotten once it has been pinned again."""
+        """Return whether each void twin is due."""
         async with storage(_WHAT, READ_S_MAX):
             stored = await self._table.matching(f"{self._prefix}*")
-            found = {int(field.removeprefix(self._prefix)): value == b"due" for field, value in stored.items()}
-            for twin in await self._known.read([twin for twin, is_due in found.items() if not is_due]):
-                await self._table.delete(f"{self._prefix}{twin}")
-                del found[twin]
-        return found
+        return {int(field.removeprefix(self._prefix)): value == b"due" for field, value in stored.items()}
+
+    async def readmit(self, twin: int) -> None:
+        """Forget a twin that the present key admits, unless its earlier requests may still wait."""
+        field = f"{self._prefix}{twin}"
+        async with storage(_WHAT):
+            if (await self._table.get([field]))[0] == b"done":
+                await self._table.delete(field)

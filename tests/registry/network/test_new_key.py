@@ -1,7 +1,7 @@
 """What a site keeps and drops when the signing key changes. The relay is a server that can fail at any step."""
 
 import json
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 from aiohttp import web
@@ -10,22 +10,23 @@ from aiohttp.test_utils import TestServer
 from rmb_peer.protocol.directory.entry import Entry, Version
 from rmb_peer.protocol.directory.facts import Membership, Naming, Primary, Relay, Removal, Site, sign_fact, site_place
 from rmb_peer.protocol.directory.keys_fact import Keys
-from rmb_peer.protocol.directory.partner_facts import VOID, Guest, Partner, PartnerKeys
+from rmb_peer.protocol.directory.partner_facts import Guest, Partner, PartnerKeys
 from rmb_peer.protocol.directory.relay_entries import signed_entries
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.signatures import Ed25519Signer
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import sign_twin
 from rmb_peer.registry.cached import CachedRegistry
-from rmb_peer.registry.errors import RegistryUnavailable, TwinChanged, UnknownName
+from rmb_peer.registry.errors import RegistryUnavailable, TwinChanged
 from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.network import exchange
 from rmb_peer.registry.network.registry import NetworkRegistry
+from rmb_peer.registry.network.void_sites import VoidSites
 from rmb_peer.registry.pin_tables import MemoryPinTable
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.relay_trust import RelayTrust
 from tests.support.directory import NETWORK, key_of
-from tests.support.waiting import NEVER_S
+from tests.support.waiting import NEVER_S, until
 
 pytestmark = pytest.mark.slow
 
@@ -118,11 +119,12 @@ async def test_an_interrupted_change_allows_nothing_and_goes_on_after_a_restart(
     relay.failing = "nothing"
     async with site(relay.url, known) as (cache, view):
         assert (view.directory.members("shops"), cache.exclusions.current) == ({2}, {})
-        assert await cache.known_twins().read([4]) == await known.directory_table().matching("* removed/3") == {}
+        assert await VoidSites(known, view.key).read() == {4: True}
+        assert await known.directory_table().matching("* removed/3") == {}
 
 
 @pytest.mark.parametrize("lookups", [0, 40])
-async def test_only_the_pins_of_void_entries_are_deleted(relay, monkeypatch, lookups):
+async def test_a_new_key_cuts_void_sites_off_and_changes_no_pin(relay, monkeypatch, lookups):
     monkeypatch.setattr(exchange, "LOOKUPS_MAX", lookups)
     good, thief, words = GOOD.account, THIEF.account, ("kept", "invented", "swapped", "misnamed", "moved")
     relay.has(FIRST, *map(Site, range(1, 6), (good, thief, thief, good, good), words))
@@ -134,11 +136,13 @@ async def test_only_the_pins_of_void_entries_are_deleted(relay, monkeypatch, loo
         relay.has(SECOND, *sites, Naming("moved", 8), Removal(5, (key_of(5),)))
         assert (await cache.get(6)).account == good  # its entry has an unknown key
         assert (closed, set(cache.exclusions.current)) == ({2, 3, 5}, {5})
-        assert set(await cache.known_twins().read(range(1, 6))) == {1, 4, 5}
-        assert [names.pinned_id(word) for word in words] == [1, None, None, None, 5]
-        assert [await names.resolve(word) for word in words[:4]] == [1, 6, 3, 7]
-        with pytest.raises(TwinChanged, match="twin accept moved"):
-            await names.resolve("moved")
+        assert set(await cache.known_twins().read(range(1, 6))) == {1, 2, 3, 4, 5}
+        for word in ("invented", "misnamed", "moved"):
+            with pytest.raises(TwinChanged, match="twin accept"):
+                await names.resolve(word)
+        with pytest.raises(RegistryUnavailable, match="twin accept 3"):
+            await cache.get(3)
+        assert [names.pinned_id(word) for word in words] == [1, 2, 3, 4, 5]
         relay.failing = "sites"
         with pytest.raises(RegistryUnavailable):
             await cache.get(2)
@@ -193,36 +197,72 @@ async def test_another_recovery_key_is_shown_and_not_followed(relay):
         assert view.summary(0)["other_recovery_key"]
 
 
-async def test_a_name_that_the_thief_has_moved_between_genuine_sites_needs_no_accept(relay):
-    good, words = GOOD.account, ("moved", "invented", "former")
-    relay.has(FIRST, *map(Site, (1, 2, 3), [good] * 3, words), *map(Naming, words, (1, 2, 3)))
+async def test_a_program_without_stored_pins_keeps_them_too(relay):
+    relay.has(FIRST, Site(1, GOOD.account, "lisbon"), Site(2, GOOD.account))
+    async with AsyncExitStack() as stack:
+        registry = NetworkRegistry(NETWORK.account, [relay.url])
+        stack.push_async_callback(registry.close)
+        names = SiteNames(registry, {})
+        await registry.excluded()
+        assert [await names.resolve("lisbon"), (await registry.get(2)).id] == [1, 2]
+        relay.has(SECOND, Site(3, THIEF.account, "lisbon"), Site(2, THIEF.account))
+        with pytest.raises(TwinChanged):
+            await registry.get(2)
+        with pytest.raises(TwinChanged):
+            await names.resolve("lisbon")
+
+
+@pytest.mark.parametrize("announcement", [[], [Naming("lisbon", 1)]])
+async def test_follow_names_leads_back_to_the_genuine_holder(relay, announcement):
+    relay.has(FIRST, Site(2, THIEF.account, "lisbon"), Naming("lisbon", 2))
+    async with site(relay.url) as (cache, view):
+        names = SiteNames(cache, {}, follow=True)
+        assert await names.resolve("lisbon") == 2
+        relay.has(SECOND, Site(1, GOOD.account, "lisbon"), *announcement)
+        await view.source.catch_up()
+        assert await names.resolve("lisbon") == 1
+
+
+async def test_a_forged_rename_leaves_no_conflict_and_no_label(relay, monkeypatch):
+    async def no_record_yet(name):
+        return None
+
+    relay.has(FIRST, lisbon := Site(1, GOOD.account, "lisbon"))
     async with site(relay.url) as (cache, view):
         names = SiteNames(cache, {})
-        assert [await names.resolve(word) for word in words] == [1, 2, 3]
-        relay.has(SECOND, *map(Site, (1, 2, 3, 4), [good] * 4, (*"abc", "moved")), Naming("moved", 4), Naming("former"))
+        assert await names.resolve("lisbon") == 1
+        change(relay, 1, lisbon._replace(name="forged"), Site(2, THIEF.account, "lisbon"), Naming("lisbon", 2))
         await view.source.catch_up()
-        assert [await names.resolve("moved"), names.pinned_id("invented"), await names.resolve("former")] == [
-            4,
-            None,
-            3,
-        ]
+        with pytest.raises(TwinChanged):
+            await names.resolve("lisbon")
+        assert await names.name_of(1) == "forged"
+        relay.has(SECOND, lisbon)
+        monkeypatch.setattr(cache, "get_by_name", no_record_yet)
+        await view.source.catch_up()
+        assert names.peek_name(1) != "forged"
+        assert await cache.name_pins().accept("lisbon") == []
+        await until(names.changes.problems, equals=[])
+        assert [await names.resolve("lisbon"), await names.name_of(1)] == [1, "lisbon"]
 
 
-async def test_a_lookup_that_spans_the_replacement_does_not_revive_a_void_name(relay, monkeypatch):
+async def test_a_lookup_that_spans_the_replacement_is_repeated(relay, monkeypatch):
     async def replaced_meanwhile(name):
-        relay.has(SECOND, Site(1, GOOD.account, "genuine"))
+        monkeypatch.setattr(cache, "get_by_name", get_by_name)
+        forged = await get_by_name(name)
+        relay.has(SECOND, Site(1, GOOD.account, "lisbon"))
         await view.source.catch_up()
+        return forged
 
     monkeypatch.setattr("rmb_peer.registry.site_names.HURRY_S", NEVER_S)
-    relay.has(FIRST, Site(2, GOOD.account, "invented"))
+    relay.has(FIRST, Site(2, THIEF.account, "lisbon"))
     async with site(relay.url) as (cache, view):
         names = SiteNames(cache, {})
-        assert await names.resolve("invented") == 2
+        assert await names.resolve("lisbon") == 2
         names.expire_names()
+        get_by_name = cache.get_by_name
         monkeypatch.setattr(cache, "get_by_name", replaced_meanwhile)
-        with pytest.raises(UnknownName):
-            await names.resolve("invented")
-        assert names.pinned_id("invented") is None
+        with pytest.raises(TwinChanged):
+            await names.resolve("lisbon")
 
 
 PARTNER, ITS_RECOVERY, ITS_NEW = (Ed25519Signer(key_of(number)) for number in (20, 21, 22))
@@ -233,13 +273,13 @@ def guest(twin, name, stated=(1, 1), **fields):
     return Guest(GLOBEX.key, twin, key_of(twin), name, stated, **fields)
 
 
-def partner_keys(signer, recovery=ITS_RECOVERY, network=PARTNER):
-    keys = Keys.first(network, recovery)
-    if signer is not network:
-        keys = keys.replaced(network.account, recovery, signer.account, 1000)
+def partner_keys(signer):
+    keys = Keys.first(PARTNER, ITS_RECOVERY)
+    if signer is not PARTNER:
+        keys = keys.replaced(PARTNER.account, ITS_RECOVERY, signer.account, 1000)
     proof = json.dumps(sign_fact(signer, keys, Version(1, 1)).to_json())
     return PartnerKeys(
-        network.account, keys.recovery, keys.generation, keys.signing if keys.generation else None, proof
+        PARTNER.account, keys.recovery, keys.generation, keys.signing if keys.generation else None, proof
     )
 
 
@@ -248,52 +288,23 @@ def change(relay, sequence, *facts):
         relay.directory.merge(sign_fact(NETWORK, fact, Version(10, sequence)))
 
 
-async def test_a_forged_share_in_the_own_directory_needs_no_accept(relay):
-    relay.has(FIRST, GLOBEX, guest(1, "hq"))
-    async with site(relay.url) as (cache, view):
-        names = SiteNames(cache, {})
-        assert await names.resolve("hq@globex") == 1
-        relay.has(SECOND, GLOBEX, guest(1, "shop", VOID), guest(2, "hq", VOID))
-        await view.source.catch_up()
-        assert await names.resolve("hq@globex") == 2
-
-
-async def test_a_forged_share_of_a_partner_needs_no_accept_once_after_its_replacement(relay, tmp_path):
-    known, words = KnownTwins.in_folder(tmp_path), ("hq@globex", "shop@globex", "kept@globex")
-    relay.has(FIRST, GLOBEX, partner_keys(PARTNER), guest(1, "hq"), guest(2, "shop"), guest(3, "kept"))
-    async with site(relay.url, known) as (cache, view):
-        names = SiteNames(cache, {})
-        assert [await names.resolve(word) for word in words] == [1, 2, 3]
-        change(relay, 1, partner_keys(ITS_NEW), guest(1, "hq", VOID), guest(2, "shop", VOID), guest(3, "kept", VOID))
-        await view.source.catch_up()
-        change(relay, 2, guest(1, "hq", VOID, is_shared=False), guest(2, "other"), guest(3, "kept"), guest(4, "shop"))
-        await view.source.catch_up()
-        assert list(map(names.pinned_id, words)) == [None, None, 3]
-        change(relay, 3, guest(5, "hq"))
-        assert [await names.resolve(word) for word in words] == [5, 4, 3]
-    change(relay, 4, guest(6, "kept", (1, 2)))
-    async with site(relay.url, known) as (cache, _):
-        with pytest.raises(TwinChanged):
-            await SiteNames(cache, {}).resolve("kept@globex")
-
-
-@pytest.mark.parametrize("flaw", ["no proof", "malformed", "other recovery key", "other network"])
-async def test_the_own_signing_key_cannot_invent_a_partners_replacement(relay, flaw):
-    other = GLOBEX._replace(key=THIEF.account)
-    facts = {
-        "no proof": [partner_keys(ITS_NEW)._replace(proof=None)],
-        "malformed": [partner_keys(ITS_NEW)._replace(proof="[" * 1500)],
-        "other recovery key": [partner_keys(ITS_NEW, THIEF)],
-        "other network": [GLOBEX._replace(is_active=False), other, partner_keys(ITS_NEW, network=THIEF)],
-    }[flaw]
+@pytest.mark.parametrize("replaced_by", ["the own network", "the partner"])
+@pytest.mark.parametrize("claimant", [1, 2])
+async def test_a_full_name_passes_to_no_other_twin_or_key_until_it_is_accepted(relay, replaced_by, claimant):
     relay.has(FIRST, GLOBEX, partner_keys(PARTNER), guest(1, "hq"))
     async with site(relay.url) as (cache, view):
         names = SiteNames(cache, {})
         assert await names.resolve("hq@globex") == 1
-        change(relay, 1, *facts, guest(2, "hq", (1, 2))._replace(partner=facts[-1].partner))
+        guests = {1: guest(1, "shop"), claimant: guest(claimant, "hq")._replace(account=THIEF.account)}
+        if replaced_by == "the partner":
+            change(relay, 1, partner_keys(ITS_NEW), *guests.values())
+        else:
+            relay.has(SECOND, GLOBEX, *guests.values())
         await view.source.catch_up()
-        with pytest.raises(TwinChanged):
+        with pytest.raises(TwinChanged, match="twin accept hq@globex"):
             await names.resolve("hq@globex")
+        await cache.name_pins().accept("hq@globex")
+        assert await SiteNames(cache, {}).resolve("hq@globex") == claimant
 
 
 @pytest.mark.parametrize("when", ["before", "with the replacement"])

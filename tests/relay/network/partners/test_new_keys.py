@@ -15,7 +15,7 @@ from relay.network.partners.status import read_partners
 from relay.store import keys
 from rmb_peer.protocol.directory.entry import Version
 from rmb_peer.protocol.directory.facts import Relay, Retirement, Site, sign_fact
-from rmb_peer.protocol.directory.keys import NetworkKeys, OtherRecoveryKey
+from rmb_peer.protocol.directory.keys import OtherRecoveryKey
 from rmb_peer.protocol.directory.keys_fact import Keys
 from rmb_peer.protocol.directory.partner_facts import Export, Guest, Partner, PartnerKeys, PartnerRelay, Share
 from rmb_peer.protocol.directory.state import Directory
@@ -184,7 +184,7 @@ async def test_a_replacement_undoes_what_a_stolen_relay_has_told_the_partner(tmp
         async with start() as acme:
             await until(lambda: partners.shared_by(key) == {warehouse.id})
             assert acme.live.relay_key in relays_of(key, globex)
-            assert NetworkKeys(key).after_proof(partners.proofs[key]) == acme.live.network.keys
+            assert partners.keys_of(key) == acme.live.network.keys
             await state_with(acme, globex.live.network.key, lambda state: state.contact_s and not state.error)
             both = (partners, purchasing, warehouse), (acme.live.directory.partners, warehouse, purchasing)
             await until(lambda: all(side.may_cross(own.id, guest.id) for side, own, guest in both))
