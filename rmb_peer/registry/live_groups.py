@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 LOAD_S_MAX = 3.0
 """Seconds for which a message waits for a relay to list a group."""
 
-RELOAD_S, METERED_RELOAD_S = 10.0, 60.0
-"""Least seconds between such requests for a group that is not loaded, and for one that no long poll keeps current."""
+RELOAD_S = 10.0
+"""Least seconds between such requests for a group that is not loaded."""
 
 _LOG = get_logger("registry")
 
@@ -51,7 +51,7 @@ class LiveGroups:
         self._hidden: frozenset[str] = frozenset()
         self._known: frozenset[str] = frozenset()
         self._addressed: dict[str, float] = {}
-        """The groups that messages have named, the latest last, each with the earliest time of its next load."""
+        """The groups of earlier runs and of messages, the latest last, each with the earliest time of its next load."""
         self._guest_sets: list[LiveSet] = []
         self._crossing: dict[int, str] = {}
         self._warnings: list[tuple[str, str]] = []
@@ -63,7 +63,7 @@ class LiveGroups:
         return LiveSet(word, partial(self._members, word.removeprefix(MARK)))
 
     def use(self, groups: Groups) -> None:
-        """Follow the groups that `groups` has been asked for, besides those that messages have named."""
+        """Follow the groups that `groups` has been asked for, besides those of earlier runs and of messages."""
         self._used = frozenset(one.word.removeprefix(MARK) for one in groups.live_sets)
         self._guest_sets = sorted(groups.guest_sets, key=str)
         self._hidden = frozenset(sorted(groups.marked)[: LIVE_SETS_MAX - len(self._used)])
@@ -97,13 +97,13 @@ class LiveGroups:
             self._addressed[name] = due_s = self._addressed.pop(name, 0.0)
             if name not in view.groups:
                 self._follow()
-            if view.source and (view.poll_often or not view.knows_group(name)) and time.monotonic() >= due_s:
+            if view.source and not view.knows_group(name) and time.monotonic() >= due_s:
                 if not wait:
                     raise MustWait
                 with suppress(RegistryUnavailable, TimeoutError):
                     async with asyncio.timeout(LOAD_S_MAX):
                         await view.source.catch_up()
-                self._addressed[name] = time.monotonic() + (METERED_RELOAD_S if view.knows_group(name) else RELOAD_S)
+                self._addressed[name] = time.monotonic() + RELOAD_S
             if not view.knows_group(name):
                 raise RegistryUnavailable(f"no relay has listed the members of {live} yet: send it again when online")
         return sorted(twin for twin in live.members() or () if twin not in view.directory.removed)
@@ -193,6 +193,7 @@ class LiveGroups:
 
     def _follow(self) -> None:
         if self._view is not None:
+            self._addressed = dict.fromkeys(self._view.resume_groups(), 0.0) | self._addressed
             while len(wanted := self._used.union(self._hidden, self._addressed)) > LIVE_SETS_MAX and self._addressed:
                 del self._addressed[next(iter(self._addressed))]
             self._view.follow_groups(wanted)
@@ -202,7 +203,7 @@ class LiveGroups:
         from rmb_peer.protocol.directory.facts import Membership, Naming
 
         known = self._known
-        self._review()
+        self._follow()
         twins = {fact.twin_id for fact in facts if isinstance(fact, Membership) and fact.group in self._used}
         twins |= (guests := self._changed_guests(facts))
         labels = () if self._view is None else map(self._view.directory.partners.label, guests)

@@ -54,6 +54,8 @@ class NetworkView:
         has_other_recovery_key: whether a relay has named another recovery key than the pinned one.
         guests: the sites of partner networks.
         groups: the groups to follow.
+        stored_groups: the groups that earlier runs have followed, until `resume_groups` takes them.
+        on_unfollowed: called with each channel that is no longer kept current.
         groups_changed: set when `groups` changes; the registry client clears it.
         loaded: the channels that have been read completely, now or in an earlier run.
         listeners: called after each change with the new facts; with none if only `loaded` has changed.
@@ -88,6 +90,8 @@ class NetworkView:
         self.directory = Directory()
         self.guests = KnownGuests(self.directory, lambda: self.twin_id, self._catch_up)
         self.groups: frozenset[str] = frozenset()
+        self.stored_groups: list[str] = []
+        self.on_unfollowed: Callable[[str], None] = lambda channel: None
         self.groups_changed = asyncio.Event()
         self.loaded: set[str] = set()
         self.listeners: list[Callable[[Sequence[Fact]], None]] = []
@@ -167,8 +171,16 @@ class NetworkView:
             for channel in map(group_channel, self.groups - wanted):
                 self.loaded.discard(channel)
                 self.directory.forget(channel)
+                self.on_unfollowed(channel)
             self.groups = wanted
             self.groups_changed.set()
+
+    def resume_groups(self) -> list[str]:
+        """Follow the `stored_groups` too, and return them. Their members are used while no relay responds."""
+        resumed = self.stored_groups
+        self.stored_groups = []
+        self.follow_groups(self.groups.union(resumed))
+        return resumed
 
     def knows_group(self, group: str) -> bool:
         """Return whether the members of a group are known. Until then, a rule must assume the worst."""

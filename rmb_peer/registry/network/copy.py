@@ -76,6 +76,7 @@ class DirectoryCopy:
     def store_in(self, stored: StoredDirectory) -> None:
         """Store the copy from now on, and load what an earlier run has stored before the next request."""
         self.stored, self._is_prepared = stored, False
+        self.view.on_unfollowed = stored.note_unfollowed
 
     async def prepare(self) -> None:
         """Load the keys, the stored common channel and the site's own entries, once."""
@@ -107,6 +108,7 @@ class DirectoryCopy:
         new_pins = await stored.unseen(self._trust.configured())
         self._trust.keep(new_pins)
         view.recall_own((await stored.read(f"{OWN}*"))[0], self._account)
+        view.stored_groups = await stored.groups()
         view.merge((), await self.restore([COMMON]))
         self._new_pins = {pin: self._trust.overridden(pin) for pin in new_pins}
         if (position := self.positions.get(COMMON)) is not None:

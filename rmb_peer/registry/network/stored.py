@@ -4,6 +4,7 @@ Each field is `NETWORK PART KEY`, where `NETWORK` is the network key in hex:
 
 - `PART` is a channel, or `own:CHANNEL` for the site's own entries, and `KEY` is an entry's key: the entry as JSON.
 - `PART` is `loaded`, and `KEY` is a channel that is complete: `SECONDS NEXT FEED`, when and where it was last compared.
+  It is empty for a group that is no longer followed, whose entries may be out of date.
 - `PART` is `pin`, and `KEY` is a `relay-pin` of the settings with which the copy has been compared: `1`.
 - `PART` is `ended`, and `KEY` is a `relay-pin` that its relay has given up for a CA: `1`.
 - `PART` is `keys`, and `KEY` is a signing key in hex: the entry that certifies it.
@@ -27,6 +28,7 @@ from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import is_void
 from rmb_peer.protocol.directory.keys import NetworkKeys
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.groups import MARK
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.pin_tables import PinTable, storage
 from rmb_peer.runtime.logs import event, get_logger
@@ -91,6 +93,11 @@ class StoredDirectory:
         except RegistryUnavailable as error:
             event(_LOG, logging.WARNING, "cannot delete the entries of a former signing key", reason=error.detail)
 
+    async def groups(self) -> list[str]:
+        """Return the groups that are marked as complete."""
+        positions = await self._part(self._prefix, _LOADED)
+        return [channel.removeprefix(MARK) for channel in positions if positions[channel] and channel.startswith(MARK)]
+
     async def addresses(self) -> list[str]:
         """Return the URLs that `note_addresses` was given."""
         return list(await self._part(self._network, _ADDRESS))
@@ -108,9 +115,11 @@ class StoredDirectory:
 
     async def read(self, part: str) -> tuple[list[Entry], Position | None]:
         """Return the entries of a channel, or of a glob pattern, and the position if the channel is complete."""
+        field = f"{self._prefix} {_LOADED} {part}"
+        is_unfollowed = self._unsaved.get(field) == ""
         try:
             async with storage(_WHAT, READ_S_MAX):
-                (loaded,) = await self._table.get([f"{self._prefix} {_LOADED} {part}"])
+                (loaded,) = [None] if is_unfollowed else await self._table.get([field])
                 found = await self._table.matching(f"{self._prefix} {part} *")
         except RegistryUnavailable as error:
             event(_LOG, logging.WARNING, "cannot load the network's directory", reason=error.detail)
@@ -160,6 +169,10 @@ class StoredDirectory:
             field = f"{self._prefix} {_LOADED} {channel}"
             self._unsaved.pop(field, None)
             self._unsaved[field] = f"{position.at_s} {position.next} {position.feed}"
+
+    def note_unfollowed(self, channel: str) -> None:
+        """Make a channel count as incomplete from now on, and make `save` record that."""
+        self._unsaved[f"{self._prefix} {_LOADED} {channel}"] = ""
 
     async def save(self) -> None:
         """Write what was noted, in batches. The next call repeats a write that has failed."""
