@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
+from rmb_peer.gateway.held_requests import HeldRequests
 from rmb_peer.gateway.outbox_writer import OutboxEntryTracker, OutboxWriter
 from rmb_peer.gateway.outgoing import Outgoing, note_taken
 from rmb_peer.gateway.pending import PendingRequests
@@ -47,6 +48,7 @@ class NameRouting:
         The other arguments are those of `Outbound`.
         """
         self._unresolved = NameQueue(names, self._resolved, tasks.create_task)
+        self._held = HeldRequests(names, self._release_open, tasks.create_task)
         self._groups = groups or GroupMembers(Groups, LiveGroups(), names)
         self._queues = queues
         self._pending = pending
@@ -88,17 +90,19 @@ class NameRouting:
         return {entry: OutboxEntryTracker(entry, count, self._writer) for entry, count in copies.items()}
 
     def must_wait(self, plan: Outgoing) -> bool:
-        """Return whether a part's name is unresolved, or earlier requests to that name are still held."""
-        assert plan.name is not None
-        return plan.twin(0) == UNRESOLVED or self._unresolved.busy(plan.name)
+        """Return whether a message is a request whose name is unresolved, or which could overtake a held one."""
+        if self._held.busy():
+            return plan.waiting is not None
+        return plan.name is not None and plan.twin(0) == UNRESOLVED
 
     def hold(self, plan: Outgoing, tracker: OutboxEntryTracker) -> None:
-        """Hold a part until its name is resolved. Its record must be in Redis already."""
-        assert plan.name is not None
-        if plan.problem is None:
-            self._unresolved.put(plan.name, (plan, tracker))
-        else:
+        """Hold a request with one index until it has its twin and its turn. Its record must be in Redis already."""
+        if plan.problem is not None:
             self._release(plan, tracker, plan.problem)
+            return
+        self._held.put(plan, tracker)
+        if plan.name is not None and plan.twin(0) == UNRESOLVED:
+            self._unresolved.put(plan.name, plan)
 
     async def restore_twins(self, outgoing: Sequence[Outgoing]) -> None:
         """Give recovered requests to site names the destinations that were recorded before the restart."""
@@ -156,19 +160,20 @@ class NameRouting:
         problem = OtherError(f"not sent: no members of {group} were found")
         return parts or [replace(self._part(plan, 0, group), problem=problem)]
 
-    async def _resolved(self, held: list[tuple[Outgoing, OutboxEntryTracker]], twin: int | RmbError) -> None:
-        """Release the parts that waited for a name.
-
-        The twin id is recorded first, so that the request goes to the same twin after a restart. A request that was
-        cancelled or timed out meanwhile is not sent.
-        """
+    async def _resolved(self, plans: list[Outgoing], twin: int | RmbError) -> None:
+        """Record the twin id of the parts that waited for a name, so that they go to the same twin after a restart."""
         if isinstance(twin, int):
-            changed = [plan.address_to(twin) for plan, _ in held if plan.twin(0) == UNRESOLVED]
+            changed = [plan.address_to(twin) for plan in plans]
             await self._queues.readdress(changed)
             self._pending.keep(changed)
-        still_open = await self._queues.still_open([plan.waiting for plan, _ in held if plan.waiting is not None])
-        for (plan, tracker), is_open in zip(held, still_open, strict=True):
-            if isinstance(twin, RmbError) and plan.twin(0) == UNRESOLVED:
-                self._release(plan, tracker, twin)
-            else:
-                self._release(plan, tracker, None if is_open else OtherError("it ended before its name was resolved"))
+        for plan in plans:
+            plan.problem = None if isinstance(twin, int) else twin
+            self._held.resolved(plan)
+
+    async def _release_open(self, ready: dict[Outgoing, OutboxEntryTracker]) -> None:
+        """Release held requests. One that was cancelled or timed out meanwhile is not sent."""
+        records = {plan.uid: plan.waiting for plan in ready if plan.waiting is not None}
+        still_open = dict(zip(records, await self._queues.still_open(list(records.values())), strict=True))
+        for plan, tracker in ready.items():
+            ended = None if still_open[plan.uid] else OtherError("it ended while a site name was looked up")
+            self._release(plan, tracker, plan.problem or ended)

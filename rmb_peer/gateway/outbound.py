@@ -9,6 +9,7 @@ A message that cannot be sent becomes a dead letter, and its caller gets an erro
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 
 from rmb_peer.endpoint.drafts import SharedPayload
 from rmb_peer.endpoint.endpoint import Endpoint
@@ -188,9 +189,12 @@ class Outbound:
                     size_bytes += len(plan.taken.raw)
                 if outcomes.is_full:  # build copies lazily: `dst` and the payload may both be large
                     await outcomes.room()
-                if plan.name is not None and names is not None and names.must_wait(plan):
+                if names is not None and names.must_wait(plan):
                     outcomes.enter(plan)
-                    names.hold(plan, tracker or OutboxEntryTracker(plan.taken.entry, 1, self._writer))
+                    names.hold(
+                        replace(plan, indices=(index,)),
+                        tracker or OutboxEntryTracker(plan.taken.entry, 1, self._writer),
+                    )
                 else:
                     self._endpoint.start(self._copy(plan, index, tracker))
 
@@ -203,8 +207,8 @@ class Outbound:
 
     def _resolved(self, plan: Outgoing, tracker: OutboxEntryTracker, error: RmbError | None) -> None:
         """Send a request that waited for a site name, or report the lookup's error to its caller."""
-        self._outcomes.leave(plan, 0)
-        copy = self._copy(plan, 0, tracker)
+        self._outcomes.leave(plan, plan.indices[0])
+        copy = self._copy(plan, plan.indices[0], tracker)
         if error is None:
             self._endpoint.start(copy)
         else:

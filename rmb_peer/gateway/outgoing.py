@@ -41,7 +41,7 @@ class Outgoing:
     is_part: bool = False
     """Whether the request was split, so that others share its `envelope` and its outbox entry."""
     problem: RmbError | None = None
-    """For a request to a group, why that has no members to send it to."""
+    """For a request to a group or a site name, why that has no twin to send it to."""
 
     @property
     def uid(self) -> str:

@@ -236,3 +236,19 @@ async def test_a_request_to_a_member_does_not_overtake_the_first_to_its_group() 
         for tag, site in zip("1234", ("@shops", ghent.twin.id) * 2, strict=True):
             office.request(site, tag=tag)
         assert [(await ghent.popped("msgbus.test.echo"))["tag"] for _ in range(4)] == list("1234")
+
+
+async def test_requests_by_id_and_group_do_not_overtake_a_slow_name() -> None:
+    async with (
+        sites() as (registry, url, ghent, lisbon),
+        running_node(registry, [url], groups=[f"shops={lisbon.twin.id}"]) as office,
+    ):
+        registry.open.clear()
+        forms = [["lisbon"], [lisbon.twin.id], ["@shops"], [ghent.twin.id, lisbon.twin.id]] * 2
+        for number, form in enumerate(forms):
+            office.request(*form, tag=str(number))
+        assert [(await ghent.popped("msgbus.test.echo"))["tag"] for _ in range(2)] == ["3", "7"]
+        registry.open.set()
+        assert [(await lisbon.popped("msgbus.test.echo"))["tag"] for _ in forms] == list("01234567")
+        await office.until_idle()
+        assert not office.memory.outbox
