@@ -10,7 +10,8 @@ from relay.directory.store import EVERY_CHANNEL, PAGE, SITE_CHANNEL, DirectorySt
 from relay.monitoring.metrics import Metrics
 from relay.network.callers import Callers
 from relay.network.partners.guest_routes import Guests
-from relay.registry.access import RegistryAccess
+from relay.network.turned_away import TurnedAway
+from relay.registry.access import NotAMember, RegistryAccess
 from relay.registry.changes import ENTRIES_MAX
 from relay.registry.entry_feed import EntryFeed
 from relay.registry.errors import TwinDeleted
@@ -22,7 +23,7 @@ from relay.registry.reads import RegistryReads
 from relay.registry.responses import Rejected, json_array, json_response
 from relay.registry.store import RegistryStore
 from rmb_peer.protocol.directory.entry import Entry, is_channel
-from rmb_peer.protocol.directory.facts import COMMON, Site, fact_of, removal_place, site_place
+from rmb_peer.protocol.directory.facts import COMMON, Relay, Site, fact_of, removal_place, site_place
 from rmb_peer.protocol.directory.keys import NetworkKeys
 from rmb_peer.protocol.directory.keys_fact import KEYS_PLACE
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
@@ -34,6 +35,11 @@ CHANNELS_MAX = 100
 
 POSTED_BYTES_MAX = 1024 * 1024
 """Maximum size of the body of `POST /network/entries`, which has at most `PAGE` entries."""
+
+_UNKNOWN_SITE = (
+    "rejected a site that the directory does not list. After a restore, it returns by itself. After `replace-key`, "
+    "run `rmb-peer join` there with a new invitation"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +95,8 @@ class DirectoryRoutes:
         self._limits = limits
         self._metrics = network.metrics
         self._metrics.directory_forged = 0
+        self._access = access
+        self._turned_away = TurnedAway(network.metrics, "unknown_site", _UNKNOWN_SITE)
         self._verifying = asyncio.Lock()  # occupy only one of the event loop's threads
         self.entries = EntryFeed(network.directory, RECENT_MAX)
         self.callers = None if access is None else Callers(records, network.directory, access, limits, network.invited)
@@ -163,11 +171,20 @@ class DirectoryRoutes:
 
     async def _digests(self, request: web.Request) -> web.Response:
         channels = sorted(self.channels(request, "channels") - {EVERY_CHANNEL})
-        caller = await self.reads.check_read(request, urgent=True)
+        try:
+            caller = await self.reads.check_read(request, urgent=True)
+        except NotAMember:  # a running site begins each comparison with this request
+            account = self._access.account_of(request) if self._access else None
+            if account and await self._is_unknown(account):
+                self._turned_away.note(account, address=request.remote)
+            raise
         now = await self._records.changes(None, 1)
         digests = await self._directory.digests(channels)
         self._limits.read_more(request, 0, entries=len(digests), caller=caller, urgent=True)
         return json_response(200, {"feed": now.feed, "next": now.next, "digests": digests})
+
+    async def _is_unknown(self, key: bytes) -> bool:
+        return await self._records.id_of_signer(key) is None and not await self._directory.get([Relay(key, "").place])
 
     async def _merge(self, request: web.Request) -> web.Response:
         """Handle `POST /network/entries`.

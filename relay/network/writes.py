@@ -6,21 +6,25 @@ from typing import Protocol
 from aiohttp import web
 
 from relay.directory.writer import NotPrimary
+from relay.network.directory_routes import ServedNetwork
 from relay.network.members import Members
 from relay.network.peers.service import Peers
-from relay.registry.access import raise_if_refused
+from relay.network.turned_away import TurnedAway
+from relay.registry.access import NotAMember, raise_if_refused
 from relay.registry.errors import IdNotYours, NameConflict, RegistryFull, VersionNotGreater
 from relay.registry.parsing import parse_twin_id, read_claim, read_name, read_record
 from relay.registry.rates import RegistryRates
 from relay.registry.responses import Rejected, json_response
 from relay.registry.store import RegistryStore
 from relay.signin.token import ticket_of
+from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.registry.errors import RateLimited, RegistryUnavailable
 
 
 class _Network(Protocol):
     members: Members
     peers: Peers
+    served: ServedNetwork
 
     def relay_names(self) -> Iterator[str]: ...
 
@@ -34,6 +38,7 @@ class NetworkWrites:
         self._store = store
         self._names = names
         self._limits = limits
+        self._turned_away = TurnedAway(network.served.metrics, "join", "a machine cannot join the network")
 
     async def claim(self, request: web.Request) -> web.Response:
         """Handle `POST /twins`: make an invited account a site, or return the id that it has."""
@@ -46,7 +51,10 @@ class NetworkWrites:
             raise RegistryUnavailable(error.detail) from None
         except RateLimited as error:
             raise Rejected(429, error.detail, {"Retry-After": "2"}) from None
-        except (RegistryFull, NameConflict) as error:
+        except (RegistryFull, NameConflict, NotAMember, BadRequest) as error:
+            self._turned_away.note(claim.account, site=claim.name, address=request.remote, reason=error.detail)
+            if isinstance(error, NotAMember | BadRequest):
+                raise
             raise Rejected(409 if claim.name and isinstance(error, NameConflict) else 403, error.detail) from None
         return json_response(201 if claimed.new else 200, {"id": claimed.id})
 
