@@ -174,7 +174,7 @@ class Forwarder:
                 continue
             pipe, line = TcpPipe(accepted), LogLine(_LOG, self._target.site, self._target.command, client=address[0])
             if len(self._joined) < self._connections_max:
-                waiting = WaitingClient(accepted, only_reset=self._target.waits)
+                waiting = WaitingClient(accepted)
                 self._joined.keep(asyncio.create_task(self._join(pipe, line, waiting)))
                 continue
             pipe.close(cleanly=False)
