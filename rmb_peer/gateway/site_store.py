@@ -30,7 +30,7 @@ from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.queues.stranded import StrandedRequests
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import end_tasks, unless_stopped
+from rmb_peer.runtime.tasks import TaskGroup, end_tasks, unless_stopped
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.data_format import COMPACT_FORMAT, check_format
 from rmb_peer.store.errors import Refused
@@ -126,7 +126,10 @@ class SiteStore:
         redis = self.open()
         unsubscribe = listen(note)
         try:
-            await GatewayJanitor(redis, self.stranded).run()
+            janitor = GatewayJanitor(redis, self.stranded)
+            async with TaskGroup() as tasks:
+                tasks.create_task(janitor.run())
+                tasks.create_task(janitor.watch_stranded())
         finally:
             unsubscribe()
             await redis.aclose()

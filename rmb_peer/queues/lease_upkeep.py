@@ -12,7 +12,7 @@ from redis.asyncio import Redis
 from redis.exceptions import ResponseError
 
 from rmb_peer.queues import keys
-from rmb_peer.queues.janitor import PERIOD_S, RECONNECT_S, Janitor, announced_leases, extend_heartbeats
+from rmb_peer.queues.janitor import PERIOD_S, RECONNECT_S, SWEEP_S_MAX, Janitor, announced_leases, extend_heartbeats
 from rmb_peer.queues.lease_events import LeaseEvent, report
 from rmb_peer.queues.leases import LeaseList
 from rmb_peer.queues.scripts import script_source
@@ -27,6 +27,9 @@ FINISH_S_MAX = 25.0
 
 With 5 s to send and 20 s for Redis to stop, this fits into the 60 s that the units, Compose and the chart allow.
 """
+
+LOOK_EVERY_S = 1.0
+"""Seconds between looks for stranded requests. A newer request is seen only while its job runs."""
 
 _EXTENSIONS_MAX = 3
 """Extensions of the heartbeats in a row. The last must then run out, so that dead workers are found."""
@@ -89,7 +92,7 @@ async def _digests(
 
 
 class GatewayJanitor(Janitor):
-    """The janitor of a gateway, which also recovers the requests that live workers have stranded."""
+    """The janitor of a gateway, which also finds the requests that live workers have stranded."""
 
     def __init__(
         self,
@@ -102,12 +105,19 @@ class GatewayJanitor(Janitor):
         super().__init__(redis, tell=tell, period_s=period_s)
         self._extensions = 0
         self._stranded = stranded
-        self._may_list_clients = True
+
+    async def watch_stranded(self) -> None:
+        """Look for stranded requests until cancelled. Run it beside `run`, which reports the errors of Redis."""
+        while True:
+            await asyncio.sleep(LOOK_EVERY_S)
+            with suppress(*AWAY):
+                async with asyncio.timeout(SWEEP_S_MAX):
+                    await self.look_for_stranded()
 
     async def sweep(self) -> int:
         """Restore the workers' script if Redis has lost it, and run one pass."""
         await publish_script(self._redis)
-        return await super().sweep() + await self._recover_stranded()
+        return await super().sweep()
 
     async def _allow_reconnects(self, grace_s: float, read_at_s: float) -> bool:
         """Extend the heartbeats in Redis, so that janitors that did not see the outage wait too."""
@@ -119,15 +129,16 @@ class GatewayJanitor(Janitor):
             self._extensions = 0
         return False
 
-    async def _recover_stranded(self) -> int:
+    async def look_for_stranded(self) -> None:
+        """Compare the lease lists of workers that use plain commands with the last look."""
         leases = await announced_leases(self._redis)
         beats: Any = await self._redis.mget([keys.ALIVE_PREFIX + lease.worker for lease in leases]) if leases else []
         judged = [lease for lease, beat in zip(leases, beats, strict=True) if beat and not _EXEMPT.fullmatch(beat)]
-        lists, count = await _digests(self._redis, judged), 0
-        clients = await self._clients()
-        for lease in self._stranded.look({one: lists.get(one) for one in leases}, clients, time.monotonic()):
-            count += await self._retry(lease, lists[lease][0])
-        return count
+        lists = await _digests(self._redis, judged)
+        for lease in self._stranded.look(lists, time.monotonic()):
+            text = "a worker has held a request for a long time"
+            advice = "if no worker is running it, run `rmb-peer queues --requeue ID`"
+            event(_LOG, logging.WARNING, text, lease=lease.list_name, id=held_id(lists[lease][0]), advice=advice)
 
     async def requeue(self, wanted: str) -> bool:
         """Retry the request with this `held_id`. Return whether it was the oldest in a live worker's lease list."""
@@ -142,11 +153,3 @@ class GatewayJanitor(Janitor):
         if item is None or (await _digests(self._redis, [lease]))[lease][:1] != [digest]:
             return False
         return await self._end_lease(item, now_s)
-
-    async def _clients(self) -> list[dict[str, str]]:
-        database = str(self._redis.connection_pool.connection_kwargs.get("db", 0))
-        try:
-            clients = await self._redis.client_list() if self._may_list_clients else []
-        except ResponseError:
-            self._may_list_clients, clients = False, []
-        return [client for client in clients if client.get("db") == database]
