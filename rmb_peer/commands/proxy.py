@@ -129,7 +129,7 @@ def build_parser() -> argparse.ArgumentParser:
     )
     text = f"uploads, downloads, long polls and WebSockets beside those (default {CONNECTIONS_DEFAULT})"
     add_connections_flag(parser, text, CONNECTIONS_DEFAULT)
-    add_wait_flag(parser)
+    add_wait_flag(parser, default=True)
     add_drain_flag(parser)
     add_metrics_flag(parser)
     add_redis_flag(parser, replicas=True)

@@ -13,21 +13,18 @@ WARNED_MAX = 100
 _NAME_CHARS_MAX = 64
 
 _METHOD = re.compile(r"x-http-method(-override)?|x-method-override")
-_TARGET_OR_USER = re.compile(
-    r"x-http-destinationurl|x-override-url|x-path-info|x-invoke-path"
-    r"|(x-)?remote-(user.*|groups?|name|email|extra-.*)|(.*-)?authenticated-user.*|x-auth-request-.*"
-    r"|x-webauth-.*|x-authentik-.*|x-ms-client-principal.*|tailscale-user-.*|(x-)?ssl-client-.*|(x-)?client-cert.*"
-    r"|x-appengine-user-(?!ip$).*"
-)
+_PATH = re.compile(r"x-http-destinationurl|x-override-url|x-path-info|x-invoke-path")
 """Without one of these or of `_METHOD`, a request means something else, so it is rejected."""
 
 _EARLIER_HOP = re.compile(
     r"forwarded.*|proxy|x-forwarded.*|x-original-.*|x-rewrite-.*|x-host|x-http-host-override|path-info"
     r"|(x-)?(script-name|request-uri|unencoded-url)|x-(url-)?scheme|x-envoy-.*|x-accel-.*"
     r"|x-sendfile-type|x-middleware-subrequest|x-matched-path|(x-)?remote-(addr|host)"
-    r"|(.*-)?(client|real|connecting|originating|remote|proxyuser)-?ip(v6)?|cf-pseudo-ipv4|x-appengine-user-ip"
+    r"|(.*-)?(client|real|connecting|originating|remote|proxyuser)-?ip(v6)?|cf-pseudo-ipv4|x-appengine-user-.*"
+    r"|(x-)?remote-(user.*|groups?|name|email|extra-.*)|(.*-)?authenticated-user.*|x-auth-request-.*"
+    r"|x-webauth-.*|x-authentik-.*|x-ms-client-principal.*|tailscale-user-.*|(x-)?ssl-client-.*|(x-)?client-cert.*"
 )
-"""Reverse proxies add these to every request, to say how it has reached them. They are removed."""
+"""Reverse proxies add these to every request, to say how it has reached them and from whom. They are removed."""
 
 _LOG = get_logger("serve")
 
@@ -53,8 +50,8 @@ class TrustedHeaders:
             return self._passes[lower if lower in matches else max(matches, key=len)]
         normal, shown = normal_name(name), lower[:_NAME_CHARS_MAX]
         advice = f"give serve --pass-header {shown} if every caller may set it, or --drop-header {shown}"
-        if value and (_TARGET_OR_USER.fullmatch(normal) or (_METHOD.fullmatch(normal) and value.upper() != method)):
-            raise BadHttpMessage(f"the header {shown} sets the method, path or user; omit it, or {advice}")
+        if value and (_PATH.fullmatch(normal) or (_METHOD.fullmatch(normal) and value.upper() != method)):
+            raise BadHttpMessage(f"the header {shown} sets the method or path; omit it, or {advice}")
         if shown not in self._warned:
             if has_room := len(self._warned) < WARNED_MAX:
                 self._warned.add(shown)
@@ -66,4 +63,4 @@ class TrustedHeaders:
 def is_trusted(name: str) -> bool:
     """Return whether a header reaches the service only if the operator passes it."""
     normal = normal_name(name)
-    return any(names.fullmatch(normal) for names in (_METHOD, _TARGET_OR_USER, _EARLIER_HOP))
+    return any(names.fullmatch(normal) for names in (_METHOD, _PATH, _EARLIER_HOP))

@@ -134,10 +134,13 @@ def test_changed_settings_leave_the_tables_alone(file):
     assert (read_entries(file), load_site(file).relay) == (before, ("ws://localhost:2",))
 
 
-@pytest.mark.parametrize("key", ["", "wait-for-service = true\n"])
-async def test_forward_and_proxy_can_wait_for_a_service(file, key):
+@pytest.mark.parametrize(
+    ("key", "waits"),
+    [("", [False, True]), ("wait-for-service = true\n", [True, True]), ("wait-for-service = false\n", [False, False])],
+)
+async def test_only_proxy_waits_for_a_service_by_default(file, key, waits):
     file.write_text(f"{FORWARD}listen = 2222\n{key}[proxy]\n{key}")
     first, second = (entry.arguments for entry in read_entries(file))
     first.redis = second.redis = f"redis://127.0.0.1:{CLOSED}"
     both = forward.make_forwarder(first, [])._connections, proxy.make_proxy(second, None)._services.connections
-    assert {one.tags for one in both} == {"fail-fast" if key else "fail-fast,need-worker"}
+    assert [one.tags for one in both] == ["fail-fast" if wait else "fail-fast,need-worker" for wait in waits]

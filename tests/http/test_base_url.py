@@ -165,6 +165,8 @@ def headers_for(*headers: tuple[str, str], method: str = "MOVE") -> tuple[tuple[
     [
         "True-Client-IP", "X-Client-IP", "CF-Connecting-IP", "Fastly-Client-IP", "X-Cluster-Client-IP", "X-Real-IP",
         "X-Original-URL", "X-Rewrite-URL", "X-Envoy-Original-Path", "X-Accel-Mapping",
+        "Remote-User", "remote_user", "X-Remote-User", "Remote-Groups", "X-Auth-Request-Email", "X-WebAuth-User",
+        "SSL-Client-Verify", "Tailscale-User-Login", "Cf-Access-Authenticated-User-Email", "X-AppEngine-User-Email",
     ],
 )  # fmt: skip
 def test_a_header_that_servers_trust_from_a_proxy_is_removed(name: str) -> None:
@@ -204,8 +206,7 @@ def test_a_second_resource_outside_the_base_url_is_rejected(header: tuple[str, s
 @pytest.mark.parametrize(
     "name",
     [
-        "Remote-User", "remote_user", "X-Remote-User", "Remote-Groups", "X-Auth-Request-Email", "X-WebAuth-User",
-        "X-HTTP-Method-Override", "X-HTTP-Method", "X-Method-Override", "SSL-Client-Verify", "X-Override-URL",
+        "X-HTTP-Method-Override", "X-HTTP-Method", "X-Method-Override", "X-Override-URL",
     ],
 )  # fmt: skip
 def test_a_request_does_not_run_without_a_header_that_sets_its_meaning(name: str) -> None:

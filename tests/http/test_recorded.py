@@ -12,11 +12,12 @@ pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 shared = shared_network(*SITES)
 
-REJECTED = ("X-HTTP-Method-Override", "Remote-User", "X-Auth-Request-Email", "X-Override-URL")
+REJECTED = ("X-HTTP-Method-Override", "X-Override-URL")
+REMOVED = ("Remote-User", "X-Auth-Request-Email", "True-Client-IP")
 FLAGS = {
     "0.3.0": [
         "--trailing-slash", "--pass-redirects", "--no-stream-status=413",
-        *(f"--pass-header={name}" for name in (*REJECTED, "True-Client-IP", "Destination")),
+        *(f"--pass-header={name}" for name in (*REJECTED, *REMOVED, "Destination")),
     ],
     "0.4.0": ["--drop-header=*"],
 }  # fmt: skip

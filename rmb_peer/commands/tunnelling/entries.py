@@ -2,7 +2,7 @@
 
 import hashlib
 import re
-from argparse import Action, ArgumentTypeError, Namespace
+from argparse import Action, ArgumentTypeError, BooleanOptionalAction, Namespace
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
@@ -99,7 +99,7 @@ def _entry(table: Table) -> Entry:
 
     parser: Any = _PARSERS[table.kind]()
     parser.error, parser.completions = reject, ()  # the process selects the Redis
-    actions = {max(one.option_strings, key=len, default=one.dest).lstrip("-"): one for one in parser._actions}
+    actions = {_key(action): action for action in parser._actions}
     words = _command_line(table, {key: action for key, action in actions.items() if key not in _NO_KEYS})
     if table.kind == SERVE:
         arguments, program = serve.parse_arguments([*words, *_program(table)], parser)
@@ -112,6 +112,11 @@ def _entry(table: Table) -> Entry:
     if exposure := proxy.exposure(arguments):
         raise table.error(_FLAG.sub(r"\1", exposure), "listen")
     return Entry(name, arguments, [], table)
+
+
+def _key(action: Action) -> str:
+    flags = action.option_strings[:1] if isinstance(action, BooleanOptionalAction) else action.option_strings
+    return max(flags, key=len, default=action.dest).lstrip("-")
 
 
 def _command_line(table: Table, actions: dict[str, Action]) -> list[str]:
@@ -146,6 +151,8 @@ def _unknown(table: Table, key: str, known: list[str]) -> BadRequest:
 def _words(key: str, action: Action, value: object) -> list[str]:
     if action.option_strings and value == "":
         return []
+    if isinstance(action, BooleanOptionalAction):
+        return [f"--{key}" if switch(value) else f"--no-{key}"]
     if action.nargs == 0:
         return [f"--{key}"] if switch(value) else []
     if isinstance(action.default, list):

@@ -35,7 +35,7 @@ class Limits:
     upload_bytes: float = field(default=0, kw_only=True)
     connections: int = field(default=CONNECTIONS_DEFAULT, kw_only=True)
     limits_pauses: bool = field(default=True, kw_only=True)
-    waits: bool = field(default=False, kw_only=True)
+    waits: bool = field(default=True, kw_only=True)
 
 
 class MemoryBudget:

@@ -208,10 +208,10 @@ async def test_connections_may_finish_after_a_stop_and_each_leaves_a_line(setup,
 
 
 async def test_a_request_may_wait_for_its_service(setup):
-    await setup.start(waits=True)
+    await setup.start()
     waiting = asyncio.create_task(setup.fetch(url=f"{setup.root}/{setup.twin}/raw"))
     await until(lambda: setup.network.sites[1].redis.llen("msgbus.raw"))
-    await setup.start()
+    await setup.start(waits=False)
     status, _, body = await setup.fetch(url=f"{setup.root}/{setup.twin}/raw")
     assert status == 503 and b"--wait-for-service" in body
     setup.server.scripts = [sends(OK)]

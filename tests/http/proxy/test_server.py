@@ -50,7 +50,7 @@ async def test_errors_are_marked_and_say_what_to_do(setup):
 
 
 async def test_a_request_for_a_stopped_service_fails_and_has_not_run(setup):
-    await setup.start()
+    await setup.start(waits=False)
     status, headers, body = await setup.fetch("POST", f"{setup.root}/{setup.twin}/stopped")
     assert status == 503 and b"was not run" in body and "X-Should-Retry" not in headers
 
