@@ -11,8 +11,9 @@ from relay.directory.history.wording import describe
 from relay.network.recovery.review import EARLIER, Review
 from relay.signin.invitations import RelayDescription
 from rmb_peer.protocol.directory.entry import Entry
-from rmb_peer.protocol.directory.facts import Retirement, fact_of
+from rmb_peer.protocol.directory.facts import Retirement, Site, fact_of
 from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.protocol.site_names import twin_labels
 
 
 def time_text(at_us: int) -> str:
@@ -24,6 +25,7 @@ def listed(review: Review, arrivals: Arrivals) -> list[dict[str, Any]]:
     """Return the changes as JSON objects. Names come from the kept values, where there are any."""
     present = {place: values[-1].entry for place, values in arrivals.places.items()}
     names = Directory((present | review.kept).values())
+    kept = Directory(review.kept.values())
     return [
         {
             "id": change.id,
@@ -31,7 +33,7 @@ def listed(review: Review, arrivals: Arrivals) -> list[dict[str, Any]]:
             "origin": change.origin,
             "keep": change.is_kept,
             "entries": [
-                {"place": str(entry.place), "value": entry.value, "text": _text(entry, before, names)}
+                {"place": str(entry.place), "value": entry.value, "text": _text(entry, before, names, kept)}
                 for entry, before in change.entries
             ],
         }
@@ -39,10 +41,14 @@ def listed(review: Review, arrivals: Arrivals) -> list[dict[str, Any]]:
     ]
 
 
-def _text(entry: Entry, before: Entry | None, names: Directory) -> str:
+def _text(entry: Entry, before: Entry | None, names: Directory, kept: Directory) -> str:
     fact = fact_of(entry)
     line = fact and describe(fact, before and fact_of(before), names, None)
-    return line.text if line else f"repeated {entry.place}"
+    if not line:
+        return f"repeated {entry.place}"
+    if line.twin and line.site and (holder := kept.holder(line.site)) not in (None, line.twin):
+        return f"{line.text}; the {line.site} that stays is twin {holder}"
+    return line.text
 
 
 def print_changes(review: Review, arrivals: Arrivals, since_us: int) -> None:
@@ -57,7 +63,9 @@ def print_changes(review: Review, arrivals: Arrivals, since_us: int) -> None:
         print_table(("id", "action", "arrived", "origin", "change"), rows)
     for word, relay in review.relays.items():
         if word not in review.undecided:
-            action = "is removed" if Retirement(relay.key) in review.retirements else "stays"
+            removal = Retirement(relay.key)
+            if_kept = "stays removed, and may still forward its messages" if removal.place in review.kept else "stays"
+            action = "is removed" if removal in review.retirements else if_kept
             print(f"The relay {printable(word)} {action}.")
 
 
@@ -100,10 +108,18 @@ def warnings(review: Review, arrivals: Arrivals, since_us: int, *, is_void: bool
         lines.append(f"{len(review.uncertain)} entries changed too often, and may get an older value: {places}")
     if undone := [one.id for one in review.changes if one.is_kept is False and one.takes_rights]:
         lines.append(f"dropping these changes gives rights back: {', '.join(undone)}")
+    if dropped := _dropped_sites(review):
+        lines.append(f"these sites are dropped, and would need a new invitation: {printable(dropped)}")
     if any(review.unlisted.values()):
         counts = f"{review.unlisted[True]} kept, {review.unlisted[False]} dropped"
         lines.append(f"entries from elsewhere that are not listed, such as history and invitations: {counts}")
     return lines
+
+
+def _dropped_sites(review: Review) -> str:
+    facts = (fact_of(entry) for change in review.changes if change.is_kept is False for entry, _ in change.entries)
+    sites = {fact.twin_id: fact.name for fact in facts if isinstance(fact, Site) and fact.place not in review.kept}
+    return twin_labels(sites, {twin_id: name for twin_id, name in sites.items() if name})
 
 
 def next_steps(directory: Directory, about: RelayDescription | None, key_file: Path | None) -> list[str]:

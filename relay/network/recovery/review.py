@@ -16,9 +16,11 @@ from relay.directory.relays import leaving_relays
 from rmb_peer.protocol.directory.entry import Entry, Place
 from rmb_peer.protocol.directory.facts import (
     INVITATIONS,
+    PRIMARY_PLACE,
     Fact,
     Membership,
     Naming,
+    Primary,
     Relay,
     Removal,
     Retirement,
@@ -172,6 +174,7 @@ class Review:
             is_kept = not shown or choices.get(ALL, True)
         else:
             is_open = any(map(_takes_rights, facts)) or at_us < self._arrivals.replaced_us
+            is_open = is_open or self._had_another_primary(at_us)  # then the genuine changes were received too
             is_kept = choices.get(RECEIVED, choices.get(ALL, None if is_open else False))
         if shown:
             self.changes.append(Change(change_id, at_us, origin, is_kept := choices.get(change_id, is_kept), shown))
@@ -179,6 +182,11 @@ class Review:
             self.unlisted[bool(is_kept)] += len(group)
         if is_kept:
             self._trusted.update(group)
+
+    def _had_another_primary(self, at_us: int) -> bool:
+        """Return whether another relay was the primary at a time, or has become it since: entries come in any order."""
+        held = (fact_of(one.entry) for one in self._places.get(PRIMARY_PLACE, ()) if not 0 < one.until_us < at_us)
+        return any(isinstance(fact, Primary) and fact.relay != self._own_key for fact in held)
 
     def _was_invited(self, digest: str, at_us: int) -> bool:
         """Return whether an invitation was open at a time, and no dropped value can have stated its terms."""

@@ -276,6 +276,34 @@ async def test_other_relays_and_lost_rights_have_no_default(host):
     assert good.key in directory.relays and leaked.key in directory.retired and 1 in directory.removed
 
 
+async def test_a_join_has_no_default_at_a_second_relay(host):
+    a = await founded(host)
+    b = await host("b")
+    b.key_file = a.key_file
+    await b.join(a.relay)
+    since = now()
+    porto = await settle([a.relay, b.relay], "porto", 1)
+    await b.stop()
+    answers = ("--keep", "earlier", "--drop", "relays")
+    code, _, errors = await run(b, since, "--yes", *answers)
+    assert code == 1 and "admitted porto" in errors
+    asked = (await result(b, since, "--dry-run", *answers))["undecided"]
+    await result(b, since, *answers, "--keep", ",".join(asked))
+    assert (await directory_of(b)).holder("porto") == porto.id
+
+
+async def test_the_review_names_namesakes_dropped_sites_and_removed_relays(host):
+    writer = await stopped(a := await founded(host))
+    leaving = Relay(key_of(7), f"ws://127.0.0.1:{CLOSED}")
+    await writer.add(Site(1, key_of(1), "lisbon"), leaving, Retirement(leaving.key, int(time.time()) + 3600))
+    since = now()
+    await forge(a, Membership(1, "shops", False), Site(2, key_of(2), "lisbon"), Membership(2, "shops"))
+    _, out, errors = await run(a, since, "--dry-run", "--keep", "relays")
+    assert "added lisbon (twin 2) to @shops; the lisbon that stays is twin 1" in out
+    assert f"The relay {leaving.name} stays removed" in out
+    assert "would need a new invitation: lisbon (twin 2)" in errors
+
+
 async def test_a_late_time_is_questioned_and_a_second_run_corrects_it(host):
     writer = await stopped(a := await founded(host))
     await writer.add(porto := Site(1, key_of(1), "porto"), slot_for(writer, 2, "2" * 64))
