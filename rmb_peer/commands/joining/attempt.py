@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from rmb_peer.commands.joining.directory import SiteDirectory
 from rmb_peer.commands.joining.enrolment import Enrolment, enrol
-from rmb_peer.commands.joining.network import enrol_in_network
+from rmb_peer.commands.joining.network import NoMember, enrol_in_network
 from rmb_peer.commands.joining.store_check import check_store
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_TIMEOUT, EXIT_USAGE
 from rmb_peer.commands.shared.payload_text import printable
@@ -23,7 +23,7 @@ from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.registry.errors import NameTaken, NotAdmitted, RateLimited, RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.network.referrals import successors
-from rmb_peer.registry.network.relay_entries import present_pin
+from rmb_peer.registry.network.relay_entries import InvitationEnded, present_pin
 from rmb_peer.runtime.relay_trust import PinMismatch, is_untrusted
 from rmb_peer.sdk.errors import RelayUnavailable
 
@@ -75,8 +75,12 @@ def accept_at_any(
         except JoinFailed as error:
             if error.code == EXIT_USAGE:
                 raise
-            with site.trust().applied():
-                choices += (referred := asyncio.run(successors(choice, choices)))
+            try:
+                with site.trust().applied():
+                    choices += (referred := asyncio.run(successors(choice, choices)))
+            except InvitationEnded as ended:
+                site = site_for(ended.for_members)
+                return site, _accept_as_member(site, ended, name, take_over=take_over)
             if not referred:
                 failures.append(error)
     is_rejected = any(isinstance(one.__context__, NotAdmitted | RegistryRefused) for one in failures)
@@ -93,6 +97,15 @@ def accept(site: SiteDirectory, invitation: Invitation, name: str | None, *, tak
         warnings = asyncio.run(check_store(site, take_over))
         joined = asyncio.run((enrol_in_network if invitation.network_key else enrol)(site, invitation, name))
     return replace(joined, store_warnings=tuple(warnings.items()))
+
+
+def _accept_as_member(site: SiteDirectory, ended: InvitationEnded, name: str | None, *, take_over: bool) -> Enrolment:
+    """Use an invitation that has ended as the network's address, or raise `JoinFailed`."""
+    with explained(site.file.parent):
+        try:
+            return accept(site, ended.for_members, name, take_over=take_over)
+        except (NoMember, NotAdmitted):
+            raise ended from None
 
 
 async def _settle_pin(site: SiteDirectory, invitation: Invitation) -> None:

@@ -35,6 +35,10 @@ _ALREADY_MEMBER = (
 )
 
 
+class NoMember(BadRequest):
+    """The network does not know the site's key, and the invitation admits no new site."""
+
+
 async def enrol_in_network(site: SiteDirectory, invitation: Invitation, wanted_name: str | None) -> Enrolment:
     """Join the invitation's network, or update a member's settings. Raises the errors of `enrol`."""
     match (await relay_facts(site, invitation)).get("network"):
@@ -112,7 +116,7 @@ async def _own_twin(registry: Registry, site: SiteDirectory, invitation: Invitat
             raise BadRequest(ANOTHER_NETWORK) from None
         raise
     if known is None and site.before is None and invitation.ticket is None:
-        raise BadRequest(_FOR_MEMBERS)
+        raise NoMember(_FOR_MEMBERS)
     if is_upgrade and site.before is not None:
         earlier = known
         if known is not None:

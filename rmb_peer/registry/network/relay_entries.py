@@ -3,6 +3,7 @@
 import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from typing import Any
@@ -21,6 +22,14 @@ from rmb_peer.runtime.relay_trust import current_trust, is_untrusted
 FETCH_S_MAX = 5.0
 
 RESPONSE_BYTES_MAX = 256 * 1024
+
+
+class InvitationEnded(RegistryRefused):
+    """The network has replaced its key. With `for_members`, a site that has joined already still finds it."""
+
+    def __init__(self, for_members: Invitation) -> None:
+        super().__init__("this invitation ended when the network replaced its key: ask for a new one")
+        self.for_members = for_members
 
 
 async def fetch_relay_entries(
@@ -57,7 +66,7 @@ async def ask_inviter(invitation: Invitation, get: Callable[[str], Awaitable[Rep
     """Return the entries of an invitation's relay; `None` if its address does not prove to have that relay's key.
 
     Raises:
-        RegistryRefused: that is because the network has replaced its keys.
+        InvitationEnded: that is because the network has replaced its keys.
     """
     if invitation.keys is not None:
         with suppress(RegistryUnavailable):
@@ -65,7 +74,8 @@ async def ask_inviter(invitation: Invitation, get: Callable[[str], Awaitable[Rep
             if told.relay.key == invitation.relay_key:
                 return told
             if told.keys.is_later_than(invitation.keys):
-                raise RegistryRefused("this invitation ended when the network replaced its key: ask for a new one")
+                address = Invitation(invitation.relay, told.relay.key, invitation.registry, tls_pin=told.relay.tls_pin)
+                raise InvitationEnded(replace(address, network_key=invitation.network_key, known=told.keys))
     return None
 
 
