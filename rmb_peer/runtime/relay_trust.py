@@ -190,6 +190,8 @@ class RelayTrust:
         if not secure:
             raise PinMismatch(f"relay-pin has a key for {address}, but the URL has no TLS: use wss:// or https://")
         context = pinned_context(address, None if self._accepts_any else set(pins))
+        is_pinned_by_hand = address in self._listed and self._listed[address] is None
+        context.follows_changes = self.recheck is not None and not is_pinned_by_hand
         if proxy is not None and proxy.scheme == "https" and proxy.host != host:
             context.proxy = proxy.host, self._authorities or ssl.create_default_context()
         return context
@@ -208,6 +210,7 @@ class _PinnedContext(ssl.SSLContext):
 
     address: str
     pins: set[str] | None
+    follows_changes = False
     proxy: tuple[str, ssl.SSLContext] | None = None
 
     def wrap_bio(self, *args: Any, **options: Any) -> ssl.SSLObject:
@@ -253,13 +256,18 @@ def _check_pin(connection: ssl.SSLObject | ssl.SSLSocket) -> None:
         found = "an unreadable certificate"
     if context.pins is None or found in context.pins:
         return
-    if (issuer := issuer_of_certificate(certificate)) is None:
+    issuer = issuer_of_certificate(certificate)
+    if issuer is None and context.follows_changes:
+        advice = "it may be an impostor or an old backup, so tell the network's operator. Do not change relay-pin, "
+        advice += "because sites follow a genuine new key by themselves"
+    elif issuer is None:
         advice = "its certificate is self-signed. Ask the relay's operator whether the key was replaced, and only then "
-        advice += "change relay-pin"
+        advice += f"change relay-pin (the server has {found})"
     else:
         advice = f"its certificate names the issuer {issuer!r}. If that is the CA of your TLS-inspecting proxy, set "
         advice += f"ca-file, and relay-pin to `{BY_CA}`. Otherwise ask the relay's operator for its CA or pin"
-    error = PinMismatch(f"the TLS key of {context.address} is not the pinned one: {advice} (the server has {found})")
+        advice += "" if context.follows_changes else f" (the server has {found})"
+    error = PinMismatch(f"the TLS key of {context.address} is not the pinned one: {advice}")
     error.found, error.issuer = found, issuer
     raise error
 

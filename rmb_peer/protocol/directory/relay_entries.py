@@ -48,7 +48,7 @@ class RelayEntries(NamedTuple):
             raise BadRequest(f"expected 1 to {ENTRIES_MAX} `entries`")
         entries = [Entry.from_json(value) for value in values]
         keys = keys.after(entries)
-        for entry in entries:
+        for entry in sorted(entries, key=lambda entry: entry.place != KEYS_PLACE):  # `OtherRecoveryKey` comes first
             keys.verify(entry)
         if not isinstance(relay := fact_of(entries[0]), Relay):
             raise BadRequest("the first entry must be a relay's")

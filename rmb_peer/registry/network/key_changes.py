@@ -9,6 +9,7 @@ from contextlib import suppress
 
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.directory.facts import Relay
+from rmb_peer.protocol.directory.keys import OtherRecoveryKey
 from rmb_peer.protocol.directory.relay_entries import ENTRIES_MAX, RelayEntries, about_relays
 from rmb_peer.protocol.errors import InvalidSignature
 from rmb_peer.protocol.names import relay_of_url
@@ -49,6 +50,7 @@ class KeyChanges:
             try:
                 told = await fetch_relay_entries(url, view.keys)
             except RegistryUnavailable as error:
+                view.has_other_recovery_key |= isinstance(error.__context__, OtherRecoveryKey)
                 if view.keys.generation and isinstance(error.__context__, InvalidSignature):
                     await return_entry(url, *about_relays(view.signed)[:ENTRIES_MAX])
                 raise

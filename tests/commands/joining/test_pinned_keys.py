@@ -5,11 +5,15 @@ from dataclasses import replace
 import pytest
 
 from relay.start_failed import StartFailed
+from rmb_peer.commands.joining.directory import MNEMONIC
 from rmb_peer.commands.status import EXIT_UNHEALTHY
 from rmb_peer.gateway.app import Gateway
 from rmb_peer.protocol.directory.keys import NetworkKeys
 from rmb_peer.protocol.invitation import Invitation
+from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.registry.network.registry import NetworkRegistry
 from rmb_peer.registry.network.relay_file import read_saved_keys
+from rmb_peer.runtime.relay_trust import RelayTrust
 from tests.commands.joining.test_network import command, gateway, join, rejection
 from tests.relay.network import test_relays
 from tests.relay.network.test_replace_key import founded, now, result
@@ -65,15 +69,32 @@ async def test_a_new_site_trusts_its_invitation_more_than_a_relay(tmp_path, monk
             assert await shows(f"recovery key {key_of(2).hex()[:32]}")
 
 
+async def test_a_site_is_not_advised_to_pin_a_server_that_proves_nothing(host):
+    relay = (await founded(host, tls="own")).relay
+    with RelayTrust([f"{relay.name}=sha256/{'A' * 43}="]).applied():
+        registry = NetworkRegistry(key_of(1), [f"wss://{relay.name}"])
+        try:
+            with pytest.raises(RegistryUnavailable, match="Do not change relay-pin") as rejected:
+                await registry.excluded()
+        finally:
+            await registry.close()
+    assert relay.app.tls_pin not in str(rejected.value)
+
+
 @pytest.mark.parametrize("tls", ["off", "own"])
-async def test_after_a_replacement_only_a_new_invitation_works(host, tmp_path, tls):
+async def test_after_a_replacement_an_old_invitation_works_only_for_a_member(host, tmp_path, tls):
     a, folder = await founded(host, tls=tls), tmp_path / "site"
     for_site, for_relay = await a.relay.invite(), await a.relay.invite("--relay")
+    used = await a.relay.invite("--for", "lisbon")
+    lost = await join(used, tmp_path / "lost")
     await a.stop()
     await result(a, now())
     relay = await a.start("--tls", tls)
     code, out = await command("join", for_site.text(), "--folder", folder)
     assert code == 1 and "ended when the network replaced its key" in out, out
+    again = await join(used, tmp_path / "again", "--mnemonic-file", tmp_path / "lost" / MNEMONIC)
+    assert (again["twin"], again["name"]) == (lost["twin"], "lisbon")
+    assert saved(tmp_path / "again", used.network_key) == relay.live.network.keys
     with pytest.raises(StartFailed, match="ended when"):
         async with named_relay(tmp_path / "late", join=for_relay):
             pass

@@ -197,6 +197,14 @@ async def test_another_recovery_key_is_shown_and_not_followed(relay):
         assert view.summary(0)["other_recovery_key"]
 
 
+async def test_another_recovery_key_is_shown_even_if_the_relay_proves_nothing(relay):
+    relay.has(FIRST)
+    async with site(relay.url) as (_, view):
+        relay.has(Keys.first(NETWORK, THIEF).replaced(NETWORK.account, THIEF, NEW.account, 1000))
+        await view.source._exchange._keys.ask_rarely(relay.url)  # as after a rejected certificate
+        assert view.summary(0)["other_recovery_key"]
+
+
 async def test_a_program_without_stored_pins_keeps_them_too(relay):
     relay.has(FIRST, Site(1, GOOD.account, "lisbon"), Site(2, GOOD.account))
     async with AsyncExitStack() as stack:
