@@ -14,6 +14,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
+from rmb_peer.runtime.roots_data import holds_roots_data, warn_of_user
 from rmb_peer.runtime.setting_values import variable
 
 STAY_ROOT = "RMB_STAY_ROOT"
@@ -63,11 +64,20 @@ def owner_of(path: Path) -> Owner | None:
     """Return the user as whom root works at `path`; None if there is none, or if this process is not root.
 
     That is the first user who controls a link on the way, or else the owner of the last directory that exists.
+    On its own existing data, which that user could not open, root stays root.
     """
     if not _is_root():
         return None
     with _followed(path) as place:
-        return _owner(place.status)
+        owner = _owner(place.status)
+        return None if owner is None or _stays_root(place, path, owner) else owner
+
+
+def _stays_root(place: _Place, data: Path, user: Owner) -> bool:
+    """Return whether `data`, which leads to `place`, holds root's data. If so, warn that `user` has a say in it."""
+    if is_roots := not place.rest and holds_roots_data(place.directory):
+        warn_of_user(user.name, data.absolute())
+    return is_roots
 
 
 def author_of(settings: Path) -> Owner | None:
@@ -78,11 +88,17 @@ def author_of(settings: Path) -> Owner | None:
 def check_chosen_data(settings: Path, data: Path) -> None:
     """Keep a user's settings file from choosing a directory in which root would work with its own rights.
 
+    A directory that already holds root's data is allowed.
+
     Raises:
         ValueError: it does; the message follows the file's name.
     """
     author = author_of(settings)
-    if author is not None and owner_of(data) is None:
+    if author is None:
+        return
+    with _followed(data) as place:
+        is_allowed = _owner(place.status) is not None or _stays_root(place, data, author)
+    if not is_allowed:
         raise ValueError(
             f"can be changed by the user {author.name}, but names root's directory {str(data)!r} for its data. Give "
             f"both to the same user, or set {STAY_ROOT}=1 if you trust that user with root's rights"

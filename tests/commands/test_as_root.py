@@ -22,6 +22,7 @@ from rmb_peer.commands.join import prepare
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.px import cli as px
 from rmb_peer.remaphore.replay_cache import ReplayCache
+from rmb_peer.runtime.directory_owner import owner_of
 from rmb_peer.runtime.output_files import replacing
 from rmb_peer.runtime.ports import free_port
 from tests.commands.test_every_command import _commands, _leaves
@@ -276,12 +277,27 @@ def test_remaphore_with_a_users_environment(home):
 
 
 @needs_root
-async def test_files_of_root_in_a_users_volume_have_a_way_back(home):
-    _, line, started, _ = STEPS["relay"][0]
+@pytest.mark.parametrize("program", STEPS)
+async def test_root_stays_root_on_its_data_in_a_users_volume_with_a_users_settings(home, nats, program):
+    write_settings(home, nats)
+    _, line, started, _ = STEPS[program][0]
     assert started in (await run(line, started, RMB_STAY_ROOT="1"))[1] and owners(home) == {0}
-    os.chown(home / "a", USER, USER)
+    for path in (home / "a", "own/px/a.json", "own/bridge.toml"):
+        os.chown(path, USER, USER)
     code, text = await run(line, started)
+    assert (started in text if started else code == 0) and "keeps root's rights" in text, text
+    assert owners(home / "a") == {0}
+    with redirected(home / "a/valkey.log"):
+        code, text = await run(line, started)
     assert code == 1 and "RMB_STAY_ROOT=1" in text, text
+
+
+@needs_root
+def test_a_renamed_file_of_root_does_not_pass_for_its_data(home):
+    (file := home / "backup").write_text('{"rmb-backup": 1}')
+    for name in ("lock", "bridge.lock", "appendonlydir", "member.json", "tls-key.pem", "known-twins.db"):
+        file = file.rename(home / name)
+        assert owner_of(home).user == USER
 
 
 @needs_root
