@@ -13,12 +13,14 @@ from rmb_peer.bridges.positions import LEASE_KEY
 from rmb_peer.commands.shared.command_line import add_redis_flag, make_parser
 from rmb_peer.embedded.backup_commands import add_backup_flags, back_up_command
 from rmb_peer.embedded.valkey import STORE_FOLDER
+from rmb_peer.gateway.database_owner import owner_in
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues.keys import (
     CONNECTION_ADVERT,
     CONNECTION_TRUST,
     FORMAT,
     INSTANCE,
+    OWN_RECORD,
     STANDBY,
     STATUS_LIVE,
     TOPIC_NUMBERS,
@@ -27,16 +29,30 @@ from rmb_peer.runtime import installed_units
 from rmb_peer.runtime.settings import path_type
 from rmb_peer.runtime.site_files import named_config, read_tunnel_tables
 from rmb_peer.sdk.site_redis import EmbeddedUrl
+from rmb_peer.store.archive import strings_of
 from rmb_peer.store.backup import BackupScope
 from rmb_peer.store.data_format import COMPACT_FORMAT
 from rmb_peer.store.fenced_lease import lease_keys
 from rmb_peer.store.url import DATA_DEFAULT
 
 PROG = "rmb-peer backup"
+
+
+def _other_site(redis: Any, file: Path) -> str | None:
+    """Describe the site in the backup `file`, unless `redis` is that site's."""
+    if (saved := owner_in(*strings_of(file, OWN_RECORD))) is None:
+        return None
+    own = owner_in(redis.get(OWN_RECORD))
+    if own is None or own.accounts.isdisjoint(saved.accounts):
+        return f"another site, {saved.label}"
+    return f"{saved.label} in another network" if own.network and saved.network not in (None, own.network) else None
+
+
 GATEWAY = BackupScope(
     "gateway",
     FORMAT,
     newest=COMPACT_FORMAT,
+    other_identity=_other_site,
     made_anew=(
         TOPIC_NUMBERS,
         CONNECTION_ADVERT,

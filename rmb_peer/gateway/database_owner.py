@@ -83,12 +83,18 @@ class Owner:
         return self.label if twin is None or self.accounts.isdisjoint(_accounts_of(twin)) else None
 
 
+def owner_in(record: bytes | None) -> Owner | None:
+    """Return the owner that a value of `keys.OWN_RECORD` names; `None` if it is missing or invalid."""
+    if record is None or (twin := decode_twin(record, None)) is None:
+        return None
+    network = network_key_of(str(json.loads(record)["registry"]))
+    return Owner(f"twin {twin.id} ({encode_account(twin.account)})", _accounts_of(twin), network)
+
+
 async def read_owner(call: Call) -> Owner | None:
     """Return the owner of a database; `None` if no gateway has used it."""
-    record = await call("GET", keys.OWN_RECORD)
-    if (twin := decode_twin(record, None)) is not None:
-        network = network_key_of(str(json.loads(record)["registry"]))
-        return Owner(f"twin {twin.id} ({encode_account(twin.account)})", _accounts_of(twin), network)
+    if (owner := owner_in(await call("GET", keys.OWN_RECORD))) is not None:
+        return owner
     stated = await call("HMGET", keys.STATUS, "twin", "account")
     twin_id, account = (printable((value or b"").decode(errors="replace")) for value in stated)
     return Owner(f"twin {twin_id} ({account})", frozenset({account})) if account else None

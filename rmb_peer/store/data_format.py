@@ -59,7 +59,7 @@ def check_fields(fields: dict[bytes, bytes], where: str, *, newest: int = FORMAT
         wanted = f"release {since} or later" if since else "a later release"
         raise DataUnfit(
             f"{where} has data of format {version.decode(errors='replace')}, and this release, {__version__}, reads "
-            f"up to {newest}: install {wanted}, or restore a backup from before the upgrade"
+            f"up to {newest}: install {wanted}, or restore a backup from before the upgrade, which lacks later messages"
         )
 
 

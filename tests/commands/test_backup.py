@@ -7,7 +7,9 @@ from redis import Redis
 
 from rmb_peer.commands.backup import GATEWAY
 from rmb_peer.commands.restore import main
+from rmb_peer.protocol.twin import FormerRoot, Twin
 from rmb_peer.queues import keys
+from rmb_peer.registry.persistent_cache import encode_twin
 from rmb_peer.store.archive import entries_of
 from rmb_peer.store.backup import BackupFailed, back_up, restore
 
@@ -51,3 +53,33 @@ def test_a_restore_as_the_gateways_user_names_the_permission(store_of_worker: st
         finally:
             redis.acl_deluser("restorer")
         assert redis.lrange("answers", 0, -1) == [b"x"]
+
+
+def test_only_the_same_site_replaces_its_backup(store_of_worker: str, tmp_path: Path) -> None:
+    def back_up_as(account: bytes, *roots: FormerRoot) -> None:
+        redis.set(keys.OWN_RECORD, encode_twin(Twin(7, account, frozenset(), None, roots=roots), "relay"))
+        back_up(redis, GATEWAY, file, pause_s=30)
+
+    file = tmp_path / "x"
+    with Redis.from_url(store_of_worker) as redis:
+        redis.flushall()
+        back_up_as(b"a" * 32)
+        content = file.read_bytes()
+        with pytest.raises(BackupFailed, match="another site, twin 7"):
+            back_up_as(b"b" * 32)
+        redis.rename(keys.OWN_RECORD, "data without an identity")
+        with pytest.raises(BackupFailed, match="another site, twin 7"):
+            back_up(redis, GATEWAY, file, pause_s=30)
+        assert file.read_bytes() == content
+        back_up_as(b"b" * 32, FormerRoot(b"a" * 32, b"e" + bytes(64)))
+        assert file.read_bytes() != content
+
+
+@pytest.mark.slow
+def test_a_restore_names_the_data_that_is_in_its_way(store_of_worker: str, tmp_path: Path, capsys) -> None:
+    with Redis.from_url(store_of_worker) as redis:
+        redis.flushall()
+        redis.rpush("answers", "x")
+        back_up(redis, GATEWAY, tmp_path / "x", pause_s=30)
+    assert [main([str(tmp_path / "x"), "--data", str(tmp_path / "store")]) for _ in range(2)] == [0, 1]
+    assert str(tmp_path / "store") in capsys.readouterr().err

@@ -39,6 +39,7 @@ async def test_a_backup_of_one_member_founds_a_cluster_at_another(members, capsy
     assert members.words["a"].words == [*map(str, range(20)), "new"]
     status = members["a"].status()
     assert status["recovered"] == {"cluster": old, "number": 20}
+    assert await asyncio.to_thread(main, ["backup", str(members.settings("a").file), file]) == 0
     notice = {"cluster": status["cluster"], "recovered": True, "after": 20}
     for question, expected in [
         ({"follow": 24, "cluster": old}, [notice, 21]),
@@ -159,3 +160,18 @@ def test_kills_and_backups_while_history_is_dropped(tmp_path) -> None:
         assert last == rounds * size
         assert sum(path.stat().st_size for path in (trial.folder / f"{name}.data").iterdir()) < 8 << 20
         assert "Traceback" not in (trial.folder / f"{name}.log").read_text()
+
+
+@pytest.mark.slow
+async def test_a_cluster_that_began_anew_leaves_the_backup(members, capsys) -> None:
+    members.make("a")
+    file = members.folder / "backup"
+    contents = set()
+    for code in (0, 1):
+        members.start("a")
+        await members.fill("a", 1)
+        assert await asyncio.to_thread(main, ["backup", str(members.settings("a").file), str(file)]) == code
+        contents.add(file.read_bytes())
+        await members.stop("a")
+        shutil.rmtree(members.settings("a").data)
+    assert len(contents) == 1 and "another cluster" in capsys.readouterr().err

@@ -15,7 +15,7 @@ from rmb_peer.px.settings import Settings
 from rmb_peer.px.storage.blocks import HASH_BYTES, sync_path
 from rmb_peer.px.storage.file_sets import new_directory
 from rmb_peer.px.storage.reader import IDENTITY, NUMBERED, SEGMENT, SNAPSHOT, Archive, JournalError, file_name
-from rmb_peer.px.storage.verify import Content, check
+from rmb_peer.px.storage.verify import Content, check, recovered_from
 from rmb_peer.px.storage.writer import ROOM_BYTES, Journal
 from rmb_peer.runtime.directory_owner import as_owner
 from rmb_peer.runtime.output_files import check_file_name, replacing
@@ -38,7 +38,7 @@ def back_up(folder: Path, target: Path, number_min: int | None) -> Content:
 
     Args:
         folder: the data directory.
-        target: the backup file. An existing backup is replaced only if `number_min` is given.
+        target: the backup file. An existing backup is replaced only by its own cluster, and with `number_min`.
         number_min: the number of the last committed message, which the backup must contain; None if unknown.
 
     Raises:
@@ -63,10 +63,27 @@ def back_up(folder: Path, target: Path, number_min: int | None) -> Content:
             except FileNotFoundError:
                 continue  # the log was truncated between listing and opening
             if (content := check_backup(new)).last >= (number_min or 0):
+                if target.exists():
+                    _check_same_cluster(target, new)
                 return content
             time.sleep(AGAIN_S)
         raise JournalError(
             f"{folder} does not hold message {number_min} yet: `px status` shows whether its disk is full"
+        )
+
+
+def _check_same_cluster(old: Path, new: Path) -> None:
+    """Raise `JournalError` unless `new` is of the cluster of `old`, or of one recovered with all its messages."""
+    with _opened(old) as backup:
+        cluster = Archive(zipfile.Path(backup)).identity().cluster
+    with _opened(new) as backup:
+        if Archive(zipfile.Path(backup)).identity().cluster == cluster:
+            return
+        kept = recovered_from(zipfile.Path(backup)).get(cluster)
+    if kept is None or kept < check_backup(old).last:
+        raise JournalError(
+            f"{old} was not replaced, because it is the backup of another cluster, {cluster}. If this cluster has "
+            "lost its data, restore that backup. Otherwise choose another name, or move the file away"
         )
 
 

@@ -1,7 +1,9 @@
 """Integrity check of a complete journal or backup."""
 
+from collections import deque
 from collections.abc import Callable
 from importlib.resources.abc import Traversable
+from itertools import pairwise
 from typing import NamedTuple
 
 from rmb_peer.px.codec import Malformed
@@ -40,6 +42,15 @@ def check(root: Traversable, advance: Callable[[int], None] = lambda _: None) ->
         return _check(root, advance)
     except (Malformed, MissingSlot) as error:
         raise Damaged(f"{root} cannot be read: {error}") from None
+
+
+def recovered_from(root: Traversable) -> dict[str, int]:
+    """Return the earlier clusters that a verified log continues, each with the last message number that it kept."""
+    archive = Archive(root)
+    member = onlooker()
+    *_, start = archive.starts()
+    deque(member.restore(archive.records(start, lambda _: None)), 0)
+    return {era.cluster: following.after for era, following in pairwise(member.replica.state.eras)}
 
 
 def _check(root: Traversable, advance: Callable[[int], None]) -> Content:
