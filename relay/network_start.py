@@ -23,6 +23,11 @@ STAYS_PLAIN = (
     "it, and each site then needs the output of `rmb-relay invite --address`"
 )
 
+STARTS_EMPTY = (
+    "this relay has no data, so it starts outside any network. If it was in one, stop it, and mount its "
+    "disk, restore a backup or --join again. To prevent such a start in future, set --network-key"
+)
+
 _LOG = get_logger("relay.network")
 
 
@@ -39,6 +44,8 @@ async def settled(config: RelayConfig, store: Any, *, quiet: bool = False) -> tu
         if network.key is not None:
             _check_key(config, await store.get(keys.NETWORK))
         if not (network.is_given or await store.exists(keys.NETWORK) or _has_network_journal(config)):
+            if config.domains and not (config.redis_url or config.redis_cluster or await store.exists(keys.ABOUT)):
+                event(_LOG, logging.WARNING, STARTS_EMPTY)
             return config, False
         about = await Invitations(store, time.time).about()
         has_certificate = os.path.lexists(config.data_folder / OWN_CERTIFICATE)  # noqa: ASYNC240
@@ -62,7 +69,9 @@ async def settled(config: RelayConfig, store: Any, *, quiet: bool = False) -> tu
 
 def _check_key(config: RelayConfig, stored: bytes | None) -> None:
     """Raise `StartFailed` unless the relay has the network of `--network-key`, or will get its network from others."""
-    advice = "mount its disk, check --data and --redis, or restore a backup"
+    advice = (
+        "mount its disk, check --data and --redis, or restore a backup. A service gets its key at `service install`"
+    )
     if stored is None:
         if not (config.network.join or _has_network_journal(config)):
             raise StartFailed(f"--network-key is set, but this relay's data has no network: {advice}")

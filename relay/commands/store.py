@@ -1,8 +1,11 @@
 """Access to a relay's Redis for subcommands, through `--config`, `--data` or `--redis`."""
 
 import argparse
+import shutil
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
+
+from redis.exceptions import ResponseError
 
 from relay.commands.common import complain
 from relay.commands.relay_locator import add_locator_flags
@@ -73,5 +76,10 @@ def no_store(flags: argparse.Namespace, reason: object) -> str:
         return f"{KEY_REPLACED}. Use the primary relay; `rmb-relay status` here says what this one needs"
     if flags.redis:
         return f"cannot use the Redis given by --redis{' or --config' if flags.config else ''} ({reason})"
+    with suppress(OSError):
+        if not shutil.disk_usage(flags.data).free:
+            return f"the disk of {flags.data} is full: free some space, and run this again ({reason})"
+    if isinstance(getattr(reason, "__cause__", None) or reason, ResponseError):
+        return f"the Redis in {flags.data} has rejected a command ({reason})"
     advice = "Start it, or give its --data, --config or --redis"
     return f"cannot use the Redis in {flags.data}: is a relay running there? {advice} ({reason})"

@@ -12,7 +12,12 @@ from rmb_peer.runtime.setting_values import plain
 from rmb_peer.runtime.settings import DEFAULT, Settings, flag_type, path_type
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
-VARIABLES = {"network": "RMB_RELAY_NETWORK", "join": "RMB_RELAY_JOIN", "redis": "RMB_RELAY_REDIS"}
+VARIABLES = {
+    "network": "RMB_RELAY_NETWORK",
+    "join": "RMB_RELAY_JOIN",
+    "redis": "RMB_RELAY_REDIS",
+    "network-key": "RMB_RELAY_NETWORK_KEY",
+}
 
 _FILE_BYTES_MAX = 64 * 1024
 
@@ -69,7 +74,7 @@ def add_network_flags(parser: argparse.ArgumentParser) -> None:
         type=flag_type(_read_key),
         metavar="KEY",
         help="start only in the network with this public key, which `rmb-relay status` shows; an empty disk is then "
-        "an error, and no new network is created",
+        "an error, and no new network is created (variable: RMB_RELAY_NETWORK_KEY)",
     )
 
 

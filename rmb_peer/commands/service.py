@@ -4,6 +4,7 @@ import argparse
 import os
 import re
 import sys
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -34,6 +35,7 @@ from rmb_peer.commands.systemd.programs import (
     Program,
     find_running,
 )
+from rmb_peer.commands.systemd.units import network_key_of
 from rmb_peer.commands.systemd.units import unit_for as unit_for
 from rmb_peer.runtime.arguments import DiscreetParser
 from rmb_peer.runtime.installed_units import InstalledUnit, installed_units, is_same_file, read_unit, unit_directories
@@ -167,6 +169,11 @@ def _install(arguments: argparse.Namespace, manager: Manager) -> None:
         print(unit.text(), end="")
         return
     manager.install(unit, replaces=running)
+    if key := network_key_of(unit, config) if kind is RELAY else "":
+        manager.update(replace(unit, network_key=key))
+        print("From now on, it starts only with the data of its present network.")
+    elif key is None:
+        print("If this relay is in a network, give it --network-key, so that it does not start without its data.")
     if other:
         print(printable(f"It replaces the service that ran with {other}. To run both, use --name."))
     if config and unit.gateway and not any(one.uses(config) for one in installed_units(GATEWAY.purpose)):

@@ -69,6 +69,7 @@ class Unit:
         may_finish: whether it stays stopped after exit code 0.
         data: its data directory, for the user's information.
         mounts: absolute paths whose file systems must be mounted before it starts.
+        network_key: the key of a relay's network, without which the relay must not start.
         secrets: the content of private files that it needs, by path. They are not part of the unit file.
     """
 
@@ -89,6 +90,7 @@ class Unit:
     may_finish: bool = False
     data: Path | None = None
     mounts: Sequence[str] = ()
+    network_key: str | None = None
     secrets: Mapping[Path, str] = field(default_factory=dict, repr=False, compare=False)
 
     def text(self) -> str:
@@ -100,6 +102,7 @@ class Unit:
         after = "" if self.gateway is None else f"After={self.gateway}.service\n"
         mounts = "".join(f"RequiresMountsFor={_value(path)}\n" for path in self.mounts)
         reload = "ExecReload=/bin/kill -HUP $MAINPID\n" if self.reloads else ""
+        network = f"Environment={_value(f'RMB_RELAY_NETWORK_KEY={self.network_key}')}\n" if self.network_key else ""
         if self.check:  # after the signal, so that the program's own status shows the failure too
             reload += f"ExecReload={' '.join(map(quoted, self.check))}\n"
         if self.reloads and self.gateway is not None:
@@ -116,6 +119,7 @@ StartLimitIntervalSec=0
 [Service]
 Type=notify
 ExecStart={" ".join(map(quoted, self.words))}
+{network}\
 {reload}\
 Restart={"on-failure" if self.may_finish else "always"}
 RestartSec=5

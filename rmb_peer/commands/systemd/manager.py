@@ -125,6 +125,10 @@ class Manager:
         if not self.is_root:
             print("It stops when you log out, unless you run: loginctl enable-linger")
 
+    def update(self, unit: Unit) -> None:
+        """Rewrite an installed unit, for the next start of its service."""
+        self._write(self.folder / f"{unit.name}.service", unit.text())
+
     def _log(self, name: str, since_s: float) -> str:
         """Return the last lines of a service's log, which say why it did not start."""
         words = ["journalctl", "-q", "-o", "cat", f"-n{_LOG_LINES}", f"--since=@{int(since_s)}"]

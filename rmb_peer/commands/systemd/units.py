@@ -1,5 +1,6 @@
 """Checks a program's settings as the service's user, and builds its unit with what these settings need."""
 
+import json
 import os
 import pwd
 import re
@@ -116,6 +117,20 @@ def unit_for(
     return unit
 
 
+def network_key_of(unit: Unit, config: Path | None) -> str | None:
+    """Ask the running relay of `unit` for its network's key. Return "" if it is in none, and None if it cannot say."""
+    if config is None and unit.data is None:
+        return None
+    place = ["--config", str(config)] if config else ["--data", str(unit.data)]
+    account = account_of(unit.user) if unit.user else None
+    directory = unit.directory or unit_directories(is_root=account is not None)[1] / unit.name
+    try:
+        status = json.loads(_check([unit.words[0], "status", "--json", "--interval-s=0", *place], account, directory))
+    except (CannotServe, ValueError):
+        return None
+    return str(status["network"]["key"]) if "network" in status else ""
+
+
 def _check_owner(data: Path | None, account: pwd.struct_passwd, *, is_found: bool) -> None:
     """Reject data that the service cannot write, or that belongs to another user and was found rather than named."""
     if data is None or not os.path.lexists(data):
@@ -151,7 +166,7 @@ def _tables_check(program: Program, executable: str) -> tuple[str, ...]:
 
 
 def _check(words: Sequence[str], account: pwd.struct_passwd | None, directory: Path = Path("/")) -> str:
-    """Run `check-config` as the service's user and in `directory`, so that it fails where the service would."""
+    """Run a command as the service's user and in `directory`, so that it fails where the service would."""
     env = {name: value for name, value in os.environ.items() if not name.startswith(("RMB_", "AWS_"))}
     if account is not None:
         env |= {"HOME": account.pw_dir, "USER": account.pw_name, "LOGNAME": account.pw_name}

@@ -1,9 +1,22 @@
 """A relay that has lost its data keeps its backup, and can return to it."""
 
+import asyncio
+import os
+import re
+import shutil
+
 import pytest
 
+from relay.app import RelayApp
+from relay.cli import main
+from relay.settings.flags import parse_arguments
+from relay.start_failed import StartFailed
 from relay.store import keys
+from rmb_peer.commands import service
+from rmb_peer.runtime import installed_units
 from tests.support.named_network import relay_on
+from tests.support.ports import server_port
+from tests.support.processes import run_here
 from tests.support.services import valkey
 
 pytestmark = pytest.mark.slow
@@ -58,3 +71,33 @@ async def test_a_restore_replaces_a_network_that_nobody_has_joined(tmp_path):
         assert code == 0, errors
         async with relay_on(redis, server.url, tmp_path, "--network", "acme"):
             assert await redis.mget(keys.NETWORK, keys.TLS_KEY) == before
+
+
+async def test_a_service_does_not_start_on_an_empty_disk(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(installed_units, "SYSTEM_UNITS", tmp_path)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setattr(service.Manager, "_systemctl", lambda *_: "")
+    monkeypatch.chdir(tmp_path)
+    address = f"127.0.0.1:{server_port()}"
+    flags = ["--listen", address, "--domain", address, "--data", "data", "--drain-s", "0"]
+    user = ["--user", "root"] if os.geteuid() == 0 else []
+    async with RelayApp(parse_arguments([*flags, "--network", "acme"])):
+        assert await asyncio.to_thread(service.main, ["install", "relay", *user, *flags]) == 0
+    monkeypatch.setenv(*re.findall(r"Environment=(\w+)=(\w+)", next(tmp_path.rglob("*.service")).read_text())[0])
+    async with RelayApp(parse_arguments(flags)):
+        assert "outside any network" not in caplog.text
+    shutil.rmtree("data")
+    with pytest.raises(StartFailed, match="has no network"):
+        await RelayApp(parse_arguments(flags)).__aenter__()
+    monkeypatch.delenv("RMB_RELAY_NETWORK_KEY")
+    async with RelayApp(parse_arguments(flags)):
+        assert "outside any network" in caplog.text
+
+
+async def test_a_redis_that_cannot_write_is_not_taken_for_a_stopped_relay(tmp_path):
+    async with valkey(tmp_path) as (server, redis):
+        async with relay_on(redis, server.url, tmp_path, *NETWORK) as relay:
+            await relay.join("porto")
+        await redis.config_set("min-replicas-to-write", 1)
+        ended = await run_here(main, "remove", "porto", "--data", str(server.folder))
+    assert ended.code == 1 and "has rejected a command" in ended.err
