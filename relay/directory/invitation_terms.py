@@ -26,6 +26,7 @@ class Terms(NamedTuple):
         was_used: whether someone used it before it was moved into the directory.
         needs: the further limits that it has. A relay that does not know one of them admits nobody with it.
         epoch: the epoch in which it was moved into the directory, which its entry's version does not show.
+        moved_by: the key of the relay that moved it there, in hex; 0.5.0 left it empty.
     """
 
     digest: str
@@ -43,6 +44,7 @@ class Terms(NamedTuple):
     epoch: int = 0
     uses: int | None = None
     names: str | None = None
+    moved_by: str = ""
 
     @property
     def sites_max(self) -> int | None:
@@ -62,7 +64,7 @@ def seal(terms: Terms, seed: bytes) -> str:
 def unseal(sealed: str, seed: bytes) -> Terms | None:
     """Decrypt terms; return `None` for an invitation that has ended or is malformed."""
     with suppress(TypeError, KeyError):
-        optional = {"epoch": 0, "uses": None, "names": None}
+        optional = {"epoch": 0, "uses": None, "names": None, "moved_by": ""}
         fields: Any = optional | decrypt(sealed, _PURPOSE, seed)
         match terms := Terms(*(fields[name] for name in Terms._fields)):
             case Terms(

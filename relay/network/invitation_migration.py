@@ -5,6 +5,8 @@ restored backup, cannot undo its revocation.
 """
 
 import logging
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 import orjson
@@ -16,12 +18,57 @@ from relay.signin.invitations import UNNAMED, site_name_for
 from relay.store import keys
 from relay.store.answers import answer_of
 from rmb_peer.protocol.directory.entry import Version
-from rmb_peer.protocol.directory.facts import Slot, sign_fact
+from rmb_peer.protocol.directory.facts import Fact, Slot, sign_fact
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.signatures import Ed25519Signer
 from rmb_peer.runtime.logs import event, get_logger
 
 _LOG = get_logger("relay.network")
+
+
+async def follow_rollback(
+    redis: Any, writer: DirectoryWriter, read_slots: Callable[[], Awaitable[Mapping[str, Terms]]]
+) -> None:
+    """After a rollback to 0.4.0, end the directory's invitations that it no longer had. Call it before migrating.
+
+    Its restore keeps the directory's copies, which its revocations do not reach. Raises `RegistryUnavailable`.
+    """
+    own = writer.relay_key.hex()
+    names: set[str] = set()
+
+    async def plan() -> Sequence[Fact]:
+        stored = {digest.decode() for digest in await answer_of(redis.hkeys(keys.INVITATIONS))}
+        slots = await read_slots()
+        for key in (keys.INVITATIONS_MOVED, keys.NETWORK_RESTORED):  # read last: another process may be migrating
+            if await answer_of(redis.exists(key)):
+                return []
+        has_revoked = await answer_of(redis.exists(keys.TICKET_CHANGES))  # an emptied Redis lacks this key too
+        if not names and not any(
+            one.digest in stored or (has_revoked and one.moved_by == own) for one in slots.values()
+        ):
+            return []
+        gone = [slot for slot, one in slots.items() if one.digest not in stored and one.moved_by in ("", own)]
+        names.update(slots[slot].name for slot in gone)
+        return [Slot(slot, "") for slot in gone[:PAGE]]
+
+    if await answer_of(redis.exists(keys.INVITATIONS_MOVED)):
+        return
+    with suppress(NotPrimary):  # its invitations ended with the promotion
+        while await plan():
+            await writer.change(plan)
+            event(_LOG, logging.WARNING, "ended the invitations that a rollback had dropped", names=sorted(names)[:100])
+    await answer_of(redis.set(keys.INVITATIONS_MOVED, 1))
+
+
+async def unmigrated(redis: Any) -> dict[str, Terms]:
+    """Return the readable invitations that are still to be moved, by their future slot."""
+    used = set(await answer_of(redis.hkeys(keys.INVITED_ONCE)))
+    found = {}
+    for digest, value in (await answer_of(redis.hgetall(keys.INVITATIONS))).items():
+        with suppress(ValueError, KeyError, TypeError):  # the migration reports it
+            terms = stored_terms(digest, value, was_used=digest in used)
+            found[_slot_of(terms)] = terms
+    return found
 
 
 async def migrate_invitations(redis: Any, writer: DirectoryWriter) -> None:
@@ -45,7 +92,7 @@ async def migrate_invitations(redis: Any, writer: DirectoryWriter) -> None:
             if seed is None:
                 dropped.append(terms.name)
             else:
-                slot = Slot(f"slot/{terms.digest[:16]}", seal(terms._replace(epoch=epoch), seed))
+                slot = Slot(_slot_of(terms), seal(terms._replace(epoch=epoch, moved_by=writer.relay_key.hex()), seed))
                 entries.append(sign_fact(Ed25519Signer(seed), slot, Version(1, 1 + terms.was_used)))
         except (ValueError, KeyError, TypeError, BadRequest):
             event(_LOG, logging.ERROR, "a damaged or oversized invitation is deleted", stored=repr(value[:200]))
@@ -66,3 +113,7 @@ def stored_terms(digest: bytes, value: bytes, *, was_used: bool) -> Terms:
     kind = PARTNER if fields.get("partner") else RELAY if is_for_relay else SITE
     gives = fields.get("site"), tuple(fields.get("groups", ())), bool(fields.get("private"))
     return Terms(digest.decode(), kind, name, fields["made"], fields["until"], once, *gives, was_used=was_used)
+
+
+def _slot_of(terms: Terms) -> str:
+    return f"slot/{terms.digest[:16]}"

@@ -16,7 +16,7 @@ from relay.directory.identity import NetworkIdentity
 from relay.directory.invitation_terms import KNOWN_LIMITS, SITE, Terms, seal, unseal
 from relay.directory.store import PAGE, DirectoryStore
 from relay.directory.writer import DirectoryWriter
-from relay.network.invitation_migration import migrate_invitations
+from relay.network.invitation_migration import follow_rollback, migrate_invitations, unmigrated
 from relay.network.peer_state import PeerState, PeerStates
 from relay.network.pending_withdrawals import Withdrawal, record_withdrawal
 from relay.routing_rules import Refusal
@@ -134,19 +134,33 @@ class NetworkInvitations(Invitations):
         """End the invitations with this name or pattern, of one kind or of all, and return their number."""
 
         async def plan() -> Sequence[Fact]:
-            named = (one for one in (await self._copy.read()).values() if name in (one.terms.name, one.terms.names))
-            return [one.ending for one in named if kind in (None, one.terms.kind)][:PAGE]
+            slots = await self._by_slot()
+            slots |= {slot: terms for slot, terms in waiting.items() if slot not in self._copy.slots}
+            return [Slot(slot, "") for slot, terms in slots.items() if is_meant(terms)][:PAGE]
 
-        await migrate_invitations(self._store, self._writer)
+        def is_meant(terms: Terms) -> bool:
+            return name in (terms.name, terms.names) and kind in (None, terms.kind)
+
+        waiting = await unmigrated(self._store)
         count = 0
         while ended := await self._writer.change(plan):
             count += len(ended)
         await record_withdrawal(self._store, self._writer, Withdrawal("revoke", name, kind or ""))
+        for terms in filter(is_meant, waiting.values()):
+            await answer_of(self._store.hdel(keys.INVITATIONS, terms.digest))
         return count
+
+    async def migrate(self) -> None:
+        """Move the invitations of 0.4.0 into the directory. Not for commands: a relay of 0.4.0 may still be running."""
+        await follow_rollback(self._store, self._writer, self._by_slot)
+        await migrate_invitations(self._store, self._writer)
+
+    async def _by_slot(self) -> dict[str, Terms]:
+        return {one.slot: one.terms for one in (await self.held()).values()}
 
     async def find(self, digests_of: Callable[[str], Iterable[str]]) -> Held | None:
         """Return a ticket's invitation, even if it has expired. `digests_of` gives its possible hashes for a salt."""
-        await migrate_invitations(self._store, self._writer)  # a command of 0.4.0 may just have stored it
+        await self.migrate()  # a command of 0.4.0 may just have stored it
         restored, awaited = await self._awaited()  # first, so that what those relays have sent is read below
         held = await self._copy.read()
         salts = {one.terms.salt for one in held.values()}

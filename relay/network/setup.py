@@ -20,7 +20,6 @@ from relay.network.announcer import Announcer
 from relay.network.directory_routes import ServedNetwork
 from relay.network.foreign_entries import report_foreign
 from relay.network.founding import found_network
-from relay.network.invitation_migration import migrate_invitations
 from relay.network.invitations import NetworkInvitations
 from relay.network.members import Excluded, Members
 from relay.network.monitor import NetworkMonitor
@@ -236,9 +235,10 @@ async def open_network(
         await (peers := Peers(redis, live, identity, own, process)).start()
     except RegistryUnavailable as error:
         raise StartFailed(f"cannot open the network: {error.detail}") from error
+    invitations = NetworkInvitations(redis, live.writer)
     with suppress(RegistryUnavailable):  # the first use of an invitation tries again
-        await migrate_invitations(redis, live.writer)
-    members = Members(rule, NetworkInvitations(redis, live.writer), redis, live, may_be_open=config.network.is_given)
+        await invitations.migrate()
+    members = Members(rule, invitations, redis, live, may_be_open=config.network.is_given)
     relay = NetworkRelay(live, members, own, peers, shared, PartnerLinks(redis, live, RelaySigner(identity)))
     relay.border = Border(live, peers.relays, redis, config.inbound.partner_per_s)
     return relay

@@ -202,6 +202,9 @@ INVITATIONS = "relay.invitations"
 """Key of a Redis hash of invitations: the hex SHA-256 of each ticket maps to the invitation's name and expiry as JSON.
 """
 
+INVITATIONS_MOVED = "relay.invitations-moved"
+"""Key of a Redis string that exists once `INVITATIONS` was moved into the directory. A rollback deletes it."""
+
 INVITED = "relay.invited"
 """Key of a Redis hash that records which twins have used each invitation.
 

@@ -133,6 +133,44 @@ async def test_invitations_of_0_4_0_move_into_the_directory_once(host):
     assert (await listed(await upgrade(second))).keys() == {"porto", "used"}
 
 
+async def store_as_0_4_0(redis, *names):
+    """Store invitations whose tickets are their names."""
+    for name in names:
+        value = json.dumps({"for": name, "made": 1, "until": None})
+        await redis.hset(keys.INVITATIONS, ticket_digest(name, once=False).hex(), value)
+
+
+@pytest.mark.parametrize(
+    ("stored", "has_revoked", "valid"),
+    [(["kept"], True, {"kept"}), ([], True, set()), ([], False, {"kept", "leaked", "later"})],
+    ids=["one revoked", "all revoked", "only an emptied Redis"],
+)
+async def test_what_0_4_0_revoked_after_a_rollback_stays_revoked(host, stored, has_revoked, valid):
+    machine = await host("a")
+    relay = await machine.found()
+    await store_as_0_4_0(machine.redis, "kept", "leaked")
+    assert (await relay.claim(signer("early"), "leaked"))[0] == 201
+    await relay.invite("--for", "later")
+    await machine.stop()
+    await machine.redis.delete("relay.invitations-moved")
+    await store_as_0_4_0(machine.redis, *stored)
+    if has_revoked:
+        await machine.redis.incr(keys.TICKET_CHANGES)
+    for _ in range(2):
+        assert (await listed(await machine.start())).keys() == valid
+        await machine.stop()
+
+
+async def test_commands_leave_the_invitations_of_a_running_0_4_0_in_place(host):
+    relay = await (await host("a")).found()
+    await store_as_0_4_0(relay.redis, "kept", "leaked")
+    await relay.invite("--for", "new")
+    await must(relay, "invite", "--revoke", "leaked")
+    assert await relay.redis.hkeys(keys.INVITATIONS) == [ticket_digest("kept", once=False).hex().encode()]
+    await store_as_0_4_0(relay.redis, "leaked")  # as after a restore
+    assert [(await relay.claim(signer(name), name))[0] for name in ("kept", "leaked")] == [201, 401]
+
+
 async def test_what_a_promotion_by_0_4_0_has_ended_stays_ended(pair):
     a, b = (one.relay for one in pair)
     ended = await a.invite("--for", "ended")
