@@ -368,6 +368,7 @@ class RelayApp:
         up.run(enforcement.run(), server.end_revoked())
         if isinstance(lookup, CachedRegistry):
             lookup.listeners.append(server.revocations.changed)
+            lookup.on_record = server.revocations.check_account
         reload_limits(
             self.reloads, rates=rates, sessions=sessions, occupancy=occupancy, server=server, certificates=certificates
         )

@@ -1,6 +1,7 @@
 """Detection of sessions whose authentication key has been revoked, replaced or has expired (spec sealed 8)."""
 
 import math
+from collections import Counter
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
@@ -18,20 +19,30 @@ class Revocations(Generic[Session]):
     def __init__(self) -> None:
         self._sessions: dict[Session, tuple[Twin, bytes]] = {}
         self._changed: dict[int, Twin] = {}
+        self._counts: Counter[int | bytes] = Counter()
+        """The number of sessions by twin id and by account, so that a transfer is seen without a scan."""
         self._next_end_s = math.inf
 
     def add(self, session: Session, twin: Twin, key: bytes) -> None:
         """Start tracking a session and the key with which it authenticated."""
         self._sessions[session] = twin, key
+        self._count(twin, 1)
         if key != twin.account:
             self._next_end_s = 0
 
     def remove(self, session: Session) -> None:
         """Stop watching a session for the revocation of the key with which it authenticated."""
-        self._sessions.pop(session, None)
+        if (tracked := self._sessions.pop(session, None)) is not None:
+            self._count(tracked[0], -1)
+
+    def check_account(self, twin: Twin) -> None:
+        """Schedule a check of a twin's sessions if some belong to another account than that of its current record."""
+        if self._counts[twin.id] != self._counts[twin.account]:
+            self._changed[twin.id] = twin
 
     def changed(self, twin: Twin) -> None:
         """Schedule a check for revoked keys among a twin's sessions, because its registry record has changed."""
+        self.check_account(twin)
         if twin.roots or self._next_end_s < math.inf:
             self._changed[twin.id] = twin
 
@@ -48,6 +59,8 @@ class Revocations(Generic[Session]):
             if key == twin.account:
                 continue
             if key in twin.signers(now_s):
+                self._count(before, -1)
+                self._count(twin, 1)
                 self._sessions[session] = twin, key
                 self._next_end_s = min(self._next_end_s, *(one.until_s for one in twin.keys if one.until_s > now_s))
             else:
@@ -62,3 +75,9 @@ class Revocations(Generic[Session]):
             await next_tick(LOOK_EVERY_S)
             for session in self.take_revoked(int(now_s())):
                 end(session)
+
+    def _count(self, twin: Twin, change: int) -> None:
+        for name in (twin.id, twin.account):
+            self._counts[name] += change
+            if not self._counts[name]:
+                del self._counts[name]

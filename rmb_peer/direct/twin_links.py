@@ -81,6 +81,7 @@ class TwinLinks:
         self.links = Links(socket, self._twins, tasks)
         endpoint.on_request(command, self._serve_address)
         registry.exclusions.listeners.append(self._close_excluded)
+        registry.on_contradiction(self._close)
 
     async def run(self) -> None:
         """Accept direct links, and close those of twins whose signing key is revoked or expired, until cancelled."""
@@ -93,13 +94,15 @@ class TwinLinks:
     def close_if(self, is_unwanted: Callable[[int], bool]) -> None:
         """Close the links of the twins for which `is_unwanted` is true. They must ask for our address again."""
         for peer in [peer for peer in self._signers if is_unwanted(peer)]:
-            self._twins.forget(peer)
-            self.links.close(peer)
+            self._close(peer)
 
     def _close_excluded(self, peer: int) -> None:
         if peer in self._registry.exclusions.current:
-            self._twins.forget(peer)
-            self.links.close(peer)
+            self._close(peer)
+
+    def _close(self, peer: int) -> None:
+        self._twins.forget(peer)
+        self.links.close(peer)
 
     def _close_revoked(self) -> None:
         for peer, signers in list(self._signers.items()):

@@ -35,6 +35,7 @@ from rmb_peer.gateway.own_record import NewTwinId, OwnRecord, OwnStanding
 from rmb_peer.gateway.own_relays import OwnRelays, relay_policy
 from rmb_peer.gateway.peers import Peers
 from rmb_peer.gateway.pending import longest_wait_s
+from rmb_peer.gateway.pin_conflicts import follow_pin_conflicts
 from rmb_peer.gateway.probe import Prober
 from rmb_peer.gateway.relay_comparison import compare_relays
 from rmb_peer.gateway.site_store import SiteStore, open_store
@@ -315,6 +316,7 @@ class Gateway:
                 keeper.run(),
                 cache.follow(),
                 mirror.run(),
+                follow_pin_conflicts(cache, collector.note_pin_conflicts),
                 self._maintain_record(own_record, twin, endpoint.pool),
                 self._relays.plan.run(endpoint.pool),
                 compare_relays(config.relay, config.registry),

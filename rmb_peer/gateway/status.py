@@ -185,6 +185,7 @@ class StatusCollector:
         self.save_next: Callable[[], None] = lambda: None
         self.state = "starting"
         self._saved: object = None
+        self._pin_conflicts: list[int] = []
         self._queues = queues
         self._journal = journal
         self._why_refused = why_refused
@@ -252,6 +253,10 @@ class StatusCollector:
         if problem is not None and self.parts is None:
             await self.publish()
 
+    def note_pin_conflicts(self, twin_ids: list[int]) -> None:
+        """Record the twins that await `twin accept`."""
+        self._pin_conflicts = twin_ids
+
     async def _check_clock(self) -> None:
         if self._store_clock is not None:
             before_s, store_s, after_s = self._wall_clock(), await self._store_clock(), self._wall_clock()
@@ -301,6 +306,7 @@ class StatusCollector:
             "app_problems": dict(self._app_problems or {}),
             "doubtful_leases": self.doubtful_leases(),
             "pins_problem": self.pins_problem,
+            "pin_conflicts": self._pin_conflicts,
             "bao_engine": chosen_engine_name() or "none yet",  # chosen when a bridge first needs it
             "last_error": None if error is None else {"at_s": error[0], "text": error[1]},
             "counts": dict(self._journal.counts),

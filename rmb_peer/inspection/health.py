@@ -84,6 +84,10 @@ def gateway_problems(live: Mapping[str, Any], store_problem: str | None) -> Iter
     if problem := live.get("pins_problem"):
         advice = "compare the sites' fingerprints, then run `rmb-peer twin accept --all` and restart the gateway"
         yield Problem("pinned keys", f"The pins have started again: {problem}", advice)
+    for twin_id in live.get("pin_conflicts") or ():
+        text = f"The registry's record of twin {twin_id} contradicts its pin, so messages to and from it fail"
+        advice = f"compare its fingerprint with its owner, then run `rmb-peer twin accept {twin_id}`"
+        yield Problem("pinned keys", text, advice)
     for word in (live.get("access") or {}).get("unknown_denied", ()):
         text = f"A `deny` rule names {word}, but the network has no such group, so it denies nobody"
         yield Problem(

@@ -157,6 +157,9 @@ class Registry(Protocol):
         """Return the store in which this registry's site names are pinned; `None` if the backend is trusted."""
         return None
 
+    def on_contradiction(self, call: Callable[[int], None]) -> None:
+        """Register a function to call with a twin's id when any lookup, or `watch`, contradicts its pin."""
+
     def on_return(self, call: Callable[[], None]) -> None:
         """Register a function to call when `watch` sees the registry come back from an outage or a reset.
 

@@ -2,7 +2,7 @@
 
 The hot path calls `peek`, which never blocks. Concurrent misses for one twin share one query, and a slow query delays
 only messages for that twin (spec rmb 7.4, 10.10). During a registry outage, stale records are served for a limited
-time.
+time. A record that the registry has contradicted is dropped instead.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable, TwinChanged
 from rmb_peer.registry.exclusions import Exclusion, Exclusions
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
@@ -112,6 +112,7 @@ class _Known:
 class _Failed:
     detail: str
     until: float
+    kind: type[RegistryUnavailable] = RegistryUnavailable
 
 
 class CachedRegistry(Registry):
@@ -120,6 +121,7 @@ class CachedRegistry(Registry):
     Attributes:
         on_change: called with each record that the registry reports as changed, cached or not.
         listeners: further callbacks like `on_change`.
+        on_record: called with each record that enters the cache.
         exclusions: the deleted and suspended twins; see `load_exclusions` and `follow`.
     """
 
@@ -145,6 +147,7 @@ class CachedRegistry(Registry):
         """
         self.on_change: Callable[[Twin], None] = lambda twin: None
         self.listeners: list[Callable[[Twin], None]] = []
+        self.on_record: Callable[[Twin], None] = lambda twin: None
         self.exclusions = Exclusions()
         self.exclusions.listeners.append(lambda twin_id: self.expire([twin_id]))
         self._inner = inner
@@ -167,6 +170,7 @@ class CachedRegistry(Registry):
         self._outage = False
         self._warn_at = -math.inf
         self._closed = False
+        self.on_contradiction(self._forget)
         if (view := self.network()) is not None:
             view.void_listeners.append(lambda twins, names: self._drop(twins))
 
@@ -189,6 +193,7 @@ class CachedRegistry(Registry):
 
         Raises:
             RegistryUnavailable: the query failed, now or within the last second, and no stale record is usable.
+            TwinChanged: the registry's record contradicts the twin's pin.
         """
         found = self.peek(twin_id)
         if found is not NOT_CACHED:
@@ -230,6 +235,8 @@ class CachedRegistry(Registry):
             self._overtaken[twin.id] = twin
         if self._known.get(twin.id) is not None or self._absent_until.get(twin.id) is not None:
             self._remember(twin)
+        elif self._kept is not None:
+            self._kept.replace(twin, self._scope(twin.id))
         for tell in (self.on_change, *self.listeners):
             tell(twin)
 
@@ -337,10 +344,14 @@ class CachedRegistry(Registry):
         self._inner.remember(known, names)
 
     def known_twins(self) -> "KnownTwins | None":
-        return self._inner.known_twins()
+        return self._inner.known_twins() if hasattr(self._inner, "known_twins") else None
 
     def name_pins(self) -> "NamePins | None":
         return self._inner.name_pins()
+
+    def on_contradiction(self, call: Callable[[int], None]) -> None:
+        if hasattr(self._inner, "on_contradiction"):
+            self._inner.on_contradiction(call)
 
     def on_return(self, call: Callable[[], None]) -> None:
         self._inner.on_return(call)
@@ -367,6 +378,8 @@ class CachedRegistry(Registry):
         except _TooManyLookups:  # a flood of unknown ids must not affect a known twin
             return old.twin
         except TimeoutError:
+            if self._known.get(old.twin.id) is not old:  # dropped or replaced meanwhile
+                return await self._look_up_unless_failed(old.twin.id)
             old.fresh_until = max(old.fresh_until, self._clock() + self._refresh_s)
             self._warn_of_outage(f"no answer within {self._hurry_s:g} s")
             return old.twin
@@ -378,9 +391,13 @@ class CachedRegistry(Registry):
                 return await self._look_up_unless_failed(twin_id)
         except TimeoutError:
             reason = f"no answer within {self._hurry_s:g} s"
+        except TwinChanged:
+            raise
         except RegistryUnavailable as error:
             reason = error.detail
         found = await kept.read(twin_id, self._scope(twin_id))
+        if found and (pins := self.known_twins()) is not None and await pins.rules_out(found[0]):
+            found = None
         if found and (view := self.network()) is not None and view.guests.is_outdated(twin_id, found[0].version):
             found = None
         if found is None or self._known.get(twin_id) is not None:  # the registry may have responded meanwhile
@@ -397,9 +414,13 @@ class CachedRegistry(Registry):
         self.expire_all()
         self._failed.clear()
         for twin_id in twin_ids:
-            self._known.drop(twin_id)
-            if self._kept is not None:
-                self._kept.drop(twin_id)
+            self._forget(twin_id)
+
+    def _forget(self, twin_id: int) -> None:
+        """Drop a twin's record, so that it is not used during an outage either."""
+        self._known.drop(twin_id)
+        if self._kept is not None:
+            self._kept.drop(twin_id)
 
     def _guest_changed(self, twin_id: int) -> None:
         """Expire a guest's record. Drop one that has been replaced, since it may list a revoked key."""
@@ -420,7 +441,7 @@ class CachedRegistry(Registry):
             return found
         failed = self._failed.get(twin_id)
         if failed is not None and self._clock() < failed.until:
-            raise RegistryUnavailable(failed.detail)
+            raise failed.kind(failed.detail)
         return await self._look_up(twin_id)
 
     def _usable(self, twin_id: int) -> _Known | None:
@@ -443,7 +464,7 @@ class CachedRegistry(Registry):
                 raise RegistryUnavailable("the registry was closed") from None
             raise
         if isinstance(outcome, _Failed):
-            raise RegistryUnavailable(outcome.detail)
+            raise outcome.kind(outcome.detail)
         return outcome
 
     def _start_lookup(self, twin_id: int) -> "asyncio.Task[Twin | _Failed | None]":
@@ -459,6 +480,11 @@ class CachedRegistry(Registry):
         doubts = self._expiry_generation
         try:
             twin = await self._inner.get(twin_id)
+        except TwinChanged as error:
+            self._forget(twin_id)
+            failed = _Failed(error.detail, self._clock() + self._failure_s, TwinChanged)
+            self._failed.put(twin_id, failed)
+            return failed
         except (RegistryUnavailable, RegistryRefused) as error:
             return self._on_query_failed(twin_id, error.detail)
         finally:
@@ -472,7 +498,7 @@ class CachedRegistry(Registry):
         if twin is not None:
             self._remember(twin, 0.0 if doubtful else None)
         else:
-            self._known.drop(twin_id)
+            self._forget(twin_id)
             if not doubtful:
                 self._absent_until.put(twin_id, self._clock() + self._absent_s)
         return twin
@@ -487,6 +513,7 @@ class CachedRegistry(Registry):
         self._failed.drop(twin.id)
         if self._kept is not None:
             self._kept.note(twin, self._scope(twin.id))
+        self.on_record(twin)
 
     def _scope(self, twin_id: int) -> str:
         """Mark a guest's persisted record, or a run with an older directory would take it for that of an own site."""

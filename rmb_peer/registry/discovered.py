@@ -187,6 +187,9 @@ class DiscoveredRegistry(Registry):
     def name_pins(self) -> NamePins:
         return self._name_pins
 
+    def on_contradiction(self, call: Callable[[int], None]) -> None:
+        self._once_found(lambda inner: inner.on_contradiction(call))
+
     def on_return(self, call: Callable[[], None]) -> None:
         self._once_found(lambda inner: inner.on_return(call))
 

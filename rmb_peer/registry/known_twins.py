@@ -264,8 +264,8 @@ class KnownTwins:
         try:
             async with self._timely():
                 if twin.id in self._contradicted:  # the contradiction is gone
-                    await self._changed.delete(_field(twin.id, self._names[0]))
-                    self._contradicted.remove(twin.id)
+                    await ScopedTable(self._changed, self._scope).delete(str(twin.id))
+                    self._contradicted.discard(twin.id)
                 if before is None and await self._pins.count() >= KNOWN_MAX:
                     event(_LOG, logging.DEBUG, "too many pinned twins to pin another", twin=twin.id, most=KNOWN_MAX)
                     return
@@ -317,6 +317,24 @@ class KnownTwins:
                 await self._changed.put(_field(twin.id, self._names[0]), _encode(Pin.of(twin)))
         except exceptions.away() as error:
             event(_LOG, logging.WARNING, "cannot record the changed key of a twin", twin=twin.id, reason=str(error))
+
+    async def conflicts(self) -> dict[int, Pin]:
+        """Return what the registry has served for each twin that awaits `accept`, or raise `RegistryUnavailable`."""
+        async with storage("the pinned keys"):
+            found = await ScopedTable(self._changed, self._scope).matching("*")
+        served = {int(key): pin for key, raw in found.items() if key.isdecimal() and (pin := _decode(raw))}
+        self._contradicted.update(served)  # so that `note` also ends the conflicts of an earlier run
+        return served
+
+    async def rules_out(self, cached: Twin) -> bool:
+        """Return whether a program that shares these pins has seen the registry contradict a cached record.
+
+        Raises:
+            RegistryUnavailable: the pins cannot be read.
+        """
+        if (pin := (await self.read([cached.id])).get(cached.id)) is None:
+            return False
+        return not cached.descends_from(pin.account) or cached.id in await self.conflicts()
 
     async def accept(self, twin_id: int) -> list[Change]:
         """Trust a twin's changed public key and record version, which were rejected earlier.

@@ -10,7 +10,7 @@ from typing import Generic, TypeVar
 
 from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.base import RegistryUnavailable, TwinChanged
 from rmb_peer.registry.cached import NotCached
 from rmb_peer.registry.lookup import TwinLookup
 
@@ -136,7 +136,7 @@ class LookupQueue(Generic[Item]):
         clock = asyncio.get_running_loop().time
         until_s = clock() + self._retry_for_s
         outcome = await self._look_up(twin_id)
-        while isinstance(outcome, RegistryUnavailable) and clock() < until_s:
+        while isinstance(outcome, RegistryUnavailable) and not isinstance(outcome, TwinChanged) and clock() < until_s:
             await asyncio.sleep(RETRY_S)
             outcome = await self._look_up(twin_id)
         del self._lanes[twin_id]

@@ -74,7 +74,8 @@ class PersistentTwinCache:
         self._failures: tuple[type[Exception], ...] = (*failures, TimeoutError)
         self._wall_clock = wall_clock
         self._written: Lru[int, tuple[Twin, float]] = Lru(NOTED_MAX)
-        self._unwritten: dict[int, bytes] = {}
+        self._unwritten: dict[int, tuple[bytes, bool]] = {}
+        """The records that Redis has not confirmed, each with whether it may only replace a stored one."""
         self._writing: asyncio.Task[None] | None = None
 
     def note(self, twin: Twin, scope: str = "") -> None:
@@ -89,14 +90,22 @@ class PersistentTwinCache:
         self._written.put(twin.id, (twin, now_s))
         self._schedule(twin.id, encode_twin(twin, scope + self._registry, now_s))
 
+    def replace(self, twin: Twin, scope: str = "") -> None:
+        """Like `note`, but only if a record of this twin is stored."""
+        self._written.drop(twin.id)
+        self._schedule(twin.id, encode_twin(twin, scope + self._registry, self._wall_clock()), if_stored=True)
+
     def drop(self, twin_id: int) -> None:
         """Schedule a write that erases a twin's record."""
         self._written.drop(twin_id)
-        self._schedule(twin_id, b"")
+        self._schedule(twin_id, b"", if_stored=True)
 
-    def _schedule(self, twin_id: int, record: bytes) -> None:
-        self._unwritten[twin_id] = record
-        if self._writing is None:
+    def _schedule(self, twin_id: int, record: bytes, *, if_stored: bool = False) -> None:
+        self._unwritten[twin_id] = record, if_stored
+        self._start_writing()
+
+    def _start_writing(self) -> None:
+        if self._unwritten and self._writing is None:
             self._writing = asyncio.create_task(self._write(), name="keep twins")
 
     async def read(self, twin_id: int, scope: str = "") -> tuple[Twin, float] | None:
@@ -107,6 +116,8 @@ class PersistentTwinCache:
         except self._failures as error:
             event(_LOG, logging.DEBUG, "cannot read a cached twin record from Redis", twin=twin_id, reason=str(error))
             return None
+        if twin_id in self._unwritten:
+            raw, _ = self._unwritten[twin_id]
         twin = decode_twin(raw, scope + self._registry)
         if raw is None or twin is None or twin.id != twin_id:
             return None
@@ -115,6 +126,7 @@ class PersistentTwinCache:
 
     async def close(self) -> None:
         """Wait up to `STORE_S_MAX` for pending writes, then cancel them. Idempotent."""
+        self._start_writing()
         if self._writing is not None:
             await asyncio.wait({self._writing}, timeout=STORE_S_MAX)
             if self._writing is not None:
@@ -123,11 +135,15 @@ class PersistentTwinCache:
     async def _write(self) -> None:
         try:
             while self._unwritten:
-                twin_id, record = self._unwritten.popitem()
-                await self._call("SET", self._key(twin_id), record, "EX", int(self._keep_s))
+                twin_id, (record, if_stored) = next(iter(self._unwritten.items()))
+                condition = ("XX",) if if_stored else ()
+                await self._call("SET", self._key(twin_id), record, "EX", int(self._keep_s), *condition)
+                if self._unwritten[twin_id] == (record, if_stored):
+                    del self._unwritten[twin_id]
         except self._failures as error:
             event(_LOG, logging.DEBUG, "cannot cache twin records in Redis", reason=str(error))
-            self._unwritten.clear()
+            while len(self._unwritten) > NOTED_MAX:  # the others are repeated with the next write
+                self._unwritten.popitem()
             self._written.clear()  # rewritten when the registry next returns them
         finally:
             self._writing = None

@@ -115,6 +115,7 @@ class RelayHostedRegistry(Registry):
         They are written again if the registry server loses them.
         """
         self._putting = asyncio.Lock()
+        self._contradiction_listeners: list[Callable[[int], None]] = []
         self._on_recovery: Callable[[], None] = _nothing
 
     async def get(self, twin_id: int) -> Twin | None:
@@ -246,6 +247,9 @@ class RelayHostedRegistry(Registry):
 
     def name_pins(self) -> NamePins:
         return self._name_pins
+
+    def on_contradiction(self, call: Callable[[int], None]) -> None:
+        self._contradiction_listeners.append(call)
 
     def on_return(self, call: Callable[[], None]) -> None:
         self._on_recovery = call
@@ -407,6 +411,8 @@ class RelayHostedRegistry(Registry):
                 return await self._checked(newer, asked_knowing=pin.version, remember=remember)
             if store is not None:
                 await store.contradicted(error.twin)
+            for tell in self._contradiction_listeners:
+                tell(twin_id)
             raise TwinChanged(self._dishonest(str(error)).detail) from None
         if store is not None and (remember or known is not None):
             await store.note(twin, known)

@@ -48,6 +48,8 @@ class StoredRecords:
     async def _call(self, command: str, field: str, *values: Any) -> bytes | None:
         """Run the cache's GET or SET on the table. Entries do not expire there, so their number is limited."""
         (stored,) = await self._table.get([field])
-        if command == "SET" and (stored is not None or await self._table.count() < ENTRIES_MAX):
+        if command == "SET" and (
+            stored is not None or ("XX" not in values and await self._table.count() < ENTRIES_MAX)
+        ):
             await self._table.put(field, values[0].decode())
         return stored

@@ -30,8 +30,10 @@ class Store:
             raise OSError("away")
         if name == "GET":
             return self.strings.get(key)
-        record, option, seconds = arguments
+        record, option, seconds, *condition = arguments
         assert (name, option, seconds) == ("SET", "EX", STALE_S)
+        if condition == ["XX"] and key not in self.strings:
+            return None
         self.strings[key] = record
         self.written.append(key)
         return b"OK"
@@ -155,3 +157,15 @@ def test_a_record_comes_back() -> None:
     for other in (None, b"", b"{}", b"[]", b"\xff", *changed):
         assert decode_twin(other, "ws://x") is None
     assert decode_twin(raw, "ws://y") is None
+
+
+async def test_a_record_stays_dropped_although_redis_was_away(store: Store, clock: Clock) -> None:
+    store.strings["7"] = encode_twin(TWIN, "http://r.test", clock())
+    kept = keep(store, clock)
+    store.away = True
+    kept.drop(7)
+    await kept.close()
+    store.away = False
+    assert await kept.read(7) is None
+    await kept.close()
+    assert await keep(store, clock).read(7) is None

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import Registry, RegistryUnavailable
+from rmb_peer.registry.base import Registry, RegistryUnavailable, TwinChanged
 from rmb_peer.registry.tfchain.batching import Batcher
 from rmb_peer.registry.tfchain.connection import WORK_S_MAX, ChainConnection
 from rmb_peer.registry.tfchain.errors import (
@@ -93,6 +93,7 @@ class TfchainRegistry(Registry):
         self._read_s_max = read_s_max
         self._write_s_max = write_s_max
         self._putting = asyncio.Lock()
+        self._contradiction_listeners: list[Callable[[int], None]] = []
         self._known: KnownTwins | None = None
 
     async def get(self, twin_id: int) -> Twin | None:
@@ -181,13 +182,21 @@ class TfchainRegistry(Registry):
     def known_twins(self) -> "KnownTwins | None":
         return self._known
 
+    def on_contradiction(self, call: Callable[[int], None]) -> None:
+        self._contradiction_listeners.append(call)
+
     async def close(self) -> None:
         await self._batches.close()
         await self._reads.close()
 
     async def _compared(self, twin: Twin | None) -> Twin | None:
         if twin is not None and self._known is not None:
-            await self._known.check_account(twin)
+            try:
+                await self._known.check_account(twin)
+            except TwinChanged:
+                for tell in self._contradiction_listeners:
+                    tell(twin.id)
+                raise
         return twin
 
     async def _read_twins(self, ids: Sequence[int], at: str | None = None) -> Mapping[int, Record]:

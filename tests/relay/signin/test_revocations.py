@@ -26,3 +26,13 @@ def test_who_has_to_go(changed, at_once, later):
     assert sessions.take_revoked(1000) == []
     sessions.changed(changed)
     assert (sessions.take_revoked(1999), sessions.take_revoked(2000)) == (at_once, later)
+
+
+@pytest.mark.parametrize("way", ["changed", "check_account"])
+def test_a_transfer_ends_only_the_sessions_of_the_former_account(way):
+    sessions = Revocations()
+    transferred = record("buyer", 7).twin
+    sessions.add("former", BEFORE, BEFORE.account)
+    sessions.add("new", transferred, transferred.account)
+    getattr(sessions, way)(transferred)
+    assert sessions.take_revoked(1000) == ["former"]

@@ -155,6 +155,18 @@ class Node:
         self._adopt(self.ledger.write(self.best, changes, [event], self._next_ms(self.best)), announce=announce)
         return twin
 
+    def transfer_twin(self, number: int, to: bytes) -> None:
+        """A block with the effect of `accept_twin_transfer`: only the account changes."""
+        before = self.twins[number]
+        twin = StoredTwin(number, to, before.relay, before.pk)
+        changes = {
+            keys.twin(number): twin.encode(),
+            keys.twin_of_account(before.account): None,
+            keys.twin_of_account(to): u32(number),
+        }
+        event = self.runtime.event(TFGRID, "TwinUpdated", twin.encode())
+        self._adopt(self.ledger.write(self.best, changes, [event], self._next_ms(self.best)), announce=True)
+
     # --- blocks -------------------------------------------------------------------------------------------------------
 
     def produce(self, count: int = 1, *, announce: bool = True) -> Block:
