@@ -50,7 +50,7 @@ class NetworkView:
         key: the network's public key.
         keys: the keys that verify entries. They may be set before the first request.
         pending: the entries of a new signing key, until they are complete and take the place of `directory`.
-        void_listeners: called after that, with the twins and names whose pins only a former key had backed.
+        void_listeners: called after that, with the twins that only a former key had admitted, and names in doubt.
         has_other_recovery_key: whether a relay has named another recovery key than the pinned one.
         guests: the sites of partner networks.
         groups: the groups to follow.

@@ -20,7 +20,7 @@ from rmb_peer.registry.http import Reply
 from rmb_peer.registry.network.own_file import read_own_file, write_own_file
 from rmb_peer.registry.network.relay_file import read_relay_file, read_saved_keys, write_relay_file
 from rmb_peer.registry.network.stored import OWN, Position, StoredDirectory
-from rmb_peer.registry.network.void_pins import Review
+from rmb_peer.registry.network.void_review import Review
 from rmb_peer.registry.network_view import NetworkView
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.relay_trust import current_trust
@@ -46,7 +46,6 @@ class DirectoryCopy:
         positions: for each complete channel, how far the copy has followed a relay.
         addresses: the URLs that relays have had since the recovery key was pinned, or the signing key replaced.
         ask_keys: is awaited with the URL of a relay that has sent an entry of an unknown key.
-        on_confirmed: is awaited whenever the copy has all that a relay has.
         on_new_key: called when the reading of a new signing key's entries begins, and when it ends.
     """
 
@@ -60,7 +59,6 @@ class DirectoryCopy:
         self.addresses: set[str] = set()
         self.ask_keys: Callable[[str], Awaitable[object]] | None = None
         self.on_new_key: Callable[[], None] = lambda: None
-        self.on_confirmed: Callable[[], Awaitable[None]] | None = None
         self._is_prepared = False
         self._preparing = asyncio.Lock()
         self._stamped_s = 0
@@ -290,8 +288,6 @@ class DirectoryCopy:
                 self._stamped_s = position.at_s
                 self.stored.note_loaded(positions)
             await self.stored.save()
-        if self.on_confirmed is not None:
-            await self.on_confirmed()
 
     async def end_pins(self, name: str) -> None:
         """Stop accepting the configured TLS pins of a relay that now has a CA's certificate, also in later runs."""

@@ -17,7 +17,7 @@ from rmb_peer.registry.http import Reply
 from rmb_peer.registry.network.copy import DirectoryCopy
 from rmb_peer.registry.network.key_changes import KeyChanges
 from rmb_peer.registry.network.relays import Address, NetworkHosts
-from rmb_peer.registry.network.void_pins import VoidReview
+from rmb_peer.registry.network.void_review import VoidReview
 from rmb_peer.registry.read_limits import failing_alone
 from rmb_peer.registry.relay_hosted import unusable
 from rmb_peer.runtime.logs import event, get_logger

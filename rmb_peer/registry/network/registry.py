@@ -26,7 +26,7 @@ from rmb_peer.registry.network.key_changes import KeyChanges
 from rmb_peer.registry.network.relays import NetworkHosts
 from rmb_peer.registry.network.stored import StoredDirectory
 from rmb_peer.registry.network.tls_changes import TlsChanges
-from rmb_peer.registry.network.void_pins import VoidReview
+from rmb_peer.registry.network.void_review import VoidReview
 from rmb_peer.registry.network.void_sites import VoidSites
 from rmb_peer.registry.network_view import NetworkView, name_mismatch
 from rmb_peer.registry.pins import PINS_MAX

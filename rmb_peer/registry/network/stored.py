@@ -9,7 +9,7 @@ Each field is `NETWORK PART KEY`, where `NETWORK` is the network key in hex:
 - `PART` is `ended`, and `KEY` is a `relay-pin` that its relay has given up for a CA: `1`.
 - `PART` is `keys`, and `KEY` is a signing key in hex: the entry that certifies it.
 - `PART` is `address`, and `KEY` is a URL that a relay has had: `1`.
-- `PART` is `void` or `partner`: see `void_sites.py` and `partner_names.py`.
+- `PART` is `void`: see `void_sites.py`.
 
 For entries and `loaded`, the signing key takes the place of `NETWORK`. So a program that has not heard of a
 new key cannot write into that key's copy.
@@ -34,14 +34,14 @@ from rmb_peer.registry.pin_tables import PinTable, storage
 from rmb_peer.runtime.logs import event, get_logger
 
 OWN = "own:"
-VOID_SITE, PARTNER = "void", "partner"
+VOID_SITE = "void"
 
 READ_S_MAX = 30.0
 """Timeout in seconds for reading a channel, which may have 100,000 entries."""
 
 _LOADED, _PIN = "loaded", "pin"
 _ENDED, _KEYS, _ADDRESS = "ended", "keys", "address"
-_LASTING = (_PIN, _ENDED, _KEYS, _ADDRESS, VOID_SITE, PARTNER)
+_LASTING = (_PIN, _ENDED, _KEYS, _ADDRESS, VOID_SITE)
 _BATCH = 500
 _WHAT = "the stored directory"
 _LOG = get_logger("registry")
