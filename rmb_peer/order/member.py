@@ -5,6 +5,7 @@ import logging
 from pathlib import Path
 from typing import Any
 
+from rmb_peer.px.api.removal import REMOVED, is_removed
 from rmb_peer.px.api.socket_client import MemberSocket, MemberUnavailable, connected
 from rmb_peer.runtime.logs import event, get_logger
 
@@ -35,6 +36,8 @@ async def agreeing(line: MemberSocket) -> dict[str, Any]:
         MemberUnavailable: the member has no cluster or no quorum, or does not respond.
     """
     status = await founded(line)
+    if is_removed(status):
+        raise MemberUnavailable(REMOVED.format(status["member"]))
     if not status["majority"]:
         raise MemberUnavailable("the px member reaches no majority: `px status` lists the missing members")
     return status

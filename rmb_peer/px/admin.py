@@ -8,10 +8,13 @@ from typing import Any
 
 from cryptography import x509
 
+from rmb_peer.px.api.removal import OLD_RELEASE, REMOVED
 from rmb_peer.px.core import events as ev
 from rmb_peer.px.core.entries import Configuration, Entry, name_of
+from rmb_peer.px.core.membership import REMOVED_MAX
 from rmb_peer.px.core.quorum import is_majority
 from rmb_peer.px.core.replica import Replica
+from rmb_peer.px.core.validation import is_member_name
 from rmb_peer.px.preflight import credential_warnings
 from rmb_peer.px.settings import Settings, read_settings
 from rmb_peer.px.transport.peers import Links
@@ -50,7 +53,7 @@ class AdminHandler:
         self._warned: list[str] = []
         self._wish: ev.Change | None = None
         self._voted = self._votes()
-        self._removed_at: tuple[int, int] | None = None
+        self._lost_vote_at = 0
         replica.applied.append(self._applied)
 
     def answer(self, question: dict[str, Any]) -> dict[str, Any] | None:
@@ -58,12 +61,13 @@ class AdminHandler:
 
         A key in `question` selects the operation. `status` queries the member's status, `voters` changes the voting
         members, and `found_without` bootstraps the cluster without the named members.
+        Beside `voters`, `remove` names further members to remove, and `readmit` those whose removal ends.
         """
-        match question:
+        match {"remove": [], "readmit": []} | question:
             case {"status": _}:
                 return self.status()
-            case {"voters": list(names)}:
-                wrong = self._change([str(name) for name in names])
+            case {"voters": list(names), "remove": list(remove), "readmit": list(readmit)}:
+                wrong = self._change([str(name) for name in names], tuple(map(str, remove)), tuple(map(str, readmit)))
             case {"found_without": list(names)}:
                 wrong = self._found_without([str(name) for name in names])
             case _:
@@ -82,11 +86,14 @@ class AdminHandler:
             if state.eras[1:]
             else None,
             "leader": name_of(replica.election.leader.member) or None,
-            "majority": replica.election.reaches,
+            "majority": replica.election.reaches and not self._is_removed(),
             "number": state.number,
             "digest": state.digest.hex(),
             "votes": self._votes(),
             "voters": names or None,
+            "removed": sorted({*state.removed(), *([name_of(replica.me)] if self._is_removed() else [])}),
+            "readers": sorted(replica.left_out.intersection(links.carriers()).union(replica.readers)),
+            "without_removals": links.without_removals(),
             "lost_disks": [name_of(m) for m in (replica.me, *replica.links) if name_of(m) in names and m not in voters],
             "slots_behind": {name_of(m): max(0, replica.acceptor.mark - mark) for m, mark in replica.marks.items()},
             "carriers": links.carriers(),
@@ -112,7 +119,7 @@ class AdminHandler:
             self.reload()
         if self._wish is not None:
             self._tell(self._wish)
-        if self._ticks % WARN_TICKS == 0:
+        if self._ticks % WARN_TICKS == 0 or self._is_removed():
             warned, self._warned = self._warned, self._warnings()
             for text in self._warned:
                 if text not in warned:
@@ -126,11 +133,15 @@ class AdminHandler:
             *self._settings.warnings,
             *credential_warnings(self._settings, self._links.hellos.credentials, shown),
         ]
-        if (configuration := replica.state.configuration) is not None and not self._is_behind():
+        if replica.state.removed():
+            warnings += map(OLD_RELEASE.format, self._links.without_removals())
+        if self._is_removed():
+            warnings.append(REMOVED.format(me))
+        elif (configuration := replica.state.configuration) is not None and not self._is_behind():
             voters, listed = set(map(name_of, configuration.voters)), {peer.name for peer in self._settings.peers}
             following = self._links.carriers().keys() - voters - replica.left_out - set(configuration.invited)
             warnings += map(_UNLISTED.format, sorted(voters - listed - {me}))
-            warnings += map(_WITHOUT_VOTE.format, sorted(following))
+            warnings += map(_WITHOUT_VOTE.format, sorted(following.difference(replica.state.removed())))
         return warnings
 
     # --- voters -------------------------------------------------------------------------------------------------------
@@ -138,13 +149,22 @@ class AdminHandler:
     def _votes(self) -> bool:
         return self._replica.state.configuration is not None and self._replica.me in self._replica.voters()
 
+    def _is_removed(self) -> bool:
+        return self._links.removals is not None and self._links.removals.includes_me()
+
     def _is_behind(self) -> bool:
         return self._replica.acceptor.mark < max(self._replica.marks.values(), default=0)
 
-    def _change(self, names: list[str]) -> str:
+    def _change(self, names: list[str], remove: tuple[str, ...], readmit: tuple[str, ...]) -> str:
         replica = self._replica
+        if not all(map(is_member_name, remove + readmit)):
+            return "a member's name has 1 to 255 printable characters"
+        if max(len(replica.state.removed() + remove), len(readmit)) > REMOVED_MAX:
+            return f"a cluster records at most {REMOVED_MAX} removed members"
         ids = {name_of(member): member for member in (*replica.voters(), *replica.links, replica.me)}
         for name in names:
+            if name in replica.state.removed():
+                return REMOVED.format(name)
             if name not in ids:
                 return f"{name} cannot be reached"
             reader = self._links.card.reader if ids[name] == replica.me else name in replica.left_out
@@ -152,7 +172,7 @@ class AdminHandler:
                 return f"{name} is a reader: remove log.reader from its configuration file and `reader` from `servers`"
         if not names:
             return "the cluster needs at least one voter"
-        change = ev.Change(tuple(ids[name] for name in names))
+        change = ev.Change(tuple(ids[name] for name in names), remove, readmit)
         self._wish = change if replica.changes_need_majority else None
         self._tell(change)
         return ""
@@ -175,21 +195,33 @@ class AdminHandler:
     def _note_vote(self) -> None:
         voted, self._voted = self._voted, self._votes()
         if voted != self._voted:
-            self._removed_at = (self._replica.acceptor.mark, self._replica.state.number) if voted else None
+            self._lost_vote_at = self._replica.acceptor.mark if voted else 0
 
     def may_leave(self) -> bool:
-        """Return whether this member may exit because it was removed from the cluster.
+        """Return whether this member may exit because it was removed from the cluster while it took part.
 
-        A majority of the remaining voters must have committed the removal.
+        A member that is started after its removal keeps running, so that it can be added again.
         """
         self._note_vote()  # the removal may have arrived in a snapshot
-        if self._removed_at is None or self._links.card.reader or self._is_behind():
+        replica = self._replica
+        if replica.state.configuration is None or not replica.election.leader.member or self._is_behind():
             return False
-        slot, number = self._removed_at
-        if not is_majority(self._replica.voters(), {m for m, mark in self._replica.marks.items() if mark >= slot}):
+        by_old_leader = (
+            self._lost_vote_at and replica.state.configuration.removed is None and not self._links.card.reader
+        )
+        if not (self._is_removed() or by_old_leader) or self._is_still_needed():
             return False
-        event(_log, logging.WARNING, "this member was removed from the cluster and exits", number=number)
+        event(_log, logging.WARNING, "this member was removed from the cluster and exits", number=replica.state.number)
         return True
+
+    def _is_still_needed(self) -> bool:
+        """Return whether a majority of the remaining voters may not have committed this member's removal yet."""
+        replica = self._replica
+        notices = self._links.removals.notices if self._links.removals else {}
+        if not self._lost_vote_at:
+            return replica.election.reaches or not notices
+        marks = {voter: replica.marks.get(voter, notices.get(name_of(voter), 0)) for voter in replica.voters()}
+        return not is_majority(replica.voters(), {voter for voter, mark in marks.items() if mark >= self._lost_vote_at})
 
     # --- files --------------------------------------------------------------------------------------------------------
 

@@ -141,7 +141,7 @@ def build_parser() -> argparse.ArgumentParser:
     status = add("status", _status, "Show the leader and lagging or unreachable members. Exit code 1: no majority.")
     status.add_argument("--json", action="store_true", help="print the status as JSON")
 
-    members = add("members", _members, "Change the voting members. A new voter catches up first.")
+    members = add("members", _members, "Add voters, or remove members. A new voter catches up first.")
     members.add_argument("action", choices=["add", "remove", "replace", "set", "found"])
     members.add_argument(
         "names", nargs="*", metavar="NAME", help="member names; for `replace`, old and new; for `set`, all voters"

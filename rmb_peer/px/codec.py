@@ -57,11 +57,15 @@ MESSAGES = BoundedParser(
         "Snapshot.receipts": CLIENTS_MAX + RECEIPTS_MAX,
         **dict.fromkeys(("Accept.entries", "Chosen.entries", "Promise.accepted", "Recalled.accepted"), 8192),
         **dict.fromkeys(("Configuration.voters", "Configuration.invited", "Reconfigure.voters"), 32_768),
+        **dict.fromkeys(("Reconfigure.remove", "Reconfigure.readmit"), 8192),
         "Snapshot.eras": 8192,
     },
     embedded=dict.fromkeys(("Accept.entries", "Chosen.entries", "Report.entry"), pb.Entry),
 )
 """The parser of messages from other members. The most fields that a member sends are those of a full snapshot."""
+
+_REMOVED = "#removed:"
+"""The prefix of removed names in the field `Configuration.invited`. The prefix alone shows that the list exists."""
 
 _AT_ONCE_BYTES_MAX = 256 << 10
 _SUBMIT = pb.Message.SUBMIT_FIELD_NUMBER
@@ -249,6 +253,9 @@ def _parsed(kind: Any, data: bytes | memoryview) -> Any:
 def _put_fields(source: Any, out: Any) -> None:
     """Copy the fields of a named tuple into the protobuf message `out`, which has the same field names."""
     out.SetInParent()
+    if type(source) is Configuration:
+        _put_configuration(source, out)
+        return
     for name, value in zip(source._fields, source, strict=True):
         kind = type(value)
         if kind in _SCALARS:
@@ -262,6 +269,14 @@ def _put_fields(source: Any, out: Any) -> None:
             out.entry = _encoded(value)
         else:
             _put_fields(value, getattr(out, name))
+
+
+def _put_configuration(configuration: Configuration, out: pb.Configuration) -> None:
+    out.voters.extend(configuration.voters)
+    out.invited.extend(configuration.invited)
+    out.recovers = configuration.recovers
+    if configuration.removed is not None:
+        out.invited.extend(_REMOVED + name for name in ("", *configuration.removed))
 
 
 def _put_items(items: tuple[Any, ...], out: Any) -> None:
@@ -334,7 +349,9 @@ def _entry(data: bytes) -> Entry:
 
 
 def _configuration(item: pb.Configuration) -> Configuration:
-    return Configuration(tuple(item.voters), tuple(item.invited), item.recovers)
+    invited = tuple(name for name in item.invited if not name.startswith(_REMOVED))
+    marked = [name.removeprefix(_REMOVED) for name in item.invited if name.startswith(_REMOVED)]
+    return Configuration(tuple(item.voters), invited, item.recovers, tuple(filter(None, marked)) if marked else None)
 
 
 _SCALARS = frozenset((int, str, bytes, bool))

@@ -83,6 +83,7 @@ class Node:
         self._application = application
         card = pb.Card(application=application.name if application is not None else "", reader=settings.reader)
         card.life, card.compression = secrets.randbits(62), settings.compression != "off"
+        card.removals = True
         self._links = Links(settings, card, self._on_peer_event, self._join)
         self.listening = self._links.listening
         """Set once the member listens for the other members."""
@@ -101,6 +102,7 @@ class Node:
         self._disk = Disk(self._journal, settings, application, self._on_disk_event, self._delivered_number)
         self._catching_up = CatchUpServer(self._journal.archive, self._links, lambda: self._journal.segment_bytes)
         self._admin = AdminHandler(settings, self._member.replica, self._links, self._handle, self._pipes.problems)
+        self._links.removals = self._member.removals
         self._links.trusts = self._member.admission.trusts
         self._links.round_trip_s = self._member.replica.round_trips.least_s
         self._stop = asyncio.Event()
@@ -364,6 +366,7 @@ class Node:
     def _applied(self, entry: Entry) -> None:
         if type(entry) is Configuration:
             self._note_era()
+            self._links.apply_removals()
 
     def _note_era(self) -> None:
         eras = self._member.replica.state.eras

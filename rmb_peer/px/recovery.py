@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from rmb_peer.px.api.pipes import read_note
 from rmb_peer.px.application import Application
 from rmb_peer.px.core.ballot import FINAL, NO_BALLOT
-from rmb_peer.px.core.entries import Batch, Configuration, Entry, Nothing, member_id, name_of
+from rmb_peer.px.core.entries import Batch, Configuration, Entry, Nothing, member_id
 from rmb_peer.px.core.events import Checkpoint, Deliver, Marked, Stored
 from rmb_peer.px.core.member import Member
 from rmb_peer.px.core.state import cluster_id
@@ -74,7 +74,12 @@ class Recovery:
         configuration = state.configuration or accepted.get(1)
         if not isinstance(configuration, Configuration):
             raise JournalError(f"{journal.folder} has never been part of a cluster: there is nothing to recover")
-        self.others = sorted({*map(name_of, configuration.voters), *configuration.invited} - {journal.identity.member})
+        self._removed = set(state.removed())
+        for proposed in accepted.values():
+            if type(proposed) is Configuration:  # the old cluster may have committed it
+                self._removed.update(proposed.removed or ())
+        members = configuration.voter_names().union(configuration.invited)
+        self.others = sorted(members - self._removed - {journal.identity.member})
         self.agreed, self._mark = state.number, acceptor.mark
         self.open: list[Deliver] = []
         self._entries: list[Entry] = []
@@ -89,10 +94,13 @@ class Recovery:
         """Turn this journal into that of a new cluster whose only voter is the member `name`; return the cluster id.
 
         The members named in `invited` become voters once they have caught up with the log. If this is interrupted, the
-        member votes in neither the old nor the new cluster, and the recovery can be repeated.
+        member votes in neither the old nor the new cluster, and the recovery can be repeated. Removed members stay
+        removed, except for `name`.
         """
         journal, storage = self._journal, new_storage_id()
         founding = Configuration((member_id(name, storage),), tuple(sorted(invited)), recovers=True)
+        if self._removed:
+            founding = founding.removing(self._removed)
         journal.mend()
         journal.identify(journal.identity._replace(member=name, storage=storage, cluster=cluster_id(founding)))
         read_note(journal.folder, printed_max=self.last)

@@ -76,15 +76,16 @@ def test_a_read_sees_what_was_confirmed_elsewhere(trial: DemoCluster) -> None:
 
 @pytest.mark.slow
 def test_voters_change_by_command(trial: DemoCluster) -> None:
-    """At any member. Who is removed ends; started again, it follows and can be let in."""
+    """At any member. Who is removed ends; started again, it is told so, and can be added."""
     assert px("members", trial.config("beta"), "remove", "gamma").stdout == "alpha, beta vote\n"
     assert trial.processes["gamma"].wait(60) == 0
     assert "was removed from the cluster" in (trial.folder / "gamma.log").read_text()
     trial.kill("gamma")
     trial.start("gamma")
     assert px("send", trial.config("beta"), "hello").stdout == "1\n"
-    assert same_everywhere(trial, 1) == ["hello"]
-    _wait(lambda: "gamma" in trial.status("beta")["carriers"], "gamma is not connected")
+    _wait(lambda: "gamma was removed" in px("status", trial.config("gamma")).stdout, "gamma is not told")
+    assert "gamma was removed" in px("send", trial.config("gamma"), "rejected").stderr
+    assert trial.status("gamma")["number"] == 0
     assert px("members", trial.config("beta"), "replace", "alpha", "gamma").stdout == "beta, gamma vote\n"
     assert px("send", trial.config("gamma"), "more").stdout == "2\n"
     wrong = px("members", trial.config("beta"), "add", "delta")

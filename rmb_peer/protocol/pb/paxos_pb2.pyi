@@ -229,10 +229,14 @@ class TakeOver(_message.Message):
     def __init__(self) -> None: ...
 
 class Reconfigure(_message.Message):
-    __slots__ = ("voters",)
+    __slots__ = ("voters", "remove", "readmit")
     VOTERS_FIELD_NUMBER: _ClassVar[int]
+    REMOVE_FIELD_NUMBER: _ClassVar[int]
+    READMIT_FIELD_NUMBER: _ClassVar[int]
     voters: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, voters: _Optional[_Iterable[str]] = ...) -> None: ...
+    remove: _containers.RepeatedScalarFieldContainer[str]
+    readmit: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, voters: _Optional[_Iterable[str]] = ..., remove: _Optional[_Iterable[str]] = ..., readmit: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Era(_message.Message):
     __slots__ = ("cluster", "after")
@@ -353,7 +357,7 @@ class Checkpoint(_message.Message):
     def __init__(self, snapshot: _Optional[_Union[Snapshot, _Mapping]] = ..., promised: _Optional[_Union[Ballot, _Mapping]] = ..., accepted: _Optional[_Iterable[_Union[Report, _Mapping]]] = ..., installed: _Optional[bool] = ...) -> None: ...
 
 class Card(_message.Message):
-    __slots__ = ("member", "cluster", "application", "reader", "life", "compression", "preferred")
+    __slots__ = ("member", "cluster", "application", "reader", "life", "compression", "preferred", "removals")
     MEMBER_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     APPLICATION_FIELD_NUMBER: _ClassVar[int]
@@ -361,6 +365,7 @@ class Card(_message.Message):
     LIFE_FIELD_NUMBER: _ClassVar[int]
     COMPRESSION_FIELD_NUMBER: _ClassVar[int]
     PREFERRED_FIELD_NUMBER: _ClassVar[int]
+    REMOVALS_FIELD_NUMBER: _ClassVar[int]
     member: str
     cluster: str
     application: str
@@ -368,7 +373,8 @@ class Card(_message.Message):
     life: int
     compression: bool
     preferred: bool
-    def __init__(self, member: _Optional[str] = ..., cluster: _Optional[str] = ..., application: _Optional[str] = ..., reader: _Optional[bool] = ..., life: _Optional[int] = ..., compression: _Optional[bool] = ..., preferred: _Optional[bool] = ...) -> None: ...
+    removals: bool
+    def __init__(self, member: _Optional[str] = ..., cluster: _Optional[str] = ..., application: _Optional[str] = ..., reader: _Optional[bool] = ..., life: _Optional[int] = ..., compression: _Optional[bool] = ..., preferred: _Optional[bool] = ..., removals: _Optional[bool] = ...) -> None: ...
 
 class Hello(_message.Message):
     __slots__ = ("version", "card", "certificates", "nonce", "signature")
@@ -385,9 +391,11 @@ class Hello(_message.Message):
     def __init__(self, version: _Optional[int] = ..., card: _Optional[_Union[Card, _Mapping]] = ..., certificates: _Optional[_Iterable[bytes]] = ..., nonce: _Optional[bytes] = ..., signature: _Optional[bytes] = ...) -> None: ...
 
 class Welcome(_message.Message):
-    __slots__ = ("card", "refusal")
+    __slots__ = ("card", "refusal", "removed_as_of")
     CARD_FIELD_NUMBER: _ClassVar[int]
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_AS_OF_FIELD_NUMBER: _ClassVar[int]
     card: Card
     refusal: str
-    def __init__(self, card: _Optional[_Union[Card, _Mapping]] = ..., refusal: _Optional[str] = ...) -> None: ...
+    removed_as_of: int
+    def __init__(self, card: _Optional[_Union[Card, _Mapping]] = ..., refusal: _Optional[str] = ..., removed_as_of: _Optional[int] = ...) -> None: ...

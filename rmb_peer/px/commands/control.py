@@ -7,12 +7,15 @@ import time
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from operator import itemgetter
 from secrets import token_hex
 from typing import Any
 
 import orjson
 
 from rmb_peer.px.api.lines import LineSplitter, json_line
+from rmb_peer.px.api.removal import REMOVED, is_removed
+from rmb_peer.px.commands.member_change import MemberChange
 from rmb_peer.px.settings import Settings
 from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.unix_socket import socket_address
@@ -82,6 +85,13 @@ class ControlConnection:
         return self.ask_all([question])[0]
 
 
+def _status_unless_removed(talk: ControlConnection) -> dict[str, Any]:
+    state = talk.ask(status=True)
+    if is_removed(state):
+        raise ValueError(REMOVED.format(state["member"]))
+    return state
+
+
 def typed_lines(bytes_max: int) -> Iterator[list[bytes]]:
     """Yield the lines of standard input in batches, as they become available.
 
@@ -100,7 +110,7 @@ def send(settings: Settings, portions: Iterable[list[bytes]]) -> int:
     """
     client, seq, count = token_hex(16), 1, 0
     with ControlConnection(settings, None) as talk:
-        if not talk.ask(status=True)["majority"]:
+        if not _status_unless_removed(talk)["majority"]:
             print("px: waiting for a majority; `px status` lists the missing members", file=sys.stderr)
         for lines in portions:
             fitting = []
@@ -147,6 +157,8 @@ def tail(settings: Settings, first: int) -> int:
         NoAnswer: the member has stopped.
     """
     with ControlConnection(settings, None) as talk, suppress(ConnectionResetError):
+        if is_removed(talk.ask(status=True)):
+            print(f"px: {REMOVED.format(settings.name)}", file=sys.stderr)
         talk.socket.sendall(json_line({"follow": first}))
         while data := talk.socket.recv(READ_BYTES):
             sys.stdout.buffer.write(data)
@@ -178,49 +190,58 @@ def found(settings: Settings, without: list[str]) -> int:
     """
     with ControlConnection(settings) as talk:
         talk.ask(found_without=without)
-        return _wait_for_voters(talk, bool, "`px status` lists the other missing members")
+        state = _wait_for(talk, lambda state: bool(state["voters"]), "`px status` lists the other missing members")
+    if state is not None:
+        print(f"{', '.join(state['voters'])} vote")
+    return int(state is None)
 
 
 def members(settings: Settings, removed: list[str] | None, added: list[str]) -> int:
-    """Run `px members`: remove and add voting members, wait until the change is committed, and return the exit code.
+    """Run `px members`: remove members and add voters, wait until the change is committed, and return the exit code.
 
     If `removed` is None, `added` replaces all current voters.
     """
     with ControlConnection(settings) as talk:
-        state = talk.ask(status=True)
-        if not state["voters"]:
+        first = _status_unless_removed(talk)
+        if not first["voters"]:
             raise ValueError("the cluster is not bootstrapped yet: `px status` lists the missing members")
-        removed = state["voters"] if removed is None else removed
-        for name in removed:
-            if name not in state["voters"]:
-                raise ValueError(f"{name} is not a voter; the voters are: {', '.join(state['voters'])}")
-        wanted = sorted(set(state["voters"]).difference(removed).union(added))
         hint = "new voters and a majority must be connected and caught up first; run the same command again later"
-        if state["changes_need_majority"]:
+        if _wait_for(talk, itemgetter("majority"), hint) is None:
+            return 1
+        talk.ask(read=True)  # an outdated list of members could make the change look done
+        change = MemberChange(talk.ask(status=True), removed, added)
+        if first["changes_need_majority"]:
             print("px: a majority of the voters has to run this command", file=sys.stderr)
-            hint = "this member repeats the request until the voters change or it is stopped"
+            hint = "this member repeats the request until the members change or it is stopped"
 
-        def is_done(voters: list[str]) -> bool:
-            if sorted(voters) != wanted:
-                talk.ask(voters=wanted)
-            return sorted(voters) == wanted
+        def is_done(state: dict[str, Any]) -> bool:
+            if request := change.next_request(state):
+                talk.ask(**request)
+            return change.is_done(state)
 
-        return _wait_for_voters(talk, is_done, hint)
+        if (last := _wait_for(talk, is_done, hint)) is None:
+            return 1
+    print(f"{', '.join(change.voters(last))} vote")
+    for warning in change.warnings(last):
+        print(f"px: {printable(warning)}", file=sys.stderr)
+    return int(bool(change.unrecorded(last)))
 
 
-def _wait_for_voters(talk: ControlConnection, is_done: Callable[[list[str]], bool], hint: str) -> int:
+def _wait_for(talk: ControlConnection, is_done: Callable[[dict[str, Any]], bool], hint: str) -> dict[str, Any] | None:
+    """Return the first status for which `is_done` holds. After `TIMEOUT_S`, print `hint` and return None."""
     for _ in range(int(TIMEOUT_S / ASK_S)):
-        if is_done(voters := talk.ask(status=True)["voters"]):
-            print(f"{', '.join(voters)} vote")
-            return 0
+        if is_done(state := talk.ask(status=True)):
+            return state
         time.sleep(ASK_S)
     print(f"px: not done yet: {hint}", file=sys.stderr)
-    return 1
+    return None
 
 
 def describe(answer: dict[str, Any]) -> list[str]:
     """Format a status response as lines of human-readable text."""
     lines = [f"{answer['member']} knows {answer['number']} messages (fingerprint {answer['digest'][:8]})"]
+    if is_removed(answer):
+        return [*lines, *map(printable, answer["warnings"])]
     if answer["voters"] is None:
         lines.append("the cluster is not bootstrapped yet: all members must be connected once")
         lines.append("to bootstrap it without a member: px members CONFIG.json found --without NAME")
@@ -234,6 +255,8 @@ def describe(answer: dict[str, Any]) -> list[str]:
         lines.append(f"{answer['leader'] or 'nobody'} leads; {', '.join(answer['voters'])} vote")
         if not answer["votes"]:
             lines.append(f"{answer['member']} is a non-voting member")
+    if answer.get("removed"):
+        lines.append(f"removed: {', '.join(answer['removed'])}")
     if answer["recovered"]:
         lines.append(f"the cluster {answer['cluster']} was recovered after number {answer['recovered']['number']}")
     if answer["disk_full"]:

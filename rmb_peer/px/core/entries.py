@@ -1,5 +1,6 @@
 """Log entry types. Treat them as immutable; frozen dataclasses would take four times as long to construct."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeAlias
 
@@ -72,11 +73,32 @@ class Configuration(NamedTuple):
         voters: member ids in ascending order.
         invited: names of members that become voters as soon as they have caught up.
         recovers: the entry was written by disaster recovery, not by consensus, and starts a new cluster.
+        removed: names that may neither read nor write. None until the first removal, and in the entries of releases
+            before 0.6.0.
     """
 
     voters: tuple[str, ...]
     invited: tuple[str, ...] = ()
     recovers: bool = False
+    removed: tuple[str, ...] | None = None
+
+    def voter_names(self) -> set[str]:
+        """Return the voters' names, without their storage ids."""
+        return set(map(name_of, self.voters))
+
+    def removing(self, names: Iterable[str]) -> "Configuration":
+        """Return a copy whose removed members are exactly those of `names` that are not voters."""
+        removed = set(names) - self.voter_names()
+        return self._replace(invited=tuple(sorted(set(self.invited) - removed)), removed=tuple(sorted(removed)))
+
+    def after(self, previous: "Configuration | None") -> "Configuration":
+        """Return the configuration that is in effect when this entry follows `previous`.
+
+        An entry without a list of removed members keeps the previous list, and adds the voters that it drops.
+        """
+        if self.removed is not None or previous is None or previous.removed is None:
+            return self
+        return self.removing({*previous.removed, *(() if self.recovers else previous.voter_names())})
 
 
 class Nothing(NamedTuple):

@@ -139,10 +139,14 @@ class Read(NamedTuple):
 class Change(NamedTuple):
     """Event: an operator has asked to make `voters` the cluster's voting members.
 
+    `remove` names further members to remove, and `readmit` those whose removal ends.
+
     The request may be lost, so the caller must check whether the change took effect, and retry.
     """
 
     voters: tuple[str, ...]
+    remove: tuple[str, ...] = ()
+    readmit: tuple[str, ...] = ()
 
 
 class Stopping(NamedTuple):

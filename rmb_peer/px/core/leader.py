@@ -244,8 +244,10 @@ class Leader:
         if type(entry) is Batch:
             for message in entry.messages:
                 self.queue.applied(message)
-        elif type(entry) is Configuration and self.proposer is not None and self._replica.me not in entry.voters:
-            self.hand_over()
+        elif type(entry) is Configuration:
+            self._membership.change = None  # it was planned without this entry, and could undo a removal
+            if self.proposer is not None and self._replica.me not in entry.voters:
+                self.hand_over()
 
     def hand_over(self) -> None:
         """Ask the reachable voter that has committed the most of the log to take over as leader, and stop leading."""
@@ -293,4 +295,4 @@ class Leader:
         The planner decides whether and when the change is proposed.
         """
         if self.leads():
-            self._membership.wish(sender, frozenset(message.voters))
+            self._membership.wish(sender, frozenset(message.voters), message.remove, message.readmit)

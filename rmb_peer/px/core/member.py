@@ -20,6 +20,7 @@ from rmb_peer.px.core.heartbeat import HeartbeatTimer
 from rmb_peer.px.core.leader import Leader
 from rmb_peer.px.core.outbox import Outbox
 from rmb_peer.px.core.rejoin import Rejoin
+from rmb_peer.px.core.removals import Removals
 from rmb_peer.px.core.replica import Replica
 from rmb_peer.px.core.service import Service
 from rmb_peer.px.core.state import Snapshot
@@ -38,6 +39,7 @@ class Member:
         me: this member's id; see `member_id`.
         replica: this member's copy of the log and what it knows about the other members, for inspection.
         admission: decides which messages from other members are accepted.
+        removals: the rules that the driver applies to its connections with removed members.
         clocks: the members' wall clocks.
         rejoin: checks with the other voters that this member's write-ahead log has not lost any votes.
     """
@@ -60,6 +62,7 @@ class Member:
         self._out = Outbox(me, self._received)
         self.replica = Replica(me, names, beat_s, self._out)
         self.admission = Admission(self.replica)
+        self.removals = Removals(self.replica, self.admission)
         self.clocks = Clocks(clock_ms)
         self.rejoin = Rejoin(self.replica, self._out, life)
         self._leader = Leader(self.replica, self._out, self._timestamp_ms)
@@ -158,8 +161,9 @@ class Member:
                 self.clocks.report(member, 0, self.replica.now_s)
             case ev.Verify(strict):
                 self.rejoin.begin(strict=strict)
-            case ev.Change(voters):
-                self._out.tell(self.replica.election.leader.member or self.me, msg.Reconfigure(tuple(voters)))
+            case ev.Change(voters, remove, readmit):
+                request = msg.Reconfigure(tuple(voters), remove, readmit)
+                self._out.tell(self.replica.election.leader.member or self.me, request)
             case ev.Stopping():
                 self._stopping = True
                 self._leader.hand_over()

@@ -202,9 +202,11 @@ class TakeOver(NamedTuple):
 
 
 class Reconfigure(NamedTuple):
-    """An operator's request to change the voters, sent to the leader."""
+    """An operator's request to change the members, sent to the leader. It has the fields of `events.Change`."""
 
     voters: tuple[str, ...]
+    remove: tuple[str, ...] = ()
+    readmit: tuple[str, ...] = ()
 
 
 Message: TypeAlias = (

@@ -112,6 +112,7 @@ class Replica:
     def install(self, snapshot: Snapshot) -> None:
         """Replace the local state with another member's newer snapshot, and persist it."""
         acceptor, before = self.acceptor, self.acceptor.mark
+        snapshot = snapshot._replace(configuration=snapshot.configuration.after(self.state.configuration))
         acceptor.skip_to(snapshot.slot)
         self.state.load(snapshot)
         self._out.write((Marked(before), Checkpoint(snapshot, acceptor.promised, acceptor.open(), installed=True)))

@@ -73,7 +73,11 @@ class State:
         """
         if self.configuration is None or configuration.recovers:
             self.eras += (Era(cluster_id(configuration), self.number),)
-        self.configuration = configuration
+        self.configuration = configuration.after(self.configuration)
+
+    def removed(self) -> tuple[str, ...]:
+        """Return the names of the members that were removed from the cluster."""
+        return (self.configuration.removed or ()) if self.configuration else ()
 
     def apply(self, batch: Batch) -> list[Submission]:
         """Apply a committed batch: give its client messages the next message numbers, and return those that are new.

@@ -10,6 +10,7 @@ from rmb_peer.px.core.state import Snapshot
 from rmb_peer.px.core.submissions import BATCH_MAX
 
 NAME_CHARS_MAX = 512
+_HOST_NAME_CHARS_MAX = 255
 CLIENT_BYTES_MAX = 512
 DATA_BYTES_MAX = 1 << 20
 NUMBER_MAX = 1 << 63
@@ -22,6 +23,11 @@ It leaves headroom to increment them in a 64-bit field.
 def is_name(text: object) -> bool:
     """Return whether a member id, cluster id or application name is safe to store and display."""
     return type(text) is str and len(text) <= NAME_CHARS_MAX and text.isprintable()
+
+
+def is_member_name(text: str) -> bool:
+    """Return whether `text` could be the name in a member's certificate."""
+    return 0 < len(text) <= _HOST_NAME_CHARS_MAX and text.isprintable()
 
 
 def is_valid(message: msg.Message) -> bool:
@@ -50,8 +56,8 @@ def _has_valid_content(message: msg.Message) -> bool:
             return _are_entries(entries)
         case msg.Want(first):
             return first > 0
-        case msg.Reconfigure(voters):
-            return all(map(is_name, voters))
+        case msg.Reconfigure(voters, remove, readmit):
+            return all(map(is_name, voters)) and all(map(is_member_name, remove + readmit))
         case Snapshot():
             return (
                 (not message.slot or _is_configuration(message.configuration))
@@ -70,7 +76,8 @@ def _are_entries(entries: Iterable[Entry]) -> bool:
 
 
 def _is_configuration(configuration: Configuration) -> bool:
-    return bool(configuration.voters) and all(map(is_name, configuration.voters + configuration.invited))
+    names = configuration.voters + configuration.invited + (configuration.removed or ())
+    return bool(configuration.voters) and all(map(is_name, names))
 
 
 def _is_submission(submission: Submission) -> bool:

@@ -7,6 +7,7 @@ bound to the server's certificate. This works the same way over QUIC and TCP.
 import asyncio
 import hashlib
 import secrets
+from collections.abc import Callable
 from struct import Struct
 
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -26,6 +27,14 @@ LENGTH = Struct("<I")
 
 _HELLOS = BoundedParser(pb.Hello, fields_max=1024)
 _WELCOMES = BoundedParser(pb.Welcome, fields_max=1024)
+
+
+class Removed(NotProven):
+    """Rejection of a removed member, by a member whose commit index is `as_of`."""
+
+    def __init__(self, name: str, as_of: int) -> None:
+        super().__init__(f"{name} was removed from the cluster")
+        self.as_of = as_of
 
 
 def frame(data: bytes) -> bytes:
@@ -51,10 +60,11 @@ class Handshaker:
     Each side returns the peer's `Card` (its member id, cluster id and application), or raises `NotProven`.
     """
 
-    def __init__(self, settings: Settings, card: pb.Card) -> None:
+    def __init__(self, settings: Settings, card: pb.Card, rejects_as_of: Callable[[str], int] = lambda name: 0) -> None:
         """Load this member's TLS certificate and key, and the root CA certificates that it trusts.
 
         `card` is the identity (member id, cluster id and application) that it presents to other members.
+        `rejects_as_of` returns its commit index for the name of a removed member, and otherwise 0.
 
         Raises:
             ValueError: a certificate or key file is unreadable or invalid.
@@ -64,6 +74,7 @@ class Handshaker:
         self._chain = [one.public_bytes(Encoding.DER) for one in self.credentials.chain]
         self._names = {peer.name for peer in settings.peers}
         self._card = card
+        self._rejects_as_of = rejects_as_of
 
     async def introduce(self, name: str, stream: Stream, *, preferred: bool = False) -> pb.Card:
         """Authenticate to the member `name` as the client, and return the identity that the server presents.
@@ -76,6 +87,8 @@ class Handshaker:
         stream.write(frame(hello.SerializeToString()))
         async with asyncio.timeout(HELLO_S):
             welcome = _WELCOMES.parse(await read_frame(stream.reader, HELLO_BYTES_MAX))
+        if welcome.removed_as_of:
+            raise Removed(name_of(self._card.member), welcome.removed_as_of)
         if welcome.refusal:
             raise NotProven(f"it rejects this member: {welcome.refusal}")
         if name_of(welcome.card.member) != name:
@@ -89,7 +102,8 @@ class Handshaker:
             try:
                 card = self._check_compatible(self._authenticate(hello))
             except NotProven as error:
-                stream.write(frame(pb.Welcome(refusal=str(error)).SerializeToString()))
+                as_of = error.as_of if isinstance(error, Removed) else 0
+                stream.write(frame(pb.Welcome(refusal=str(error), removed_as_of=as_of).SerializeToString()))
                 await asyncio.sleep(0)  # flush before the connection is closed
                 raise
         stream.write(frame(pb.Welcome(card=self._card).SerializeToString()))
@@ -100,6 +114,8 @@ class Handshaker:
             raise NotProven(f"the client uses protocol version {hello.version}, the server {VERSION}")
         name = name_of(hello.card.member)
         self.credentials.verify(name, list(hello.certificates), hello.signature, _signed(hello, self._chain[0]))
+        if hello.card.cluster in ("", self._card.cluster) and (as_of := self._rejects_as_of(name)):
+            raise Removed(name, as_of)
         if name not in self._names:
             raise NotProven(f"{name!r} is not among the servers in the configuration file")
         return hello.card

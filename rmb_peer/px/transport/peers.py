@@ -28,14 +28,15 @@ from rmb_peer.px.codec import Malformed, VotersOnly, decode_message, encode_mess
 from rmb_peer.px.core import events as ev
 from rmb_peer.px.core.admission import NOT_A_VOTER
 from rmb_peer.px.core.entries import name_of
-from rmb_peer.px.core.messages import Chosen, Message, Want
+from rmb_peer.px.core.messages import Chosen, Message, Submit, Want
+from rmb_peer.px.core.removals import Removals
 from rmb_peer.px.core.state import Snapshot
 from rmb_peer.px.core.validation import is_name
 from rmb_peer.px.settings import Peer, Settings
 from rmb_peer.px.transport.bind_check import address_problem
 from rmb_peer.px.transport.compressed import PLAIN_BYTES_MIN, compress_frame
 from rmb_peer.px.transport.connection import CONSUMED_BYTES, Connection
-from rmb_peer.px.transport.handshake import Handshaker, frame
+from rmb_peer.px.transport.handshake import Handshaker, Removed, frame
 from rmb_peer.px.transport.legacy_nodes import Guests
 from rmb_peer.px.transport.streams import UNPROVEN_MAX, Stream, a_task_each
 from rmb_peer.px.transport.tcp import Carrier, make_carriers
@@ -87,6 +88,7 @@ class Links:
         rejected: the number of rejected messages, by the sender's name.
         trusts: returns whether a member may lead, and may supply committed entries and snapshots.
         round_trip_s: returns the measured round trip to a member.
+        removals: the rules for removed members; None until the journal is replayed.
     """
 
     def __init__(
@@ -100,7 +102,8 @@ class Links:
         """
         self.card = card
         self._settings = settings
-        self.hellos = Handshaker(settings, card)
+        self.removals: Removals | None = None
+        self.hellos = Handshaker(settings, card, self._rejects_as_of)
         self.certificates: dict[str, bytes] = {}
         self._peers = {peer.name: peer for peer in settings.peers}
         self.guests = Guests(settings.name, self._peers, lambda: settings.guests and bool(self.why_not()))
@@ -127,6 +130,8 @@ class Links:
 
     def send(self, member: str, message: Message) -> None:
         """Send a message to a member. Drop it if the member is not connected or has too much unacknowledged data."""
+        if self.removals and not self.removals.may_send(member, message):
+            return
         lines = self._connections.get(member)
         if not lines or (type(message) is Want and self._is_being_answered(member, message)):
             return
@@ -200,7 +205,24 @@ class Links:
     def why_not(self) -> dict[str, str]:
         """Return, for each disconnected peer by name, the reason why it is not connected."""
         connected = self.carriers()
-        return {name: self._why_not.get(name, "no answer yet") for name in self._peers if name not in connected}
+        return {name: self._why_not.get(name, "no answer yet") for name in self._members() if name not in connected}
+
+    def without_removals(self) -> list[str]:
+        """Return the names of the connected members whose release neither records nor enforces removals."""
+        return sorted({name_of(line.card.member) for line in self._all_connections() if not line.card.removals})
+
+    def _members(self) -> list[str]:
+        return [name for name in self._peers if not self._rejects_as_of(name)]
+
+    def _rejects_as_of(self, name: str) -> int:
+        return self.removals.rejects_as_of(name) if self.removals else 0
+
+    def apply_removals(self) -> None:
+        """Close the connections to removed members, and dial the members whose removal has ended."""
+        for line in self._all_connections():
+            if self._rejects_as_of(name_of(line.card.member)):
+                line.stream.close()
+        self._peers_changed.set()
 
     def note_rejected(self, member: str, kind: str, reason: str) -> None:
         """Count a rejected protocol message from `member`, and log its type `kind` and the `reason`.
@@ -216,6 +238,7 @@ class Links:
         """Run the keepalive and timeout checks of all connections. Call this once per second."""
         for line in self._all_connections():
             line.tick()
+        self.apply_removals()
 
     def _all_connections(self) -> list[Connection]:
         return [line for lines in self._connections.values() for line in lines]
@@ -228,7 +251,7 @@ class Links:
         Raises:
             ValueError, OSError: a file is unreadable or invalid.
         """
-        hellos = Handshaker(settings, self.card)
+        hellos = Handshaker(settings, self.card, self._rejects_as_of)
         for carrier in self._carriers:
             carrier.load(settings)
         same, self.hellos = hellos.credentials.same_as(self.hellos.credentials), hellos
@@ -264,7 +287,7 @@ class Links:
                     event(_log, logging.WARNING, "cannot listen on TCP", reason=str(error))
             self.listening.set()
             while True:
-                for name in self._peers.keys() - self._back.keys():
+                for name in self._members() - self._back.keys():
                     self._back[name] = asyncio.Event()
                     keep(name)
                 await self._peers_changed.wait()
@@ -274,7 +297,7 @@ class Links:
 
     async def _maintain(self, name: str) -> None:
         backoff, back = Backoff(self._retry_s, 30.0, random.random), self._back[name]
-        while name in self._peers:
+        while name in self._members():
             back.clear()
             try:
                 with closing(await self._connect(self._peers[name])) as stream:
@@ -291,6 +314,8 @@ class Links:
                         self._why_not.pop(name, None)
                         await self._run_connection(Connection(stream, card, first=self.card.member < card.member))
             except _CONNECTION_ERRORS as error:
+                if isinstance(error, Removed) and self.removals:
+                    self.removals.notices[name] = error.as_of
                 self._record_failure(name, _reason(error) or "no answer")
             if await is_set_within(back, backoff.next_s()):
                 backoff.reset()
@@ -330,7 +355,7 @@ class Links:
         return stream
 
     def _record_failure(self, name: str, reason: str) -> None:
-        if self._why_not.get(name) != reason and name not in self.carriers():
+        if self._why_not.get(name) != reason and name in self.why_not():
             self._why_not[name] = reason
             event(_log, logging.WARNING, "no connection", member=name, reason=reason)
 
@@ -373,6 +398,8 @@ class Links:
         line.is_trusted = partial(self.trusts, member)
         line.compression, line.preferred = self.card.compression and line.card.compression, preferred
         self._close_replaced(line)
+        if self.removals:
+            self.removals.notices.pop(name, None)
         if member not in self._connections:
             event(_log, logging.INFO, "connected", member=name)
         lines = self._connections.setdefault(member, [])
@@ -413,6 +440,10 @@ class Links:
             return
         if isinstance(message, int):
             line.acknowledge(message)
+            return
+        if self.removals and not self.removals.may_receive(member, message):
+            if type(message) is Submit:
+                self.note_rejected(member, "Submit", "its origin was removed from the cluster")
             return
         if cluster and cluster != self.card.cluster:
             if self.card.cluster:
