@@ -11,8 +11,6 @@ from contextlib import ExitStack
 from functools import cache
 from pathlib import Path
 
-from rmb_peer.runtime.logs import event, get_logger
-
 _BEGINNINGS = {
     "appendonlydir/appendonly.aof.manifest": rb"file ",  # an embedded Redis
     "relay/appendonlydir/appendonly.aof.manifest": rb"file ",  # `dev --keep`
@@ -35,6 +33,8 @@ def holds_roots_data(directory: int) -> bool:
 @cache
 def warn_of_user(user: str, data: Path) -> None:
     """Log once that `user` controls the directory of root's `data`, or the settings that name it."""
+    from rmb_peer.runtime.logs import event, get_logger  # slow to load, and every command imports this module
+
     text = (
         f"this program keeps root's rights, because the data in {data} is root's. The user {user} controls its "
         "directory or settings, and could misuse these rights: give all of them to one user with `chown -R`"
