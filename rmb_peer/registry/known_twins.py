@@ -159,7 +159,9 @@ class KnownTwins:
 
     def under(self, names: Sequence[str]) -> "KnownTwins":
         """Return a view of these stored twin keys that is limited to one registry, which is known by any of `names`."""
-        return KnownTwins(self._pins, self._changed, names, self._flags, self._records, self._sites, more=self._more)
+        view = KnownTwins(self._pins, self._changed, names, self._flags, self._records, self._sites, more=self._more)
+        view._contradicted = self._contradicted  # a discovered registry has two views
+        return view
 
     def name_pins(self) -> NamePins:
         """Return the pinned site names, which are stored beside the pinned keys."""

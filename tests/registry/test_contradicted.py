@@ -80,6 +80,14 @@ async def test_a_conflict_of_an_earlier_run_ends_when_the_registry_agrees_again(
         assert not await cache.known_twins().conflicts()
 
 
+async def test_a_conflict_that_one_view_has_read_ends_through_another(redis):
+    await KnownTwins.in_redis(redis.execute_command).under(["a.test"]).contradicted(NEW.twin)
+    known = KnownTwins.in_redis(redis.execute_command)
+    assert await known.under(["a.test"]).conflicts()
+    await known.under(["a.test"]).check_account(FORMER.twin)
+    assert not await known.under(["a.test"]).conflicts()
+
+
 async def test_a_deleted_twin_does_not_come_back(start):
     async with start((404, {"error": "no such twin", "absent": True})) as (cache, _, _):
         assert await cache.get(7) is None
