@@ -25,6 +25,7 @@ from rmb_peer.protocol.errors import BadRequest, UnknownBuiltin
 from rmb_peer.protocol.pb.durable_pb2 import Batch, Message
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.service_lists import ServiceLists
+from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.tasks import TaskGroup, is_set_within
 from rmb_peer.runtime.ticks import until_tick_s
 
@@ -54,6 +55,7 @@ class Durable:
         is_removed: Callable[[int], bool] = lambda twin: False,
         abandon: Abandon | None = None,
         readdressing: Readdressing | None = None,
+        names: SiteNames | None = None,
     ) -> None:
         """Register the command `rmb.durable` with `endpoint`; `run` starts the sender.
 
@@ -69,7 +71,7 @@ class Durable:
             is_cancelled: returns whether a twin has cancelled its request with this uid.
             give_up, abandon: see `Fetcher`.
             accounts: see `Shared`.
-            is_removed, readdressing: see `Sender`.
+            is_removed, readdressing, names: see `Sender`.
         """
         self._queue = queue
         self._link = EndpointLink(endpoint)
@@ -80,7 +82,9 @@ class Durable:
         )
         shared.guests = endpoint.gate.guests.ids
         shared.source = endpoint.who.twin_id
-        self._sender = Sender(shared, resolve, is_removed=is_removed, guests=endpoint.guests, readdressing=readdressing)
+        self._sender = Sender(
+            shared, resolve, is_removed=is_removed, guests=endpoint.guests, readdressing=readdressing, names=names
+        )
         on_fetch = partial(waiting_reports, shared)
         self.receiver = Receiver(
             queue.store,

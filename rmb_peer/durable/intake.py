@@ -198,8 +198,8 @@ class Intake:
     async def _routes(self, sites: Collection[int | str]) -> dict[int | str, str | RmbError]:
         """Return each destination's queue, or an error if the registry says that it does not exist.
 
-        A name keeps its own queue while that has messages, so that later ones cannot overtake them. For the same
-        reason, a pinned name that cannot be looked up uses its twin's queue, unless that twin has lost the name.
+        A name has its own queue until it is resolved; `aliases.py` keeps later messages from overtaking that. A pinned
+        name that cannot be looked up uses its twin's queue, unless that twin has lost the name.
         """
         routes: dict[int | str, str | RmbError] = {site: str(site) for site in sites}
         doubtful = [site for site in sites if site not in self._known_twins]
@@ -208,7 +208,7 @@ class Intake:
         queued = await self._quota.allowance(map(str, doubtful))
         new = []
         for site in doubtful:
-            if queued.has_queue(str(site)):
+            if queued.has_queue(str(site)) and not (isinstance(site, str) and self._resolved(site)):
                 continue
             if isinstance(site, str) and (self._names.peek_id(site) or site in self._names.changes.conflicts):
                 routes[site] = str(self._names.current_id(site) or site)

@@ -5,7 +5,7 @@ import hashlib
 import itertools
 import os
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from importlib.resources import files
 from typing import NamedTuple
@@ -103,10 +103,20 @@ class DurableQueue:
         return int(await self.store.call(("ZCARD", keys.QUEUE_PREFIX + destination)))
 
     async def select(
-        self, destination: str, after: MessageId | None, count_max: int, bytes_max: int, now_s: float, source: int = 0
+        self,
+        destination: str,
+        after: MessageId | None,
+        count_max: int,
+        bytes_max: int,
+        now_s: float,
+        source: int = 0,
+        aliases: Iterable[str] = (),
     ) -> Selection:
-        """Choose the first batch, or the one after the message `after`, and record that its messages may arrive."""
-        step = ("next", destination, str(after or ""), count_max, bytes_max, repr(now_s), source)
+        """Choose the first batch, or the one after the message `after`, and record that its messages may arrive.
+
+        It has only messages that are older than those for `aliases`, the other destinations of the same site.
+        """
+        step = ("next", destination, str(after or ""), count_max, bytes_max, repr(now_s), source, " ".join(aliases))
         return _selection(*await self.store.run(self._steps, step))
 
     async def select_reports(self, destination: str, count_max: int, bytes_max: int, now_s: float) -> Selection:

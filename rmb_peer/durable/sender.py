@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
 from rmb_peer.durable import keys, wire
+from rmb_peer.durable.aliases import Aliases
 from rmb_peer.durable.base import MessageId, Outcome
 from rmb_peer.durable.departures import Departures
 from rmb_peer.durable.lanes import report_queue, site_of
@@ -23,6 +24,7 @@ from rmb_peer.protocol.errors import MessageTooLarge, NotShared, RequestExpired,
 from rmb_peer.queues.keys import DEPARTED
 from rmb_peer.registry.errors import AnotherAccount, FormerPartner
 from rmb_peer.registry.guests import KnownGuests
+from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskGroup, is_set_within
 from rmb_peer.runtime.ticks import next_tick
@@ -114,15 +116,18 @@ class Sender:
         is_removed: Callable[[int], bool] = lambda twin: False,
         guests: KnownGuests | None = None,
         readdressing: Readdressing | None = None,
+        names: SiteNames | None = None,
     ) -> None:
         """Create the sender; `run` starts it.
 
         `resolve` returns the twin id of a site name, or raises `RmbError`. `is_removed` returns whether a twin has left
-        a named network, to which it can never return. `guests` has the sites of its partners.
+        a named network, to which it can never return. `guests` has the sites of its partners. `names` shows which
+        destinations are one site.
         """
         self.departures = Departures(is_removed, guests)
         self._shared = shared
         self._resolve = resolve
+        self._aliases = Aliases(names, all_have_names=readdressing is not None)
         self._destinations: dict[str, _Destination] = {}
         self._tasks: asyncio.TaskGroup | None = None
         self._turns = asyncio.Semaphore(TRANSFERS_MAX)
@@ -205,12 +210,19 @@ class Sender:
             return
         if (destination := self._destinations.get(site := site_of(name))) is None:
             self._destinations[site] = destination = _Destination(site, self._backoff())
+            if not site.isdecimal():
+                self._aliases.queued_names.add(site)
         elif time.monotonic() - destination.probed_s >= NEW_MESSAGE_PROBE_S:
             destination.heard.set()  # the message's `keep` may be shorter than the backoff
         if name not in destination.queues:
             destination.queues[name] = asyncio.Event()
             self._tasks.create_task(self._serve(self._tasks, destination, name))
         destination.queues[name].set()
+
+    def _wake_transfers(self, sites: set[str]) -> None:
+        for destination in filter(None, map(self._destinations.get, sites)):
+            for added in destination.queues.values():
+                added.set()
 
     def _name_changed(self, name: str) -> None:
         assert self._readdressing is not None
@@ -265,6 +277,7 @@ class Sender:
                 del destination.queues[name]
                 if not destination.queues:
                     del self._destinations[destination.name]
+                    self._aliases.queued_names.discard(destination.name)
                 return
             was_full = was_full and self._is_current(destination.version)
             interruption, concluded = None if was_full else await self._reach(tasks, destination, name), 0
@@ -337,6 +350,8 @@ class Sender:
                 parallel=lambda: destination.sending,
                 limits=destination.limits,
                 is_current=lambda: self._is_current(version),
+                aliases=self._aliases,
+                wake=self._wake_transfers,
             )
             destination.sending += 1
             self._sending.add(added)

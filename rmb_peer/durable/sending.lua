@@ -49,13 +49,39 @@ local function batch_of(destination, found, bytes_max, now_s)
   return batch
 end
 
+-- Returns the queues of the destination `alias` that may have messages with the same ordering key as those in `queue`.
+local function matching_queues(queue, alias)
+  if not string.find(queue, "/") then return { alias } end
+  if not durable_lanes(queue) then return {} end
+  local own = redis.call("HMGET", DURABLE .. "state:" .. queue, "key", "shared")
+  local found = {}
+  for _, lane in ipairs(redis.call("SMEMBERS", DURABLE .. "lanes:" .. alias)) do
+    local other = redis.call("HMGET", DURABLE .. "state:" .. lane, "key", "shared")
+    if own[1] == other[1] or own[2] == "1" or other[2] == "1" then found[#found + 1] = lane end
+  end
+  return found
+end
+
+-- Returns the score of the oldest message at `aliases`, a list with spaces, that those in `queue` must not overtake.
+local function oldest_at(aliases, queue)
+  local oldest
+  for alias in string.gmatch(aliases, "%S+") do
+    for _, other in ipairs(matching_queues(queue, alias)) do
+      local score = redis.call("ZRANGE", DURABLE .. "queue:" .. other, 0, 0, "WITHSCORES")[2]
+      if score and (not oldest or tonumber(score) < tonumber(oldest)) then oldest = score end
+    end
+  end
+  return oldest or "+inf"
+end
+
 -- Selects the batch that follows the message `after` ("" for the first). The batch is empty if `after` is not queued:
 -- Redis may have been restored, and have other messages before its place. `source` is the twin that sends it.
-function steps.next(destination, after, count_max, bytes_max, now_s, source)
+function steps.next(destination, after, count_max, bytes_max, now_s, source, aliases)
   local queue = DURABLE .. "queue:" .. destination
   local start = after == "" and 0 or redis.call("ZSCORE", queue, after)
   if not start then return { 0, 0 } end
-  local found = redis.call("ZRANGE", queue, "(" .. start, "+inf", "BYSCORE", "LIMIT", 0, count_max, "WITHSCORES")
+  local last = oldest_at(aliases, destination)
+  local found = redis.call("ZRANGE", queue, "(" .. start, last, "BYSCORE", "LIMIT", 0, count_max, "WITHSCORES")
   if #found > 0 then redis.call("HSET", DURABLE .. "state:" .. destination, "source", source) end
   return batch_of(destination, found, bytes_max, now_s)
 end

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from rmb_peer.durable import wire
 from rmb_peer.durable.accounts import Accounts, account_of, another_account_text, is_for_another
+from rmb_peer.durable.aliases import Aliases
 from rmb_peer.durable.base import LocalSide, MessageId, Outcome
 from rmb_peer.durable.lanes import site_of
 from rmb_peer.durable.link import Link, Response
@@ -180,12 +181,18 @@ class Transfer:
         parallel: Callable[[], int] = lambda: 1,
         limits: Limits | None = None,
         is_current: Callable[[], bool] = lambda: True,
+        aliases: Aliases | None = None,
+        wake: Callable[[set[str]], None] = lambda sites: None,
     ) -> None:
         """Prepare the transfer. `added` is set for new messages. After `was_full`, the first batch is small.
 
         `parallel` returns the number of transfers to this twin, which share one window and one link. No batch begins
-        once `is_current` is false: the twin may have lost a name.
+        once `is_current` is false: the twin may have lost a name. `wake` is called with the aliases of the
+        destination after each acknowledged batch, because their messages may have waited for it.
         """
+        self._aliases = aliases
+        self._other_destinations: set[str] = set()
+        self._wake = wake
         self._is_current = is_current
         self._parallel = parallel
         self._limits = limits or Limits()
@@ -218,6 +225,8 @@ class Transfer:
                         return None
                 elif (interruption := await self._next_response()) is not None:
                     return interruption
+                else:
+                    self._wake(self._other_destinations)
         finally:
             for sent in self._window:
                 sent.response.cancel()
@@ -226,6 +235,8 @@ class Transfer:
     async def _fill_window(self) -> None:
         shared, window = self._shared, self._window
         while len(window) < self._batches_max and self._window_bytes() * self._parallel() < WINDOW_BYTES:
+            if self._aliases is not None:
+                self._other_destinations = await self._aliases.of(self._twin) - {site_of(self._destination)}
             if (shared.waiting and self._batches >= TURN_BATCHES) or not self._is_current():
                 return
             self._added.clear()
@@ -233,7 +244,13 @@ class Transfer:
             limit = self._limits.bytes_max
             batch_bytes = min(shared.batch_bytes, limit // 2 or shared.batch_bytes)
             selection = await shared.queue.select(
-                self._destination, after, 1 if self._one_by_one else count, batch_bytes, time.time(), shared.source
+                self._destination,
+                after,
+                1 if self._one_by_one else count,
+                batch_bytes,
+                time.time(),
+                shared.source,
+                self._other_destinations,
             )
             if not selection.ids:
                 return

@@ -124,6 +124,7 @@ class DurableMessages(Durable):
             abandon=local.outcomes.abandon,
             accounts=local.accounts,
             readdressing=local.intake.readdressing,
+            names=names,
             is_removed=lambda twin: network is not None and twin in network.directory.removed,
         )
         queues.rollbacks.listeners.append(self.note_rollback)

@@ -184,11 +184,14 @@ async def test_a_retransmitted_report_is_not_a_late_one(site: Site) -> None:
     assert (site.journal.counts["late"], site.journal.counts["repeated"]) == (1, 1)
 
 
-async def test_a_name_keeps_its_queue_while_that_has_messages(site: Site) -> None:
+async def test_a_resolved_name_does_not_overtake_its_own_queue(site: Site) -> None:
     first = await site.send(dst="lisbon", receipt="accepted")
     site.start({"lisbon": 7})
     second = await site.send(dst="lisbon")
-    assert [message.uid for message in await site.queued("lisbon")] == [first, second]
+    assert [message.uid for message in await site.queued("7")] == [second]
+    for destination, alias, sendable in (("7", "lisbon", []), ("lisbon", "7", [first])):
+        batch = await site.local.queue.select(destination, None, 10, BYTES_MAX, 0, aliases=[alias])
+        assert [message.uid for message in batch.ids] == sendable
     await site.report(first, payload=b'"ok"')
     assert await site.told() == ["accepted", "ok"]
 
