@@ -159,6 +159,7 @@ class Registry(Protocol):
 
     def on_contradiction(self, call: Callable[[int], None]) -> None:
         """Register a function to call with a twin's id when any lookup, or `watch`, contradicts its pin."""
+        return
 
     def on_return(self, call: Callable[[], None]) -> None:
         """Register a function to call when `watch` sees the registry come back from an outage or a reset.
