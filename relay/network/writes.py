@@ -52,7 +52,7 @@ class NetworkWrites:
         except RateLimited as error:
             raise Rejected(429, error.detail, {"Retry-After": "2"}) from None
         except (RegistryFull, NameConflict, NotAMember, BadRequest) as error:
-            self._turned_away.note(claim.account, site=claim.name, address=request.remote, reason=error.detail)
+            self._turned_away.note(claim.account, site=claim.name, address=request.remote, reason=str(error))
             if isinstance(error, NotAMember | BadRequest):
                 raise
             raise Rejected(409 if claim.name and isinstance(error, NameConflict) else 403, error.detail) from None
