@@ -11,9 +11,10 @@ from relay.directory.history.wording import describe
 from relay.network.recovery.review import EARLIER, Review
 from relay.signin.invitations import RelayDescription
 from rmb_peer.protocol.directory.entry import Entry
-from rmb_peer.protocol.directory.facts import Retirement, Site, fact_of
+from rmb_peer.protocol.directory.facts import Membership, Naming, Retirement, Site, fact_of, removal_place, site_place
+from rmb_peer.protocol.directory.partner_facts import Export
 from rmb_peer.protocol.directory.state import Directory
-from rmb_peer.protocol.site_names import twin_labels
+from rmb_peer.protocol.site_names import twin_label, twin_labels
 
 
 def time_text(at_us: int) -> str:
@@ -110,6 +111,9 @@ def warnings(review: Review, arrivals: Arrivals, since_us: int, *, is_void: bool
         lines.append(f"dropping these changes gives rights back: {', '.join(undone)}")
     if dropped := _dropped_sites(review):
         lines.append(f"these sites are dropped, and would need a new invitation: {printable(dropped)}")
+    if missing := _missing_sites(arrivals):
+        advice = "To keep them, let them connect to this relay before you replace the key"
+        lines.append(f"these sites have not returned since a restore, and must join again: {missing}. {advice}")
     if any(review.unlisted.values()):
         counts = f"{review.unlisted[True]} kept, {review.unlisted[False]} dropped"
         lines.append(f"entries from elsewhere that are not listed, such as history and invitations: {counts}")
@@ -120,6 +124,21 @@ def _dropped_sites(review: Review) -> str:
     facts = (fact_of(entry) for change in review.changes if change.is_kept is False for entry, _ in change.entries)
     sites = {fact.twin_id: fact.name for fact in facts if isinstance(fact, Site) and fact.place not in review.kept}
     return twin_labels(sites, {twin_id: name for twin_id, name in sites.items() if name})
+
+
+def _missing_sites(arrivals: Arrivals) -> str:
+    """Name the sites that other entries refer to, but whose own entry has never arrived."""
+    twins: set[int] = set()
+    names: dict[int, str] = {}
+    for values in arrivals.places.values():
+        match fact_of(values[-1].entry):
+            case Export(twin_id=twin, name=str(name)) | Naming(name, int(twin)):
+                names[twin] = name
+            case Export(twin_id=twin) | Membership(twin, is_member=True):
+                twins.add(twin)
+    known = arrivals.places.keys()
+    missing = [twin for twin in sorted({*twins, *names}) if known.isdisjoint([site_place(twin), removal_place(twin)])]
+    return ", ".join(twin_label(twin, names) for twin in missing)
 
 
 def next_steps(directory: Directory, about: RelayDescription | None, key_file: Path | None) -> list[str]:

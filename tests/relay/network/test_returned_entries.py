@@ -2,8 +2,11 @@
 
 import pytest
 
+from relay.commands.replace_key_report import warnings
+from relay.directory.arrivals import read_arrivals
 from relay.directory.invitation_terms import SITE, Terms, seal
 from relay.network.partners.exports import Coverage
+from relay.network.recovery.review import Review
 from rmb_peer.protocol.directory.facts import Membership, Relay, Site, Slot, Suspension, sign_fact
 from rmb_peer.protocol.directory.partner_facts import Export, Partner, Share
 from tests.support.directory import key_of
@@ -121,3 +124,10 @@ async def test_partners_relays_and_invitations_that_the_backup_lacks(acme):
     assert [one.name for one in directory.partners.known.values() if one.is_active] == ["globex"]
     assert directory.retired == {relay.key}
     assert not await acme.app.network.members.invitations.held()
+
+
+async def test_the_review_for_a_new_key_names_the_sites_that_have_not_returned(acme):
+    await give_back(acme, await lost(acme, site(1), export(1), export(2), Membership(3, "shops")))
+    arrivals = await read_arrivals(acme.redis)
+    review = Review(arrivals, 1, {}, acme.live.relay_key, acme.live.network.seed)
+    assert "join again: site-2 (twin 2), twin 3." in " ".join(warnings(review, arrivals, 1, is_void=False))
