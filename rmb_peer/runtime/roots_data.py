@@ -17,6 +17,8 @@ _BEGINNINGS = {
     "tls-key.pem": rb"-----BEGIN ",  # a relay, also with an external Redis
     "member.json": rb'\{\s*"(format|member)"',  # a px member
     "known-twins.db": rb"SQLite ",  # a bridge
+    "objects/published.sqlite": rb"SQLite ",  # a bridge for buckets, also with an external Redis
+    "objects/subscribed.sqlite": rb"SQLite ",
 }
 _READ = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
 

@@ -5,10 +5,11 @@ import json
 import os
 import shlex
 import shutil
+import sqlite3
 import subprocess
 import sys
 import tempfile
-from contextlib import chdir, contextmanager
+from contextlib import chdir, closing, contextmanager
 from importlib.metadata import distribution
 from pathlib import Path
 
@@ -17,6 +18,7 @@ import pytest
 import relay
 import rmb_peer
 from relay.commands import COMMANDS as RELAY_COMMANDS
+from rmb_peer.bridges.objects import publisher_db, subscriber_db
 from rmb_peer.commands import COMMANDS
 from rmb_peer.commands.join import prepare
 from rmb_peer.protocol.invitation import Invitation
@@ -290,6 +292,17 @@ async def test_root_stays_root_on_its_data_in_a_users_volume_with_a_users_settin
     with redirected(home / "a/valkey.log"):
         code, text = await run(line, started)
     assert code == 1 and "RMB_STAY_ROOT=1" in text, text
+
+
+@needs_root
+@pytest.mark.parametrize("name", [publisher_db.FILE, subscriber_db.FILE])
+def test_the_owner_of_a_buckets_database_decides(home, name):
+    (home / "objects").mkdir()
+    with closing(sqlite3.connect(home / "objects" / name)) as database:
+        database.execute("CREATE TABLE objects (name)")
+    assert owner_of(home) is None
+    os.chown(home / "objects" / name, USER, USER)
+    assert owner_of(home).user == USER
 
 
 @needs_root
