@@ -228,6 +228,7 @@ class Sender:
         assert self._readdressing is not None
         for site in (name, *self._readdressing.names.holders(name)):
             if (destination := self._destinations.get(str(site))) is not None:
+                destination.backoff.reset()  # a new holder is listed before its gateway runs
                 destination.heard.set()
 
     def _is_current(self, version: tuple[int, int] | None) -> bool:

@@ -18,7 +18,7 @@ from rmb_peer.registry.known_twins import open_known_twins
 from rmb_peer.registry.network import feed
 from tests.integration import test_following_relays
 from tests.support.gateways import request_json
-from tests.support.waiting import until
+from tests.support.waiting import NEVER_S, until
 
 pytestmark = pytest.mark.slow
 
@@ -108,6 +108,38 @@ async def test_messages_accepted_offline_go_to_the_new_holder_in_order(network):
     await has(shop, "from-new")
     await send(old, shop.id, "from-old")
     assert (await reply(old, "from-old"))["err"]["code"] == 403
+
+
+class GrownBackoff:
+    """The backoff of a destination that has been unreachable for long."""
+
+    pause_s = NEVER_S
+
+    def next_s(self):
+        return self.pause_s
+
+    def reset(self):
+        self.pause_s = 0.1
+
+
+async def test_a_new_holder_that_starts_late_does_not_inherit_the_backoff(network, monkeypatch):
+    async def waits_because(text):
+        return text in (await shop.redis.hget(f"{keys.STATE_PREFIX}hq", "error") or b"").decode()
+
+    monkeypatch.setattr("rmb_peer.durable.sender.Sender._backoff", lambda _: GrownBackoff())
+    shop = await network.site("shop", follow_names=True)
+    new = await network.site("next")
+    await new.stop()
+    old = await network.site("hq")
+    assert await shop.gateway.names.resolve("hq") == old.id
+    await run(network, "remove", "hq")
+    await until(lambda: shop.gateway.names.current_id("hq") is None)
+    await send(shop, "hq", "1")
+    await until(lambda: waits_because("was removed"))
+    await run(network, "rename", "next", "hq")
+    await until(lambda: waits_because("offline"))
+    await new.start()
+    await has(new, "1")
 
 
 async def is_offline(site):
