@@ -100,6 +100,7 @@ async def test_a_restore_deletes_and_names_void_and_revoked_invitations(tmp_path
             await redis.hset(keys.INVITATIONS, "00", '{"for":"relay-of-0.4.0","made":1,"until":null,"once":true}')
             for words in (("partner", "invite", "globex"), ("backup", backup), ("invite", "--revoke", "leaked")):
                 assert (await relay.command(*words))[0] == 0
+            await relay.app.network.members.invitations.migrate()  # as at the next join
         await (redis.flushall() if how == "empty" else redis.delete(keys.PROCESSES))
         if how == "interrupted":
             with monkeypatch.context() as patched:
