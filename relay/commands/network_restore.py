@@ -7,6 +7,7 @@ import argparse
 import asyncio
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -35,6 +36,7 @@ from rmb_peer.store.data_format import RESTORING
 
 _MALFORMED = (ValueError, KeyError, TypeError, BadRequest, InvalidSignature)
 _INVITATIONS = b"invitations"
+_WITHDRAWALS = b"withdrawals"
 
 
 def stored_network(redis: Any) -> NetworkIdentity | None:
@@ -69,7 +71,7 @@ def _is_unused(redis: Any) -> bool:
 
 
 def keep_directory(redis: Any, network: NetworkIdentity, file: Path) -> None:
-    """Set the directory of `network` and the hashes of its invitations aside before a restore from `file` replaces it.
+    """Set the directory of `network`, its invitations' hashes and its withdrawals aside before `file` is restored.
 
     Raises:
         BackupFailed: the backup would delete a network that is in use, or has a signing key that was replaced.
@@ -97,6 +99,9 @@ def keep_directory(redis: Any, network: NetworkIdentity, file: Path) -> None:
     if not redis.hexists(keys.FORMAT, RESTORING):  # otherwise these are the backup's already
         with suppress(ResponseError):  # a damaged key must not block the restore
             redis.hset(keys.DIRECTORY_REPLACED, _INVITATIONS, b" ".join(redis.hkeys(keys.INVITATIONS)))
+        with suppress(ResponseError):
+            if recorded := redis.hgetall(keys.NETWORK_WITHDRAWALS):  # JSON, so without line breaks
+                redis.hset(keys.DIRECTORY_REPLACED, _WITHDRAWALS, b"\n".join(chain(*recorded.items())))
 
 
 def merge_kept(redis: Any, flags: argparse.Namespace) -> list[str]:
@@ -110,6 +115,9 @@ def merge_kept(redis: Any, flags: argparse.Namespace) -> list[str]:
     if redis.hexists(keys.DIRECTORY_STATE, "later"):
         redis.unlink(keys.DIRECTORY_REPLACED)
         return [f"Note: {KEY_REPLACED}."]
+    if recorded := redis.hget(keys.DIRECTORY_REPLACED, _WITHDRAWALS):
+        redis.hset(keys.NETWORK_WITHDRAWALS, items=recorded.split(b"\n"))
+        redis.set(keys.NETWORK_WITHDRAWALS_DUE, 1)
     try:
         added, invalid = asyncio.run(_merge(redis, flags, network))
         invitations = asyncio.run(_settle(flags, network, redis.hget(keys.DIRECTORY_REPLACED, _INVITATIONS)))
@@ -134,6 +142,7 @@ async def _merge(redis: Any, flags: argparse.Namespace, network: NetworkIdentity
         directory = DirectoryStore(store)
         for page in _pages(redis, keys.DIRECTORY_REPLACED):
             page.pop(_INVITATIONS, None)
+            page.pop(_WITHDRAWALS, None)
             entries = _valid(page, network)
             invalid += len(page) - len(entries)
             added += sum(one.entry.place.channel not in KEPT for one in await directory.merge(entries) or ())

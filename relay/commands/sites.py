@@ -10,11 +10,12 @@ from typing import Any
 
 import orjson
 
-from relay.commands.common import EXIT_OK, make_parser
+from relay.commands.common import EXIT_OK, make_parser, printable
 from relay.commands.group import check_group
 from relay.commands.network import EXIT_CODES, OpenNetwork, add_network_flags, read_group, run_in_network
 from relay.commands.relay_locator import LOCATOR_HELP
 from relay.network.listing import HEADS, ListedSite, SiteListing
+from relay.network.pending_withdrawals import read_withdrawals
 from rmb_peer.protocol.fingerprint import fingerprint
 from rmb_peer.runtime.settings import flag_type
 
@@ -52,6 +53,10 @@ async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
     elif not await print_table_pages((*HEADS, "fingerprint"), (list(map(_cells, page)) async for page in pages)):
         is_filtered = flags.name or flags.group or flags.removed
         print("no such sites" if is_filtered else "no sites: `rmb-relay invite --for NAME --once` invites one")
+    if flags.removed and not flags.json and (recorded := await read_withdrawals(network.store)):
+        print("These commands also apply to what a restore has lost, when it returns:", file=sys.stderr)
+        for command in sorted({withdrawal.command for withdrawal in recorded}):
+            print(f"  {printable(command)}", file=sys.stderr)
     return EXIT_OK
 
 

@@ -1,6 +1,6 @@
 """This relay's notes of when each value of the directory arrived. Unlike versions, no key can forge them."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
 import orjson
@@ -46,6 +46,12 @@ async def read_arrivals(redis: Any) -> Arrivals:
         places |= {entry.place: _values(entry, notes) for (_, entry), notes in zip(numbered, stored, strict=True)}
     replaced = await answer_of(redis.hget(keys.ARRIVALS, "replaced"))
     return Arrivals(places, int(start or await clock_us(redis)), int(replaced or 0))
+
+
+async def own_entries(redis: Any, held: Sequence[Entry]) -> list[Entry]:
+    """Return those of the directory's entries that this relay wrote, as opposed to received."""
+    stored = await answer_of(redis.hmget(keys.ARRIVALS, [str(entry.place) for entry in held])) if held else []
+    return [entry for entry, notes in zip(held, stored, strict=True) if _values(entry, notes)[-1].origin == OWN]
 
 
 async def clock_us(redis: Any) -> int:

@@ -46,8 +46,10 @@ class DirectoryWriter:
         self._author = relay_name, user
         self._now_s = now_s
 
-    async def change(self, plan: Plan) -> list[Entry]:
+    async def change(self, plan: Plan, *, above: int = 0) -> list[Entry]:
         """Atomically add the facts that `plan` returns, and return their entries once they are on disk.
+
+        Their sequence numbers are higher than `above`.
 
         Raises:
             NotPrimary: another relay is the primary.
@@ -57,7 +59,7 @@ class DirectoryWriter:
             await self.check_primary()
             return await plan()
 
-        return await self._commit(checked, new_epoch=False)
+        return await self._commit(checked, new_epoch=False, above=above)
 
     async def add(self, *facts: Fact) -> list[Entry]:
         """Like `change`, for facts that do not depend on the directory."""
@@ -95,13 +97,14 @@ class DirectoryWriter:
             "`rmb-relay promote` at another relay"
         )
 
-    async def _commit(self, plan: Plan, *, new_epoch: bool) -> list[Entry]:
+    async def _commit(self, plan: Plan, *, new_epoch: bool, above: int = 0) -> list[Entry]:
         for _ in range(ATTEMPTS_MAX):
             seen = await self.store.position()
             facts = await plan()
             if (seed := self.network.seed) is None or (signer := self.network.signer()) is None:
                 raise NotPrimary(f"this relay runs without the key of {self.network.name}: use another relay")
             version, entries = seen.latest.promoted(self._now_s()) if new_epoch else seen.latest, []
+            version = version._replace(sequence=max(version.sequence, above))
             for fact in facts:
                 version = version.next(self._now_s())
                 if version.epoch > EPOCH_MAX or version.sequence > SEQUENCE_MAX:

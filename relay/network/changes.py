@@ -11,7 +11,14 @@ from typing import NamedTuple
 from relay.directory.store import DirectoryStore
 from relay.directory.writer import DirectoryWriter
 from relay.network.listing import has_members
-from relay.network.pending_withdrawals import OTHERS_UNCHANGED, RECORDED, Action, Withdrawal, record_withdrawal
+from relay.network.pending_withdrawals import (
+    OTHERS_UNCHANGED,
+    RECORDED,
+    Action,
+    Withdrawal,
+    cancel_withdrawal,
+    record_withdrawal,
+)
 from relay.registry.store import RegistryStore
 from relay.store.client import Store
 from rmb_peer.protocol.directory.facts import (
@@ -164,7 +171,12 @@ class SiteChanges:
 
         if is_suspended:
             await self.withdraw_unknown(words, Suspension, "suspend")
-        return await self._change(words, facts, is_strict=True)
+        outcomes = await self._change(words, facts, is_strict=True)
+        if not is_suspended:
+            for outcome in outcomes:
+                await cancel_withdrawal(self._redis, Withdrawal("remove", outcome.twin))
+                await cancel_withdrawal(self._redis, Withdrawal("suspend", outcome.twin))
+        return outcomes
 
     async def remove(self, words: Sequence[SiteWord]) -> list[Outcome]:
         """Remove sites for good, and bar their keys. A site whose keys are unknown is suspended until it returns."""

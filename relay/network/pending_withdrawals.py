@@ -8,6 +8,7 @@ from typing import Any, Literal, NamedTuple
 
 import orjson
 
+from relay.directory.alarm import read_alarm
 from relay.directory.writer import DirectoryWriter
 from relay.store import keys
 from relay.store.answers import answer_of
@@ -16,6 +17,16 @@ RECORDED = "In case a restore has lost it, the command is recorded, and applies 
 OTHERS_UNCHANGED = ". The others are unchanged: repeat the command for them"
 
 Action = Literal["remove", "suspend", "leave", "unshare", "end", "retire", "revoke"]
+
+_COMMANDS: dict[Action, str] = {
+    "remove": "remove {subject}",
+    "suspend": "twins suspend {subject}",
+    "leave": "group remove {scope} {subject}",
+    "unshare": "partner unshare {scope} {subject}",
+    "end": "partner end {subject}",
+    "retire": "relays remove {subject}",
+    "revoke": "invite --revoke {subject}",
+}
 
 
 class Withdrawal(NamedTuple):
@@ -30,15 +41,33 @@ class Withdrawal(NamedTuple):
     subject: int | str
     scope: str = ""
 
+    @property
+    def command(self) -> str:
+        """The command line, for display."""
+        return "rmb-relay " + _COMMANDS[self.action].format(subject=self.subject, scope=self.scope)
+
+
+class Recorded(NamedTuple):
+    """When a withdrawal was made: the sequence that its entry would have had, and `Alarm.lost_ms` at that time."""
+
+    sequence: int
+    lost_ms: int
+
 
 async def record_withdrawal(redis: Any, writer: DirectoryWriter, withdrawal: Withdrawal) -> None:
-    """Store a withdrawal on disk, with the sequence number that its entry would have had."""
+    """Store a withdrawal on disk."""
     version = (await writer.store.position()).latest.next(time.time())
-    await answer_of(redis.hset(keys.NETWORK_WITHDRAWALS, orjson.dumps(list(withdrawal)), version.sequence))
+    recorded = Recorded(version.sequence, (await read_alarm(redis)).lost_ms)
+    await answer_of(redis.hset(keys.NETWORK_WITHDRAWALS, orjson.dumps(list(withdrawal)), orjson.dumps(list(recorded))))
     await writer.store.sync_to_disk()
 
 
-async def read_withdrawals(redis: Any) -> dict[Withdrawal, int]:
-    """Return the stored withdrawals with their sequence numbers."""
+async def cancel_withdrawal(redis: Any, withdrawal: Withdrawal) -> None:
+    """Delete a withdrawal, if it is stored."""
+    await answer_of(redis.hdel(keys.NETWORK_WITHDRAWALS, orjson.dumps(list(withdrawal))))
+
+
+async def read_withdrawals(redis: Any) -> dict[Withdrawal, Recorded]:
+    """Return the stored withdrawals."""
     stored = await answer_of(redis.hgetall(keys.NETWORK_WITHDRAWALS))
-    return {Withdrawal(*orjson.loads(field)): int(sequence) for field, sequence in stored.items()}
+    return {Withdrawal(*orjson.loads(field)): Recorded(*orjson.loads(value)) for field, value in stored.items()}

@@ -2,14 +2,22 @@
 
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
 
+from relay.directory.alarm import raise_alarm, read_alarm
 from relay.directory.application import names_of
+from relay.directory.arrivals import own_entries
 from relay.directory.invitation_terms import unseal
 from relay.directory.live import LiveDirectory
+from relay.directory.store import EVERY_CHANNEL
 from relay.directory.writer import NotPrimary
 from relay.network.changes import SiteChanges
 from relay.network.pending_withdrawals import Withdrawal, read_withdrawals
 from relay.network.relay_changes import relay_id
+from relay.network.since_restore import outranked, restored_version
+from relay.store import keys
+from relay.store.answers import answer_of
 from relay.store.client import Store
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import Fact, Membership, Relay, Retirement, Site, Slot, Suspension, fact_of
@@ -17,6 +25,10 @@ from rmb_peer.protocol.directory.partner_facts import Export, Partner, Share
 from rmb_peer.runtime.logs import event, get_logger
 
 _LOG = get_logger("relay.network")
+
+
+def _before(entries: Sequence[Entry], sequence: int) -> list[Entry]:
+    return [entry for entry in entries if entry.version.sequence < sequence]
 
 
 class ReturnedGrants:
@@ -29,26 +41,67 @@ class ReturnedGrants:
 
     async def withdraw(self, entries: Sequence[Entry]) -> None:
         """Write the withdrawals that concern verified entries, or raise `RegistryUnavailable`."""
-        if not (entries and self._live.is_primary and (pending := await read_withdrawals(self._redis))):
+        if not (entries and self._live.is_primary):
             return
-        returned = [(entry.version.sequence, fact_of(entry)) for entry in await self._live.store.not_held(entries)]
+        pending = await read_withdrawals(self._redis)
+        restored = None if self._live.directory.is_shared else await restored_version(self._redis)
+        if not ((pending or restored) and (returned := await self._live.store.not_held(entries))):
+            return
         await self._live.sync()
-        for withdrawal, sequence in pending.items():
-            older = [fact for signed, fact in returned if fact and signed < sequence]
-            if facts := [fact for grant in older for fact in await self._against(withdrawal, grant, older)]:
-                await self._write(withdrawal, facts, sequence)
+        lost = [entry for entry in returned if restored and entry.version.epoch <= restored.epoch]
+        above = max((entry.version.sequence for entry in lost), default=0)
+        lost_ms = (await read_alarm(self._redis)).lost_ms
+        for withdrawal, recorded in pending.items():
+            facts = await self._against_all(withdrawal, _before(returned, recorded.sequence))
+            if is_since_restore := bool(lost) and recorded.lost_ms == lost_ms:
+                # A disk's snapshot is restored unnoticed, so these may be later after all. A removal would be final.
+                reversible = withdrawal._replace(action="suspend") if withdrawal.action == "remove" else withdrawal
+                ahead = [entry for entry in lost if entry.version.sequence >= recorded.sequence]
+                facts += await self._against_all(reversible, ahead)
+            await self._write(withdrawal, facts, recorded.sequence, above if is_since_restore else 0)
+        if restored and lost:
+            with suppress(NotPrimary):  # the new primary's entries win anyway
+                plan = partial(outranked, self._redis, self._live, restored, lost)
+                if written := await self._live.writer.change(plan, above=above):
+                    text = "kept withdrawals against returned entries with a later time: check this relay's clock"
+                    event(_LOG, logging.WARNING, text, places=[str(entry.place) for entry in written[:10]])
+            ahead = [entry for entry in lost if entry.version.sequence > lost_ms]
+            if len(await self._live.store.not_held(ahead)) < len(ahead):  # `report_foreign` will not see them
+                await raise_alarm(self._redis)
 
-    async def _write(self, withdrawal: Withdrawal, facts: list[Fact], sequence: int) -> None:
+    async def withdraw_restored(self) -> None:
+        """After `restore --replace`, apply the withdrawals to the backup's entries, or raise `RegistryUnavailable`."""
+        if not await answer_of(self._redis.exists(keys.NETWORK_WITHDRAWALS_DUE)):
+            return
+        pending = await read_withdrawals(self._redis)
+        after = 0
+        has_more = True
+        while has_more:
+            numbered, after, has_more = await self._live.store.page(EVERY_CHANNEL, after)
+            entries = [entry for _, entry in numbered]
+            for withdrawal, (sequence, _) in pending.items():
+                await self._write(withdrawal, await self._against_all(withdrawal, _before(entries, sequence)), sequence)
+        await answer_of(self._redis.unlink(keys.NETWORK_WITHDRAWALS_DUE))
+        await self._live.sync()
+
+    async def _write(self, withdrawal: Withdrawal, facts: list[Fact], sequence: int, above: int = 0) -> None:
+        """Write facts unless their place has a later entry. With `above`, no returned entry counts as later."""
+
         async def plan() -> Sequence[Fact]:
             by_place = {fact.place: fact for fact in facts}
-            decided = {one.place for one in await self._live.store.get(by_place) if one.version.sequence >= sequence}
+            later = [held for held in await self._live.store.get(by_place) if held.version.sequence >= sequence]
+            decided = {held.place for held in (await own_entries(self._redis, later) if above else later)}
             return [fact for place, fact in by_place.items() if place not in decided]
 
         try:
-            if await self._live.writer.change(plan):
+            if facts and await self._live.writer.change(plan, above=above):
                 event(_LOG, logging.WARNING, "applied a recorded command to returned entries", **withdrawal._asdict())
         except NotPrimary:
             event(_LOG, logging.ERROR, "repeat a recorded command at the new primary", **withdrawal._asdict())
+
+    async def _against_all(self, withdrawal: Withdrawal, entries: list[Entry]) -> list[Fact]:
+        grants = [fact for fact in map(fact_of, entries) if fact]
+        return [fact for grant in grants for fact in await self._against(withdrawal, grant, grants)]
 
     async def _against(self, withdrawal: Withdrawal, grant: Fact, returned: list[Fact]) -> list[Fact]:
         """Return the facts with which a withdrawal ends `grant`, one of the `returned` facts."""

@@ -227,9 +227,11 @@ async def open_network(
             raise StartFailed("the network has disappeared from Redis: start the relay again")
         own = own._replace(has_key=network.seed is not None)
         live = LiveDirectory(redis, network, own.key, shared=None if shared is None else shared.directory)
-        live.store.before_receive.append(ReturnedGrants(redis, live).withdraw)
+        grants = ReturnedGrants(redis, live)
+        live.store.before_receive.append(grants.withdraw)
         live.store.after_receive.append(partial(report_foreign, redis, live, count_foreign))
         await live.sync()
+        await grants.withdraw_restored()
         if not config.domains:
             own = without_domain(live, own)
         await (peers := Peers(redis, live, identity, own, process)).start()

@@ -415,7 +415,10 @@ NETWORK_RESTORED = "relay.network-restored"
 """Key of a Redis string with the directory's `version` and the keys of its `relays` at the last restore, as JSON."""
 
 NETWORK_WITHDRAWALS = "relay.network-withdrawals"
-"""Key of a Redis hash that maps each pending `Withdrawal`, as a JSON list, to its sequence number."""
+"""Key of a Redis hash that maps each pending `Withdrawal`, as a JSON list, to its `Recorded`, as another."""
+
+NETWORK_WITHDRAWALS_DUE = "relay.network-withdrawals-due"
+"""Key of a Redis string that exists until the withdrawals that a restore has kept are applied to its entries."""
 
 NETWORK_LOGGED = "relay.network-logged"
 """Key of a Redis string with the generation, epoch and sequence of the latest change that was logged, as JSON."""

@@ -1,0 +1,87 @@
+"""A withdrawal that is repeated after a restore holds with a slow clock, and across another restore."""
+
+import pytest
+
+from relay.commands.restored_invitations import settle_invitations
+from relay.directory.alarm import note_loss, read_alarm
+from relay.store import keys
+from rmb_peer.protocol.directory.facts import Membership, Suspension, sign_fact
+from rmb_peer.protocol.directory.partner_facts import Share
+from tests.relay.commands.test_network_restore import NETWORK, relay_on, valkey
+from tests.relay.network.test_returned_entries import GLOBEX, export, exported, give_back, lost, run, site
+from tests.support.named_network import named_relay
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+async def acme(tmp_path):
+    async with named_relay(tmp_path) as relay:
+        await relay.live.writer.add(GLOBEX, Share(GLOBEX.key, "shops"), site(1), site(2), Membership(2, "shops"))
+        await mark_restored(relay)
+        yield relay
+
+
+async def mark_restored(relay):
+    await note_loss(relay.redis)
+    await settle_invitations(relay.redis, relay.live.network, None)
+
+
+async def return_from_ahead(relay, *facts):
+    """Return entries one by one, each signed an hour after all that the relay has."""
+    for fact in facts:
+        latest = (await relay.live.store.position()).latest
+        version = latest.next(latest.sequence / 1000 + 3600)
+        await give_back(relay, [sign_fact(relay.live.network.signer(), fact, version)])
+
+
+async def test_a_slow_clock_brings_no_right_back(acme):
+    await run(acme, "group remove shops site-1")
+    await run(acme, "twins suspend site-2")
+    await run(acme, "group remove shops site-3", 1)
+    await run(acme, "remove site-4", 1)
+    await return_from_ahead(acme, Membership(1, "shops"))
+    assert (await read_alarm(acme.redis)).raised_ms  # it could be a thief's entry, too
+    await return_from_ahead(acme, export(1), Suspension(2, False), Membership(3, "shops"), site(3), site(4))
+    part = await acme.live.store.about_site(1, 2, 3, 4)
+    assert not {1, 3} & set(part.members("shops"))
+    assert part.suspended == {2, 4}
+    assert not await exported(acme)
+
+
+async def test_a_withdrawal_in_the_backup_yields_to_a_later_grant(acme):
+    await run(acme, "group remove shops site-1")
+    await run(acme, "remove site-4", 1)
+    await mark_restored(acme)
+    await return_from_ahead(
+        acme, Membership(1, "shops"), site(4), Membership(4, "shops", False), Membership(4, "shops")
+    )
+    assert await exported(acme) == {1, 2, 4}
+
+
+async def test_a_mistyped_id_is_listed_until_it_is_resumed(acme):
+    entries = await lost(acme, site(7))
+    await run(acme, "remove 7", 1)
+    assert "rmb-relay remove 7" in await run(acme, "sites --removed")
+    await run(acme, "twins resume 7")
+    assert "remove 7" not in await run(acme, "sites --removed")
+    await give_back(acme, entries)
+    assert not acme.live.directory.is_excluded(7)
+
+
+async def test_recorded_commands_apply_to_a_later_backup_and_after_it(tmp_path):
+    async with valkey(tmp_path / "data") as (server, redis):
+        async with relay_on(redis, server.url, tmp_path, *NETWORK) as relay:
+            await run(relay, f"backup {tmp_path}/early")
+            await relay.live.writer.add(site(1), site(2))
+            await run(relay, f"backup {tmp_path}/late")
+            entries = await lost(relay, site(3))
+        await redis.flushall()
+        await run(relay, f"restore {tmp_path}/early")
+        await run(relay, "remove site-1 site-3", 1)
+        await redis.delete(keys.PROCESSES)
+        await run(relay, f"restore {tmp_path}/late --replace")
+        async with relay_on(redis, server.url, tmp_path, *NETWORK) as relay:
+            assert set(relay.live.directory.removed) == {1}
+            await give_back(relay, entries)
+            assert set(relay.live.directory.removed) == {1, 3}
