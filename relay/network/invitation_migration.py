@@ -5,7 +5,7 @@ restored backup, cannot undo its revocation.
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -18,7 +18,8 @@ from relay.signin.invitations import UNNAMED, site_name_for
 from relay.store import keys
 from relay.store.answers import answer_of
 from rmb_peer.protocol.directory.entry import Version
-from rmb_peer.protocol.directory.facts import Fact, Slot, sign_fact
+from rmb_peer.protocol.directory.facts import PRIMARY_PLACE, Fact, Slot, sign_fact
+from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.signatures import Ed25519Signer
 from rmb_peer.runtime.logs import event, get_logger
@@ -43,9 +44,8 @@ async def follow_rollback(
             if await answer_of(redis.exists(key)):
                 return []
         has_revoked = await answer_of(redis.exists(keys.TICKET_CHANGES))  # an emptied Redis lacks this key too
-        if not names and not any(
-            one.digest in stored or (has_revoked and one.moved_by == own) for one in slots.values()
-        ):
+        is_back = names or any(one.digest in stored for one in slots.values())
+        if not (is_back or (has_revoked and await _predates_migration(redis, writer, slots.values()))):
             return []
         gone = [slot for slot, one in slots.items() if one.digest not in stored and one.moved_by in ("", own)]
         names.update(slots[slot].name for slot in gone)
@@ -58,6 +58,21 @@ async def follow_rollback(
             await writer.change(plan)
             event(_LOG, logging.WARNING, "ended the invitations that a rollback had dropped", names=sorted(names)[:100])
     await answer_of(redis.set(keys.INVITATIONS_MOVED, 1))
+
+
+async def _predates_migration(redis: Any, writer: DirectoryWriter, held: Collection[Terms]) -> bool:
+    """Return whether a Redis without `keys.INVITATIONS_MOVED` is from before this relay moved one of `held`.
+
+    0.5.0 wrote neither that key nor `moved_by`. But it kept the feed's name as the salt, and a restore renews that
+    name. Unless the registry is shared, each epoch has one relay that migrates.
+    """
+    if any(one.moved_by == writer.relay_key.hex() for one in held):
+        return True
+    part = Directory(await writer.store.get([PRIMARY_PLACE]))
+    if part.is_shared or await answer_of(redis.exists(keys.NETWORK_LOGGED)):  # 0.4.0 does not write that key
+        return False
+    feed = (await answer_of(redis.get(keys.REGISTRY_FEED)) or b"").decode()
+    return any(one.epoch == part.latest.epoch and one.salt not in ("", feed) for one in held)
 
 
 async def unmigrated(redis: Any) -> dict[str, Terms]:

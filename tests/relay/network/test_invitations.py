@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from relay.commands.network import open_network
 from relay.directory.invitation_terms import SITE, Terms
 from relay.network import invitations
 from relay.signin.invitations import InvitationRecord, ticket_digest
@@ -159,6 +160,25 @@ async def test_what_0_4_0_revoked_after_a_rollback_stays_revoked(host, stored, h
     for _ in range(2):
         assert (await listed(await machine.start())).keys() == valid
         await machine.stop()
+
+
+@pytest.mark.parametrize(
+    ("changed", "valid"),
+    [([keys.REGISTRY_FEED], set()), ([], {"leaked"}), ([keys.REGISTRY_FEED, keys.NETWORK_LOGGED], {"leaked"})],
+    ids=["rolled back", "only upgraded", "0.5.0 ran again"],
+)
+async def test_a_rollback_is_noticed_if_0_5_0_has_migrated(host, changed, valid):
+    machine = await host("a")
+    await machine.found()
+    await machine.stop()
+    await machine.redis.set(keys.REGISTRY_FEED, "before")
+    moved = Terms("ab" * 32, SITE, "leaked", 1, None, False, salt="before", epoch=1)
+    await invitations.NetworkInvitations(machine.redis, (await open_network(machine.redis)).writer).put(moved)
+    await machine.redis.delete(keys.INVITATIONS_MOVED, keys.NETWORK_LOGGED)
+    await machine.redis.incr(keys.TICKET_CHANGES)
+    for key in changed:
+        await machine.redis.set(key, "[]")
+    assert (await listed(await machine.start())).keys() == valid
 
 
 async def test_commands_leave_the_invitations_of_a_running_0_4_0_in_place(host):
