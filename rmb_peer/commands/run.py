@@ -220,7 +220,10 @@ def layers_of(flags: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     from rmb_peer.store.url import DATA_DEFAULT
 
     path = flags.get("config")
-    file = {} if path is None else with_service_data(read_config_file(path), config_file(path), DATA_DEFAULT)
+    redis = flags.get("redis") or from_environment().get("redis")
+    file = (
+        {} if path is None else with_service_data(read_config_file(path), config_file(path), DATA_DEFAULT, redis=redis)
+    )
     given = {name: value for name, value in flags.items() if name != "config"}
     return [(str(path), file), ("environment", from_environment()), ("arguments", given)]
 

@@ -70,12 +70,14 @@ def owner_of(path: Path) -> Owner | None:
         return None
     with _followed(path) as place:
         owner = _owner(place.status)
-        return None if owner is None or _stays_root(place, path, owner) else owner
+    return None if owner is None or _stays_root(path, owner) else owner
 
 
-def _stays_root(place: _Place, data: Path, user: Owner) -> bool:
-    """Return whether `data`, which leads to `place`, holds root's data. If so, warn that `user` has a say in it."""
-    if is_roots := not place.rest and holds_roots_data(place.directory):
+def _stays_root(data: Path, user: Owner) -> bool:
+    """Return whether `data` holds root's data. If so, warn that `user` has a say in it."""
+    with _followed(data, all_of_roots=True) as place:
+        is_roots = not place.rest and holds_roots_data(place.directory)
+    if is_roots:
         warn_of_user(user.name, data.absolute())
     return is_roots
 
@@ -97,7 +99,7 @@ def check_chosen_data(settings: Path, data: Path) -> None:
     if author is None:
         return
     with _followed(data) as place:
-        is_allowed = _owner(place.status) is not None or _stays_root(place, data, author)
+        is_allowed = _owner(place.status) is not None or _stays_root(data, author)
     if not is_allowed:
         raise ValueError(
             f"can be changed by the user {author.name}, but names root's directory {str(data)!r} for its data. Give "
@@ -229,20 +231,28 @@ def _owner(status: os.stat_result) -> Owner | None:
 
 
 @contextmanager
-def _followed(path: Path) -> Iterator[_Place]:
-    """Follow `path` through open directories, so that a rename meanwhile cannot hide a user's link."""
+def _followed(path: Path, *, all_of_roots: bool = False) -> Iterator[_Place]:
+    """Follow `path` through open directories, so that a rename meanwhile cannot hide a user's link.
+
+    Root's link in a user's directory counts as that user's, unless `all_of_roots` is set.
+    """
     rest, links, link = list(path.parts), 0, None
     directory = os.open(path.anchor or ".", _ENTER)
     try:
         while rest and link is None and links < _LINKS_MAX:
             try:
                 found = os.lstat(rest[0], dir_fd=directory)
+                controlling = (found,) if all_of_roots else (found, os.fstat(directory))
                 if not stat.S_ISLNK(found.st_mode):
                     directory, parent = os.open(rest[0], _ENTER, dir_fd=directory), directory
                     os.close(parent)
                     del rest[0]
-                elif (link := next((one for one in (found, os.fstat(directory)) if one.st_uid), None)) is None:
-                    rest[:1], links = Path(os.readlink(rest[0], dir_fd=directory)).parts, links + 1
+                elif (link := next((one for one in controlling if one.st_uid), None)) is None:
+                    target = os.readlink(rest[0], dir_fd=directory)
+                    after = os.lstat(rest[0], dir_fd=directory)
+                    if (after.st_ino, after.st_ctime_ns) == (found.st_ino, found.st_ctime_ns):  # else look again
+                        rest[:1] = Path(target).parts
+                    links += 1
             except OSError:  # missing, or no directory
                 break
         yield _Place(directory, rest, link or os.fstat(directory), link is not None)

@@ -14,9 +14,10 @@ from pathlib import Path
 _BEGINNINGS = {
     "appendonlydir/appendonly.aof.manifest": rb"file ",  # an embedded Redis
     "relay/appendonlydir/appendonly.aof.manifest": rb"file ",  # `dev --keep`
-    "tls-key.pem": rb"-----BEGIN ",  # a relay, also with an external Redis
+    "tls-key.pem": rb"-----BEGIN (\w+ )?PRIVATE KEY",  # a relay, also with an external Redis
     "member.json": rb'\{\s*"(format|member)"',  # a px member
     "known-twins.db": rb"SQLite ",  # a bridge
+    "bridge.json": rb'\{\n "',  # a standby bridge, also with an external Redis
     "objects/published.sqlite": rb"SQLite ",  # a bridge for buckets, also with an external Redis
     "objects/subscribed.sqlite": rb"SQLite ",
 }

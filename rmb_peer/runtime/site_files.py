@@ -124,10 +124,13 @@ def read_tunnel_tables(path: Path, settings: Collection[str] = ()) -> list[Table
         raise BadRequest(f"the configuration {path} is not TOML: {error}") from None
 
 
-def with_service_data(settings: dict[str, Any], file: Path, default: Path, purpose: str = GATEWAY) -> dict[str, Any]:
+def with_service_data(
+    settings: dict[str, Any], file: Path, default: Path, purpose: str = GATEWAY, *, redis: str | None = None
+) -> dict[str, Any]:
     """Return the settings read from `file`, with the data directory of the systemd service that runs with it, if any.
 
-    `default` is the program's default data directory, and `purpose` the description of its unit.
+    `default` is the program's default data directory, and `purpose` the description of its unit. `redis` wins over
+    the file's. A directory that root may not use is left out if the gateway does not need one.
 
     Raises:
         BadRequest: root may not use the directory that the file names.
@@ -135,13 +138,18 @@ def with_service_data(settings: dict[str, Any], file: Path, default: Path, purpo
     data = _relative_path("data", settings.get("data", str(default)))
     if data is not None and (found := service_data(purpose, file, data)) != data:
         settings = settings | {"data": str(found)}
+    stores = [redis] if redis else [value for name, value in settings.items() if name.strip().lower() == "redis"]
+    needs_data = purpose != GATEWAY or any("://" not in str(store) for store in stores)
+    allowed = dict(settings)
     for name, value in settings.items():
         if name.strip().lower() == "data" and isinstance(value, str) and "\0" not in value:
             try:
                 check_chosen_data(file, file_path(value))
             except ValueError as error:
-                raise BadRequest(f"the configuration {file} {error}") from None
-    return settings
+                if needs_data:
+                    raise BadRequest(f"the configuration {file} {error}") from None
+                del allowed[name]
+    return allowed
 
 
 def with_resolved_paths(settings: Mapping[str, Any], file: Path) -> dict[str, Any]:

@@ -69,7 +69,7 @@ def redis_and_site(redis_url: str | None, config: str | Path | None, replicas: i
     try:
         named = named_config(config)
         path = named or nearby_config()
-        settings = {} if path is None else with_service_data(read_config_file(path), path, DATA_DEFAULT)
+        settings = {} if path is None else with_service_data(read_config_file(path), path, DATA_DEFAULT, redis=given)
     except BadRequest as error:
         raise ValueError(without_wire_prefix(str(error))) from None
     own = _text(settings, "redis", path)

@@ -19,14 +19,18 @@ import relay
 import rmb_peer
 from relay.commands import COMMANDS as RELAY_COMMANDS
 from rmb_peer.bridges.objects import publisher_db, subscriber_db
+from rmb_peer.bridges.positions import STATUS, open_positions
 from rmb_peer.commands import COMMANDS
 from rmb_peer.commands.join import prepare
+from rmb_peer.gateway.config import load_site
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.px import cli as px
 from rmb_peer.remaphore.replay_cache import ReplayCache
 from rmb_peer.runtime.directory_owner import owner_of
 from rmb_peer.runtime.output_files import replacing
 from rmb_peer.runtime.ports import free_port
+from rmb_peer.sdk.site_redis import site_redis
+from rmb_peer.store.url import DATA_DEFAULT
 from tests.commands.test_every_command import _commands, _leaves
 from tests.support.nats import nats_server
 from tests.support.ports import CLOSED
@@ -306,9 +310,33 @@ def test_the_owner_of_a_buckets_database_decides(home, name):
 
 
 @needs_root
-def test_a_renamed_file_of_root_does_not_pass_for_its_data(home):
-    (file := home / "backup").write_text('{"rmb-backup": 1}')
-    for name in ("lock", "bridge.lock", "appendonlydir", "member.json", "tls-key.pem", "known-twins.db"):
+async def test_a_standby_bridge_keeps_its_data_also_behind_roots_link(home):
+    async with open_positions(None, home) as positions:
+        await positions.save(STATUS, "{}")
+    os.chown(home / "bridge.json", 0, 0)
+    assert owner_of(home) is None
+    (home / "bridge.json").rename("own/bridge.json")
+    (home / "data").symlink_to("../own")
+    (home / "other").symlink_to("../victim")
+    assert owner_of(home / "data") is None and owner_of(home / "other").user == USER
+    os.lchown(home / "data", USER, USER)
+    assert owner_of(home / "data").user == USER
+
+
+@needs_root
+def test_a_gateway_with_an_external_redis_ignores_the_directory_that_a_user_names(home):
+    url = f"redis://127.0.0.1:{CLOSED}"
+    (file := home / "gateway.toml").write_text(f'redis = "{url}"\ndata = "../victim"')
+    assert load_site(file).data == DATA_DEFAULT and site_redis(None, file, None) == url
+    with pytest.raises(ValueError, match="names root's directory"):
+        site_redis("embedded", file, None)
+
+
+@needs_root
+@pytest.mark.parametrize("text", ['{"rmb-backup": 1}', "-----BEGIN CERTIFICATE-----"])
+def test_a_renamed_file_of_root_does_not_pass_for_its_data(home, text):
+    (file := home / "backup").write_text(text)
+    for name in ("lock", "bridge.lock", "bridge.json", "appendonlydir", "member.json", "tls-key.pem", "known-twins.db"):
         file = file.rename(home / name)
         assert owner_of(home).user == USER
 
