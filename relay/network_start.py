@@ -28,6 +28,11 @@ STARTS_EMPTY = (
     "disk, restore a backup or --join again. To prevent such a start in future, set --network-key"
 )
 
+BLANK = (
+    "--join is empty (or network, join or join-file in the settings file), and this relay is in no network: give the "
+    "output of `rmb-relay invite --relay` or a name for a new network, or remove the setting"
+)
+
 _LOG = get_logger("relay.network")
 
 
@@ -44,8 +49,7 @@ async def settled(config: RelayConfig, store: Any, *, quiet: bool = False) -> tu
         if network.key is not None:
             _check_key(config, await store.get(keys.NETWORK))
         if not (network.is_given or await store.exists(keys.NETWORK) or _has_network_journal(config)):
-            if config.domains and not (config.redis_url or config.redis_cluster or await store.exists(keys.ABOUT)):
-                event(_LOG, logging.WARNING, STARTS_EMPTY)
+            _check_outside_network(config, has_run=bool(await store.exists(keys.ABOUT)))
             return config, False
         about = await Invitations(store, time.time).about()
         has_certificate = os.path.lexists(config.data_folder / OWN_CERTIFICATE)  # noqa: ASYNC240
@@ -65,6 +69,16 @@ async def settled(config: RelayConfig, store: Any, *, quiet: bool = False) -> tu
         if network.is_given and not (config.limits.tls_own or quiet):
             event(_LOG, logging.WARNING, STAYS_PLAIN)
     return config, True
+
+
+def _check_outside_network(config: RelayConfig, *, has_run: bool) -> None:
+    """Warn if a relay may be outside a network by mistake. Raise `StartFailed` for a new one with an empty setting."""
+    if config.network.is_blank:
+        if not has_run:
+            raise StartFailed(BLANK)
+        event(_LOG, logging.WARNING, BLANK)
+    elif config.domains and not (config.redis_url or config.redis_cluster or has_run):
+        event(_LOG, logging.WARNING, STARTS_EMPTY)
 
 
 def _check_key(config: RelayConfig, stored: bytes | None) -> None:

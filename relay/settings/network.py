@@ -32,6 +32,7 @@ class NetworkSettings:
         is_tls_unset: whether the operator has left it open if the relay serves TLS; its stored data then decides.
         default_ports: the port without and with `--tls own`; `None` if it does not depend on that.
         key: the public key, in hex, of the only network in which the relay may start.
+        is_blank: whether a network is asked for only with an empty value, as from an unset shell variable.
     """
 
     name: str | None = None
@@ -39,6 +40,7 @@ class NetworkSettings:
     is_tls_unset: bool = field(default=False, compare=False)
     default_ports: tuple[int, int] | None = field(default=None, compare=False)
     key: str | None = None
+    is_blank: bool = field(default=False, compare=False)
 
     @property
     def is_given(self) -> bool:
@@ -109,15 +111,11 @@ def network_of(parser: argparse.ArgumentParser, flags: Any) -> NetworkSettings:
     Raises:
         SystemExit, WrongSetting: another flag contradicts them.
     """
-    if flags.join == "":
-        parser.error(
-            "--join is empty: give the output of `rmb-relay invite --relay`, or remove it after the first start"
-        )
     given = [flag for flag in ("network", "join", "join_file") if getattr(flags, flag)]
     is_tls_unset, ports = getattr(flags, "is_tls_unset", False), getattr(flags, "default_ports", None)
     key = getattr(flags, "network_key", None)
     if not given:
-        return NetworkSettings(None, None, is_tls_unset, ports, key)
+        return NetworkSettings(None, None, is_tls_unset, ports, key, is_blank=flags.join == "")
     flag = f"--{given[0].replace('_', '-')}"
     if len(given) > 1:
         parser.error(f"give either {flag} or --{given[1].replace('_', '-')}, not both")
@@ -128,7 +126,7 @@ def network_of(parser: argparse.ArgumentParser, flags: Any) -> NetworkSettings:
         )
     if flags.admission_scope != "all":
         parser.error(f"{flag} gives ids and mailboxes only to members: remove --admission-scope")
-    join = flags.join
+    join = flags.join or None
     if flags.join_file:
         try:
             join = plain(read_text_file(flags.join_file, _FILE_BYTES_MAX))

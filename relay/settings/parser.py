@@ -21,8 +21,10 @@ from rmb_peer.runtime.settings import Settings, merge_layers, path_type, read_fl
 CONFIG_VARIABLE = "RMB_RELAY_CONFIG"
 
 _NOT_SETTINGS = frozenset({"config", "help", "version"})
-_NEVER_BLANK = ("network", "join", "join-file", "network-key")
-"""Settings whose blank value is an error, because ignoring it would start an open relay."""
+_NEVER_BLANK = ("network-key",)
+"""Settings whose blank value is an error, because ignoring it would turn a guard off."""
+_WAYS_INTO_A_NETWORK = ("network", "join", "join-file")
+"""Settings whose blank value stands for an empty `--join`, because ignoring it could create an open relay."""
 _REPEATABLE = ("_AppendAction", "_ExtendAction", "Several")
 
 
@@ -134,6 +136,8 @@ def _words(parser: argparse.ArgumentParser, settings: Mapping[str, Any]) -> list
             near = difflib.get_close_matches(name, actions, n=1)
             hint = f"did you mean {near[0]!r}?" if near else "the settings are the flags of rmb-relay --help"
             raise WrongSetting(f"unknown setting {key!r}: {hint}")
+        if name in _WAYS_INTO_A_NETWORK and _without_blanks(value) is None:
+            words.insert(0, "--join=")  # first, so that an invitation wins
         words += _words_of(name, action, value)
     return words
 

@@ -90,6 +90,14 @@ def test_a_running_relay_hands_over_its_flags_and_data_but_its_invitation_stays_
     assert (file.read_text(), file.stat().st_mode & 0o777) == ("the-secret", 0o600)
 
 
+def test_an_empty_invitation_does_not_become_a_file_that_stops_the_relay(machine):
+    here = machine.directory("here", DATA_FOLDER)
+    machine.by_hand("rmb-relay", "--join", "", "--domain", "a:1", cwd=here)
+    os.chdir(here)
+    machine.install("relay")
+    assert machine.unit("rmb-relay").words[1:] == ("--join", "", "--domain", "a:1")
+
+
 def test_a_relay_does_not_come_up_empty(machine):
     flags, here = ("--network", "acme", "--domain", str(machine.root)), machine.directory("here", DATA_FOLDER)
     assert "no relay runs" in machine.install("relay", code=2)

@@ -188,7 +188,7 @@ def _check(words: Sequence[str], account: pwd.struct_passwd | None, directory: P
 def _without_invitation(program: Program, data: Path | None) -> tuple[Program, dict[Path, str]]:
     """Move the invitation in a relay's `--join` into a private file. Return the program, and that file's content."""
     invitation, rest = take_flag(program.words, "--join")
-    if program.kind is not RELAY or invitation is None:
+    if program.kind is not RELAY or not invitation:
         return program, {}
     if data is None or not os.path.lexists(data):
         raise CannotServe("every user can read a unit: give the invitation with --join-file")

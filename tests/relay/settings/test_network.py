@@ -67,9 +67,14 @@ def test_an_invitation_given_as_a_file_name_is_not_shown():
     assert FOR_RELAY not in str(raised.value)
 
 
-@pytest.mark.parametrize("name", ["network", "join", "join-file"])
-def test_an_empty_value_does_not_start_an_open_relay(name, tmp_path):
-    (config := tmp_path / "relay.toml").write_text(f'{name} = " "\n')
-    for flag in (f"--{name}=", f"--config={config}"):
-        with pytest.raises(WrongSetting, match=f"--{name}"):
-            parse_arguments([flag], raises=True)
+@pytest.mark.parametrize("name", ["network", "join-file"])
+def test_an_empty_flag_does_not_start_an_open_relay(name):
+    with pytest.raises(WrongSetting, match=f"--{name}"):
+        parse_arguments([f"--{name}="], raises=True)
+
+
+@pytest.mark.parametrize(("name", "join"), [("acme", None), (None, FOR_RELAY)], ids=["network", "join"])
+def test_a_file_may_leave_the_unused_settings_empty(name, join, tmp_path):
+    (config := tmp_path / "relay.toml").write_text(f'network = "{name or ""}"\njoin = "{join or ""}"\njoin-file = ""\n')
+    network = parse_arguments([f"--config={config}"], raises=True).network
+    assert (network.name, network.join, network.is_blank) == (name, join, False)
