@@ -25,7 +25,7 @@ async def founded(line: MemberSocket) -> dict[str, Any]:
     """
     status = await line.status()
     if not status.get("cluster"):
-        raise MemberUnavailable("the px cluster is not bootstrapped yet: `px status` lists the missing members")
+        raise _unavailable(status, "the px cluster is not bootstrapped yet: `px status` lists the missing members")
     return status
 
 
@@ -36,11 +36,13 @@ async def agreeing(line: MemberSocket) -> dict[str, Any]:
         MemberUnavailable: the member has no cluster or no quorum, or does not respond.
     """
     status = await founded(line)
-    if is_removed(status):
-        raise MemberUnavailable(REMOVED.format(status["member"]))
     if not status["majority"]:
-        raise MemberUnavailable("the px member reaches no majority: `px status` lists the missing members")
+        raise _unavailable(status, "the px member reaches no majority: `px status` lists the missing members")
     return status
+
+
+def _unavailable(status: dict[str, Any], reason: str) -> MemberUnavailable:
+    return MemberUnavailable(REMOVED.format(status["member"]) if is_removed(status) else reason)
 
 
 class MemberWatch:

@@ -42,6 +42,9 @@ async def is_rejected(members, name: str, by: str) -> None:
     assert members.words[name].words in ([], ["before"])
     assert await px(members, "status", name) == 1
     assert await px(members, "send", name, "rejected") == 2
+    async with connected(members.settings(name).socket) as line:
+        with pytest.raises(MemberUnavailable, match="was removed"):  # as a gateway with ordered lists reports it
+            await agreeing(line)
 
 
 def member_with(*entries) -> Member:
@@ -80,9 +83,6 @@ async def test_a_removal_outlives_trimming_an_outage_and_a_restore(members) -> N
     await members["b"].read()
     assert members.words["b"].loads
     await is_rejected(members, "c", "ab")
-    async with connected(members.settings("c").socket) as line:
-        with pytest.raises(MemberUnavailable, match="c was removed"):  # as a gateway with ordered lists reports it
-            await agreeing(line)
     assert await px(members, "backup", "a", members.folder / "backup") == 0
     await members.stop("abc")
     for name in "ac":
@@ -90,6 +90,23 @@ async def test_a_removal_outlives_trimming_an_outage_and_a_restore(members) -> N
     assert await px(members, "restore", "a", members.folder / "backup") == 0
     members.start("ac")
     await is_rejected(members, "c", "a")
+
+
+@pytest.mark.slow
+async def test_a_removed_member_draws_no_empty_one_into_the_cluster_from_before_a_recovery(members) -> None:
+    await start(members, "abc")
+    await members.stop("c")
+    assert await px(members, "members", "a", "remove", "c") == 0
+    await members.stop("ab")
+    shutil.rmtree(members.settings("b").data)
+    assert await asyncio.to_thread(main, ["recover", str(members.settings("a").data), "--yes"]) == 0
+    members.start("ac")
+    await is_rejected(members, "c", "a")
+    await members.stop("a")
+    members.start("b")
+    await until(lambda: "c was removed" in members["b"].status()["not_connected"].get("c", ""))
+    members.start("a")
+    await members.vote("ab")
 
 
 @pytest.mark.slow

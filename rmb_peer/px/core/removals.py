@@ -23,6 +23,10 @@ class Removals:
         """Return this member's commit index if `name` must not be connected, and otherwise 0."""
         return self._replica.acceptor.mark if self._is_removed(name) and not self._may_be_replaying() else 0
 
+    def covers(self, cluster: str) -> bool:
+        """Return whether the removals apply to a member of `cluster`: none, this one, or one before a recovery."""
+        return not cluster or any(era.cluster == cluster for era in self._replica.state.eras)
+
     def may_send(self, member: str, message: msg.Message) -> bool:
         """Return whether `message` may go to `member`. A removed member gets nothing from the log."""
         return not self._is_removed(member) or type(message) in (msg.Beat, msg.Want)

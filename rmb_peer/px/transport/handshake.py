@@ -17,6 +17,7 @@ from rmb_peer.protocol.pb import paxos_pb2 as pb
 from rmb_peer.px.certs import Credentials, NotProven
 from rmb_peer.px.codec import Malformed
 from rmb_peer.px.core.entries import name_of
+from rmb_peer.px.core.removals import Removals
 from rmb_peer.px.core.validation import is_name
 from rmb_peer.px.settings import Settings
 from rmb_peer.px.transport.streams import HELLO_S, Stream
@@ -60,11 +61,13 @@ class Handshaker:
     Each side returns the peer's `Card` (its member id, cluster id and application), or raises `NotProven`.
     """
 
-    def __init__(self, settings: Settings, card: pb.Card, rejects_as_of: Callable[[str], int] = lambda name: 0) -> None:
+    def __init__(
+        self, settings: Settings, card: pb.Card, removals: Callable[[], Removals | None] = lambda: None
+    ) -> None:
         """Load this member's TLS certificate and key, and the root CA certificates that it trusts.
 
         `card` is the identity (member id, cluster id and application) that it presents to other members.
-        `rejects_as_of` returns its commit index for the name of a removed member, and otherwise 0.
+        `removals` returns the rules for removed members, once the journal is replayed.
 
         Raises:
             ValueError: a certificate or key file is unreadable or invalid.
@@ -74,7 +77,7 @@ class Handshaker:
         self._chain = [one.public_bytes(Encoding.DER) for one in self.credentials.chain]
         self._names = {peer.name for peer in settings.peers}
         self._card = card
-        self._rejects_as_of = rejects_as_of
+        self._removals = removals
 
     async def introduce(self, name: str, stream: Stream, *, preferred: bool = False) -> pb.Card:
         """Authenticate to the member `name` as the client, and return the identity that the server presents.
@@ -114,7 +117,8 @@ class Handshaker:
             raise NotProven(f"the client uses protocol version {hello.version}, the server {VERSION}")
         name = name_of(hello.card.member)
         self.credentials.verify(name, list(hello.certificates), hello.signature, _signed(hello, self._chain[0]))
-        if hello.card.cluster in ("", self._card.cluster) and (as_of := self._rejects_as_of(name)):
+        removals = self._removals()
+        if removals and removals.covers(hello.card.cluster) and (as_of := removals.rejects_as_of(name)):
             raise Removed(name, as_of)
         if name not in self._names:
             raise NotProven(f"{name!r} is not among the servers in the configuration file")
@@ -129,6 +133,9 @@ class Handshaker:
                 f"{they} belongs to the cluster {card.cluster}, {we} to {ours.cluster}; "
                 "after `px recover` or `px restore` move the other members' data directories aside"
             )
+        if ours.cluster and not card.cluster and (removals := self._removals()) and removals.includes_me():
+            # an empty member joins the first cluster that it meets, and a recovery may have replaced this one
+            raise NotProven(f"{we} was removed from the cluster, so {they} must fetch the log from another member")
         if card.application != ours.application:
             raise NotProven(f"{they} runs {card.application or 'plain px'}, {we} {ours.application or 'plain px'}")
         return card

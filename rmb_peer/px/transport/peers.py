@@ -103,7 +103,7 @@ class Links:
         self.card = card
         self._settings = settings
         self.removals: Removals | None = None
-        self.hellos = Handshaker(settings, card, self._rejects_as_of)
+        self.hellos = Handshaker(settings, card, lambda: self.removals)
         self.certificates: dict[str, bytes] = {}
         self._peers = {peer.name: peer for peer in settings.peers}
         self.guests = Guests(settings.name, self._peers, lambda: settings.guests and bool(self.why_not()))
@@ -251,7 +251,7 @@ class Links:
         Raises:
             ValueError, OSError: a file is unreadable or invalid.
         """
-        hellos = Handshaker(settings, self.card, self._rejects_as_of)
+        hellos = Handshaker(settings, self.card, lambda: self.removals)
         for carrier in self._carriers:
             carrier.load(settings)
         same, self.hellos = hellos.credentials.same_as(self.hellos.credentials), hellos
