@@ -24,13 +24,14 @@ from relay.settings.config import (
 )
 from relay.settings.network import add_network_flags, apply_network_defaults, network_of, network_variables
 from relay.settings.operations import add_operating_flags, operating_of
-from relay.settings.parser import SettingsParser, add_config_flag, read_settings
+from relay.settings.parser import SettingsParser, add_config_flag, named_config, read_settings
 from relay.store.settings import add_process_flags
 from rmb_peer import __version__
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, MESSAGE_BYTES_MIN
 from rmb_peer.protocol.tls_pins import is_pin
 from rmb_peer.registry.tfchain.urls import CATCHUP_BLOCKS_MAX, check_node_urls
 from rmb_peer.runtime.arguments import add_help_flags
+from rmb_peer.runtime.directory_owner import check_chosen_data
 from rmb_peer.runtime.quantities import read_integer, read_size
 from rmb_peer.runtime.relay_values import relay_name
 from rmb_peer.runtime.setting_values import file_path, keyword, listen_address
@@ -93,6 +94,13 @@ def settings_of(parser: SettingsParser, argv: Sequence[str] | None) -> Settings:
     if flags.domain and settings.origins["listen"] == DEFAULT:
         flags.default_ports = LISTEN_PORT, urlsplit(f"//{flags.domain[0]}").port or HTTPS_PORT
         flags.listen = LISTEN_HOST, flags.default_ports[flags.tls == "own"]
+    if settings.origins["data"] == "file" and (path := flags.config or named_config()):
+        try:
+            check_chosen_data(path, flags.data)
+        except (ValueError, OSError) as error:
+            if flags.tls == "own" or not (flags.redis or flags.redis_cluster):
+                parser.error(f"{path}: {error}")
+            flags.data = DATA_FOLDER  # the relay needs no directory
     return settings
 
 

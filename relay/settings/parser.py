@@ -14,7 +14,6 @@ from typing import Any, NoReturn
 
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.arguments import SuggestingParser
-from rmb_peer.runtime.directory_owner import check_chosen_data
 from rmb_peer.runtime.setting_values import plain, several, switch, whole_number
 from rmb_peer.runtime.settings import Settings, merge_layers, path_type, read_flags, read_toml
 
@@ -103,8 +102,6 @@ def _read_file(parser: SettingsParser, path: Path) -> dict[str, Any]:
     problem, given = "", dict[str, Any]()
     try:
         given = read_flags(parser, _words(parser, read_toml(path)))
-        if "data" in given:
-            check_chosen_data(path, given["data"])
     except OSError as error:
         problem = f"{path}: cannot be read: {error.strerror}"
     except (ValueError, WrongSetting) as error:

@@ -18,6 +18,9 @@ import pytest
 import relay
 import rmb_peer
 from relay.commands import COMMANDS as RELAY_COMMANDS
+from relay.settings.config import DATA_FOLDER
+from relay.settings.flags import parse_arguments
+from relay.settings.parser import WrongSetting
 from rmb_peer.bridges.objects import publisher_db, subscriber_db
 from rmb_peer.bridges.positions import STATUS, open_positions
 from rmb_peer.commands import COMMANDS
@@ -321,6 +324,16 @@ async def test_a_standby_bridge_keeps_its_data_also_behind_roots_link(home):
     assert owner_of(home / "data") is None and owner_of(home / "other").user == USER
     os.lchown(home / "data", USER, USER)
     assert owner_of(home / "data").user == USER
+
+
+@needs_root
+def test_a_relay_with_an_external_redis_ignores_the_directory_that_a_user_names(home):
+    (file := home / "relay.toml").write_text(f'redis = "redis://127.0.0.1:{CLOSED}"\ndata = "{home.parent}/victim"')
+    words = ["--config", str(file), "--domain", "localhost"]
+    assert parse_arguments(words, raises=True).data_folder == DATA_FOLDER
+    for writes_a_key in ("--tls=own", "--network=acme"):
+        with pytest.raises(WrongSetting, match="names root's directory"):
+            parse_arguments([*words, writes_a_key], raises=True)
 
 
 @needs_root
