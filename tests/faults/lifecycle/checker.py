@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from itertools import zip_longest
 from typing import NamedTuple
 
-from tests.faults.lifecycle.model import GROUP, JOINS, PARTNER, SETUP, Address, Model, Site, network_of
+from tests.faults.lifecycle.model import GROUP, JOINS, PARTNER, Address, Model, Relay, Site, network_of
 
 COMMANDS = ("open", "staff", "chief")
 RECORDS = {
@@ -52,6 +52,13 @@ class Attempt:
     arrived: list[str] = field(default_factory=list)
     answered: bool = False
     error: str = ""
+    outcomes: int = 0  # responses and errors
+    reasons: set[str] = field(default_factory=set)  # why it may fail
+    sent: str = ""
+
+    def __str__(self) -> str:
+        result = f"arrived at {self.arrived}, {self.outcomes} outcomes, known reasons {sorted(self.reasons)}"
+        return f"{self.probe} at {self.sent}: {result}; {self.error or 'no error'}"
 
     @property
     def succeeded(self) -> bool:
@@ -60,7 +67,8 @@ class Attempt:
 
 def rules(network: str) -> list[str]:
     """The `allow` rules of every site."""
-    return ["*:open", f"*@{PARTNER[network]}:open", f"{GROUP}:staff", "hq:chief"]
+    public = [f"{who}:{command}" for who in ("*", f"*@{PARTNER[network]}") for command in ("open", "late")]
+    return [*public, f"{GROUP}:staff", "hq:chief"]
 
 
 def full_name(sender: Site, network: str, name: str) -> str:
@@ -91,7 +99,7 @@ def _probes_to(model: Model, sender: Site, network: str, name: str, accepted: bo
     }
 
     def is_certain(name: str, at: Site) -> bool:
-        return model.holder(network, name) is not None and (accepted or at.follows or len(holders[name]) == 1)
+        return model.holder(network, name) is not None and (accepted or not model.may_need_accept(at, network, name))
 
     for command, durable in [("open", True), *((command, False) for command in COMMANDS)]:
         may = allowed[command] and model.may_talk(sender, target)
@@ -119,22 +127,6 @@ def undelivered(attempts: list[Attempt]) -> Iterator[Violation]:
             yield Violation(kind, f"{probe}: {errors.get(probe, 'no outcome')}")
 
 
-def backlog(model: Model, attempts: list[Attempt]) -> Iterator[Violation]:
-    """Each durable message that a steady pair sent between the actions must have arrived once.
-
-    For a site that an action has shared for the first time, a sender that has not yet heard of it may reject the name.
-    If a valid key has forged the end of a pair's rights, its messages may fail, but only with an error.
-    """
-    owed = [one for one in attempts if (one.probe.sender, one.probe.receiver) in model.steady_pairs()]
-    yield from misdelivered(owed)
-    known = Model(SETUP).steady_pairs()
-    for one in owed:
-        pair = one.probe.sender, one.probe.receiver
-        is_early = "shares no site named" in one.error and pair not in known
-        if not (one.succeeded or is_early or (one.error and pair in model.cut_by_forgery)):
-            yield Violation("backlog-missing", f"{one.probe}: {one.error}")
-
-
 def directory(model: Model, relay: str, sites: list[dict], twins: Mapping[str, int]) -> Iterator[Violation]:
     """Compare the output of `rmb-relay sites`."""
     shown = {
@@ -142,7 +134,8 @@ def directory(model: Model, relay: str, sites: list[dict], twins: Mapping[str, i
     }
     for site in model.sites.values():
         expected = None if site.removed else (site.name, site.in_group, "suspended" if site.suspended else "member")
-        if site.network == network_of(relay) and (found := shown.get(twins[site.id])) != expected:
+        is_known = site.network == network_of(relay) and (site.removed or not site.missing)
+        if is_known and (found := shown.get(twins[site.id])) != expected:
             yield Violation("wrong-sites-listed", f"{relay} lists {site.id} as {found}, not as {expected}")
     for twin in shown.keys() - twins.values():
         yield Violation("stranger-listed", f"{relay} lists twin {twin} as {shown[twin]}")
@@ -158,6 +151,10 @@ def history(
         for (kind, subject, *_), author in model.networks[network_of(relay)].history
         if kind in RECORDS
     ]
+    if model.networks[network_of(relay)].has_gaps:  # lost changes may return, with or without their records
+        rest = iter(shown)
+        yield from (Violation("wrong-history", f"{relay} lacks {due}") for due in expected if due not in rest)
+        return
     for found, due in zip_longest((one for one in shown if one[0] in RECORDS.values()), expected):
         if found != due:
             yield Violation("wrong-history", f"{relay} has {found} in place of {due}")
@@ -193,6 +190,62 @@ def gateway(model: Model, site: Site, status: dict, addresses: Mapping[str, str]
         yield Violation("relay-unused" if used else "site-stranded", f"{site.id} can use {sorted(usable)}: {state}")
     if not used and status.get("healthy"):
         yield Violation("healthy-but-cut-off", f"`status` at {site.id} is healthy")
+
+
+def cut_off_site(site: Site, status: dict) -> Iterator[Violation]:
+    """A site without a relay is unhealthy for that reason, and not only because work waits."""
+    causes = {problem["what"] for problem in status.get("problems", ())}
+    if status.get("healthy") or causes.isdisjoint({"gateway", "gateway's relay", "membership"}):
+        yield Violation("healthy-but-cut-off", f"`status` at {site.id} has only {sorted(causes)}")
+
+
+def healthy_site(model: Model, site: Site, status: dict, is_waiting: bool) -> Iterator[Violation]:
+    """At the end, a site reports only what the model explains. `is_waiting`: the model lets its messages wait."""
+    partners = model.sites_of(PARTNER[site.network])
+    explained = {
+        "Redis was flushed or rolled back": site.lost_pins,
+        "Durable messages for": is_waiting,
+        r"\S+@\w+ called (staff|chief), which no rule allows": True,  # the denied probes
+        r"The settings name \*@": not any(model.may_talk(site, other) for other in partners),
+        f"The settings name {GROUP}": not any(other.in_group for other in model.sites_of(site.network)),
+    }
+    if "problems" not in status:
+        yield Violation("site-unhealthy", f"{site.id} has no status")
+    for problem in status.get("problems", ()):
+        if not any(holds and re.match(pattern, problem["text"]) for pattern, holds in explained.items()):
+            yield Violation("site-unhealthy", f"{site.id}: {problem['text']}; {problem.get('advice')}")
+
+
+def names_to_accept(model: Model, site: Site, status: dict) -> Iterator[str]:
+    """The names for which `status` advises `twin accept`, if the model knows why."""
+    for destination in sorted(set(re.findall(r"twin accept ([\w@-]+)", str(status.get("problems"))))):
+        name, _, network = destination.partition("@")
+        if model.may_need_accept(site, network or site.network, name):
+            yield destination
+
+
+def lost_contacts(model: Model, relay: Relay) -> list[str]:
+    """What a running relay must report: a stopped relay of its network, or a partner without a running relay."""
+    network = model.networks[relay.network]
+    if relay.removed or not relay.running or relay.version != network.version:
+        return []
+    lost = []
+    if not all(other.running for other in model.relays_of(relay.network)):
+        lost.append("No contact with the (primary )?relay")
+    if model.partners and not any(other.running for other in model.relays_of(PARTNER[relay.network])):
+        lost.append("No contact with the partner")
+    return lost
+
+
+def relay_health(model: Model, relay: Relay, code: int, status: dict) -> Iterator[Violation]:
+    """Compare the result of `rmb-relay status --check`."""
+    problems = status.get("network", {}).get("problems", [])
+    text = f"`status --check` at {relay.id} exits with {code}: {problems}"
+    if lost := lost_contacts(model, relay):
+        if not (code and all(re.search(pattern, str(problems)) for pattern in lost)):
+            yield Violation("relay-healthy-but-cut-off", text)
+    elif code:
+        yield Violation("relay-unhealthy", text)
 
 
 def partner_links(attempts: list[Attempt], links: Mapping[str, list[str]]) -> Iterator[Violation]:

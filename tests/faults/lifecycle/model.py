@@ -19,8 +19,12 @@ INVITATIONS = ("fleet", "vans", "kiosks")
 PATTERN, USES = "till-*", 2  # of the invitation for a fleet
 GROUP = "@staff"
 RELAYS_MAX = SITES_MAX = 4  # in each network, including removed ones
-FIRST_SITES = ("acme-s1", "acme-s2", "globex-s1")
+FIRST_SITES = {"acme-s1": "hq", "acme-s2": "shop", "globex-s1": "hq"}
 JOINS = ("add-site", "reuse-name", "join", "enrol")
+RESTORES = ("restore", "restore-over", "wipe")
+THEFTS = ("forge", "usurp", "seize")
+WITHDRAWALS = ("ungroup", "suspend", "unshare", "remove", "revoke", "remove-relay", "end")
+UNREPEATABLE = ("add-relay", "promote", "partner", "replace-key")  # no single command repeats these after a restore
 
 
 def parse(text: str) -> list[Action]:
@@ -83,6 +87,8 @@ class Site(Machine):
     in_group: bool = False
     suspended: bool = False
     follows: bool = False  # it accepts a name's new holder by itself
+    lost_pins: bool = False
+    missing: bool = False  # its relay was restored from a backup without it, and it has not connected since
 
     @property
     def admitted(self) -> bool:
@@ -96,6 +102,7 @@ class Invitation:
     addresses: set[Address]
     revoked: bool = False
     uses: int = 0  # counted only for a fleet
+    lost: bool = False  # it is newer than a restored backup
 
     @property
     def admits(self) -> bool:
@@ -122,6 +129,10 @@ class Network:
     invitations: dict[str, Invitation] = field(default_factory=dict)
     holders: dict[str, set[str]] = field(default_factory=dict)
     history: list[tuple[Action, Address]] = field(default_factory=list)  # each change, with the relay that made it
+    changes: list[tuple[int, Action]] = field(default_factory=list)  # with their versions
+    lost: list[Action] = field(default_factory=list)  # the changes that the operator has yet to repeat
+    has_gaps: bool = False  # a restore has lost a part of its history
+    usurped: set[str] = field(default_factory=set)  # the names that a thief has given to a stranger
     has_recovery_key: bool = False
     replaced: int = 0  # the version of the last replacement
     leak: Leak | None = None
@@ -140,9 +151,10 @@ class Model:
         self.relays: dict[str, Relay] = {}
         self.sites: dict[str, Site] = {}
         self.partners = False
-        self.interrupted: set[tuple[str, str]] = set()
+        self.repeats: list[Action] = []  # the lost changes that the last action has made due
         self.forged: str | None = None  # the network with forged changes. The rest of the model never has them
-        self.cut_by_forgery: set[tuple[str, str]] = set()
+        self.seized = False  # a thief has made the first recovery key, so that the network cannot be recovered
+        self._forgery: Action = ()
         for action in actions:
             self.apply(action)
 
@@ -164,13 +176,38 @@ class Model:
 
     def may_talk(self, one: Site, other: Site) -> bool:
         """Whether the directories allow messages between two sites."""
-        shared = self._is_shared(one) and self._is_shared(other)
+        shared = self.is_shared(one) and self.is_shared(other)
         return one.admitted and other.admitted and (one.network == other.network or shared)
 
-    def steady_pairs(self) -> list[tuple[str, str]]:
-        """Pairs of first sites that were always allowed to talk, and have kept their names and their Redis data."""
-        pairs = [pair for pair in permutations(FIRST_SITES, 2) if set(pair) <= set(self.sites)]
-        return [pair for pair in pairs if pair not in self.interrupted and self.may_talk(*map(self.sites.get, pair))]
+    def is_shared(self, site: Site) -> bool:
+        """Whether the site is shared with the partner."""
+        shared = self.networks[site.network].shared
+        return site.id in shared or (site.in_group and GROUP in shared)
+
+    def is_cut_off(self, site: Site) -> bool:
+        """Whether no running relay can serve the site."""
+        return not (site.admitted and any(relay.running for relay in self.known_relays(site, site.network)))
+
+    def is_cut_by_forgery(self, one: Site, other: Site) -> bool:
+        """Whether a forged change, not yet void, may forbid messages between two sites."""
+        if not self.forged or self._forgery[0] != "forge":
+            return False
+        _, regrouped, victim, _ = self._forgery
+        pair = one.id, other.id
+        return victim in pair or (one.network != other.network and (regrouped in pair or victim in PARTNER))
+
+    def has_pinned(self, site: Site, network: str, name: str) -> bool:
+        """Whether the site has certainly pinned that name, which it does with the probes after `SETUP`."""
+        is_first = any(FIRST_SITES.get(holder) == name for holder in self.networks[network].holders[name])
+        was_reachable = site.network == network or FIRST_SITES.get(site.id) == name == "hq"
+        is_another = site.id in FIRST_SITES and site.id not in self.networks[network].holders[name]
+        return is_first and was_reachable and is_another and not (site.follows or site.lost_pins)
+
+    def may_need_accept(self, site: Site, network: str, name: str) -> bool:
+        """Whether the site may have pinned another twin than the name's holder."""
+        state = self.networks[network]
+        is_misled = name in state.usurped and not self.has_pinned(site, network, name)
+        return not site.follows and (len(state.holders.get(name, ())) > 1 or is_misled)
 
     def known_relays(self, machine: Machine, network: str) -> list[Relay]:
         """The network's relays whose present address the machine can know."""
@@ -182,6 +219,8 @@ class Model:
 
     def possible(self) -> list[Action]:
         """Every action that must succeed now. After a forgery, little is promised until the key is replaced."""
+        if self.seized:
+            return []
         if self.forged:
             sites = (site for site in self.sites.values() if not site.removed)
             return [*self._replacements(self.forged), *(("stop" if one.running else "start", one.id) for one in sites)]
@@ -195,7 +234,6 @@ class Model:
     def apply(self, action: Action) -> None:
         """Do an action, and let all running machines learn what they can."""
         kind, subject, *rest = action
-        steady = self.steady_pairs()
         if kind == "create":
             self.relays[subject] = Relay(subject)
             self.networks[network_of(subject)] = Network(self.relays[subject])
@@ -205,21 +243,73 @@ class Model:
             network.history.append((action, network.primary.address))
             for changed in self.networks.values() if kind in ("partner", "end") else [network]:
                 changed.primary.version = changed.version = changed.version + 1
-        self.interrupted |= set(steady) - set(self.steady_pairs())
-        if kind in ("rename", "flush", "empty", "restore"):
-            self.interrupted |= {pair for pair in steady if subject in pair}
+                changed.changes.append((changed.version, action))
         leak = self.networks[network_of(subject)].leak
-        if (
-            leak
-            and subject in self.relays
-            and kind in ("promote", "move", "tls", "copy", "flush", "restore", "restore-over")
-        ):
+        if leak and subject in self.relays and kind in ("promote", "move", "tls", "copy", "flush", *RESTORES):
             leak.only_own = False
         self._spread()
+        self.repeats = [change for network in self.networks.values() for change in self._repeat(network)]
+        self._spread()
 
-    def _is_shared(self, site: Site) -> bool:
-        shared = self.networks[site.network].shared
-        return site.id in shared or (site.in_group and GROUP in shared)
+    def _since_backup(self, relay: Relay) -> list[Action]:
+        """The changes that a restore loses, because no other running relay returns them."""
+        if any(one is not relay and relay.address in one.knows for one in self._current(relay.network)):
+            return []
+        return [change for version, change in self.networks[relay.network].changes if version > relay.backup]
+
+    def _restore(self, network: Network, relay: Relay) -> None:
+        relay.tls = relay.tls_in_backup
+        if not (lost := self._since_backup(relay)):
+            return
+        if relay is not network.primary:
+            relay.version = relay.backup
+            return
+        network.has_gaps = True
+        network.history = [line for line in network.history if line[0] not in lost]
+        for kind, subject, *rest in lost:
+            if kind in JOINS:
+                self.sites[subject].missing = True
+            if kind in ("invite", "invite-fleet"):
+                network.invitations[rest[0]] = Invitation(set(), revoked=True, lost=True)
+        if fleet := network.invitations.get(PATTERN):  # as the manual says, because it may have forgotten its uses
+            fleet.revoked = True
+            lost.append(("revoke", relay.network, PATTERN))
+        if len(self.relays_of(relay.network)) > 1:  # restored invitations wait for the other relays
+            for invitation in network.invitations.values():
+                invitation.addresses = set()
+        network.lost = list(dict.fromkeys(network.lost + lost))
+
+    def _repeat(self, network: Network) -> list[Action]:
+        """Withdrawals are repeated at once. Other changes of a missing site wait until it has returned."""
+        if not (network.lost and network.primary.running):
+            return []
+        for site in self.sites_of(network.primary.network):
+            site.missing &= not site.running or self.is_cut_off(site)
+        missing = {site.id for site in self.sites_of(network.primary.network) if site.missing}
+        due = [change for change in network.lost if change[0] in WITHDRAWALS or missing.isdisjoint(change)]
+        network.lost = [change for change in network.lost if change not in due]
+        if due:
+            network.primary.version = network.version = network.version + 1
+            network.changes += [(network.version, change) for change in due]
+        return sorted(filter(self._still_holds, due), key=lambda change: change[0] not in WITHDRAWALS)
+
+    def _still_holds(self, change: Action) -> bool:
+        kind, subject = change[:2]
+        network = self.networks[network_of(subject)]
+        if any(self.sites[word].removed for word in change if word in self.sites):
+            return kind == "remove"
+        match kind:
+            case "group" | "ungroup":
+                return self.sites[subject].in_group == (kind == "group")
+            case "suspend" | "resume":
+                return self.sites[subject].suspended == (kind == "suspend")
+            case "share" | "unshare":
+                return self.partners and (change[2] in network.shared) == (kind == "share")
+            case "rename":
+                return self.sites[subject].name == change[2]
+            case "invite" | "invite-fleet" | "revoke":
+                return not network.invitations[change[2]].lost
+        return True
 
     def _current(self, network: str) -> list[Relay]:
         return [one for one in self.relays_of(network) if one.running and one.version == self.networks[network].version]
@@ -249,7 +339,6 @@ class Model:
 
     def _at_relay(self, relay: Relay) -> Iterator[Action]:
         network, current = self.networks[relay.network], self._current(relay.network)
-        others = [one for one in current if one is not relay and relay.address in one.knows]
         yield "tls", relay.id, "ca" if relay.tls == "own" else "own"
         # If two relays move without seeing each other, neither can find the other.
         if self._knows_its_peers(relay):
@@ -259,8 +348,9 @@ class Model:
         if relay.backup is not None:
             if relay.backup >= network.replaced:
                 yield "restore-over", relay.id
-            if others or relay.backup == network.version:
+            if not any(change[0] in UNREPEATABLE for change in self._since_backup(relay)):
                 yield "restore", relay.id
+                yield "wipe", relay.id
 
     def _for_sites(self, name: str) -> Iterator[Action]:
         network = self.networks[name]
@@ -277,8 +367,10 @@ class Model:
                 if invitation.addresses & usable and label not in network.holders:
                     yield from (("join", new, label) for new in machines)
         for site in self.sites_of(name):
-            yield from (("rename", site.id, one) for one in free)
-            yield "ungroup" if site.in_group else "group", site.id
+            if not site.missing:
+                yield from (("rename", site.id, one) for one in free)
+            if site.in_group or not site.missing:
+                yield "ungroup" if site.in_group else "group", site.id
             yield "resume" if site.suspended else "suspend", site.id
             if len(self.sites_of(name)) > 1:
                 yield "remove", site.id
@@ -290,7 +382,8 @@ class Model:
             yield from (("remove-relay", relay.id) for relay in self.relays_of(name) if relay is not primary)
 
     def _for_partner(self, name: str) -> Iterator[Action]:
-        sites, shared = self.sites_of(name), self.networks[name].shared
+        sites = [site for site in self.sites_of(name) if not site.missing]
+        shared = self.networks[name].shared
         if self.partners:
             yield "end", name
             for what in [site.id for site in sites] + [GROUP] * any(site.in_group for site in sites):
@@ -307,34 +400,40 @@ class Model:
 
     def _for_keys(self, name: str) -> Iterator[Action]:
         network = self.networks[name]
+        if network.lost:  # a replacement would drop the missing sites
+            return
         if not network.exposed:
             yield "leak", network.primary.id
-        if not network.has_recovery_key:
-            yield "recovery-key", name
-            return
         yield from self._replacements(name)
         if (leak := network.leak) and leak.relay in self._current(name):
             known = [one for one in self._contents(name) if one in leak.contents]
             for (site, victim), place in product(permutations(known, 2), ("here", "away")):
                 if site in self.sites:
                     yield "forge", site, victim, place
+            for site in self.sites_of(name):
+                if site.id in known and not leak.void and len(network.holders[site.name]) == 1:
+                    yield "usurp", site.id
+                    yield "seize", site.id
 
     def _contents(self, name: str) -> list[str]:
         return [site.id for site in self.sites_of(name)] + [PARTNER[name]] * self.partners
 
     def _replacements(self, name: str) -> Iterator[Action]:
         network = self.networks[name]
+        if not network.has_recovery_key:
+            yield "recovery-key", name
+            return
         for relay in self._current(name):
             peers = (one for one in self.relays.values() if self._are_peers(relay, one))
             if relay is (network.exposed or network.primary) or all(relay.address in one.knows for one in peers):
                 yield "replace-key", relay.id
 
-    def _forge(self, regrouped: str, victim: str) -> None:
-        self.forged = network_of(regrouped)
-        for pair in permutations(FIRST_SITES, 2):
-            crosses = len(set(map(network_of, pair))) > 1
-            if victim in pair or (crosses and (regrouped in pair or victim in PARTNER)):
-                self.cut_by_forgery.add(pair)
+    def _forge(self, network: Network, action: Action) -> None:
+        self.forged = network_of(action[1])
+        self._forgery = action
+        self.seized = action[0] == "seize" and not network.has_recovery_key
+        if action[0] != "forge":
+            network.usurped.add(self.sites[action[1]].name)
 
     def _replace_key(self, network: Network, relay: Relay) -> None:
         """Follow the manual, which also removes another relay that has leaked, and takes a new backup."""
@@ -361,8 +460,10 @@ class Model:
                 machine.backup, machine.tls_in_backup = machine.version, machine.tls
             case "backup":
                 machine.backup = network.version
-            case "restore" if isinstance(machine, Relay):
-                machine.tls = machine.tls_in_backup
+            case "restore" | "wipe" if isinstance(machine, Relay):
+                self._restore(network, machine)
+            case "flush" | "empty" | "restore" if isinstance(machine, Site):
+                machine.lost_pins = True
             case "move":
                 machine.moves += 1
             case "tls":
@@ -372,11 +473,11 @@ class Model:
             case "repair":
                 machine.knows.add(network.primary.address)
             case "leak":
-                network.leak = Leak(machine, self._contents(machine.network))
-            case "forge" if network.exposed:
-                self._forge(*action[1:3])
+                network.leak = Leak(machine, self._contents(machine.network), only_own=not network.has_gaps)
+            case "forge" | "usurp" | "seize" if network.exposed:
+                self._forge(network, action)
             case kind:
-                return kind in ("forge", "restart", "copy", "flush", "empty", "restore", "restore-over")
+                return kind in ("forge", "restart", "copy", "flush", "restore-over")
         return True
 
     def _change_directory(self, network: Network, kind: str, subject: str, value: str = "") -> None:

@@ -67,23 +67,6 @@ def test_deliveries(attempts, expected):
 
 
 @pytest.mark.parametrize(
-    ("receiver", "error", "expected"),
-    [(SHOP, "shares no site named", 0), (SHOP, "", 1), (SHOP, "expired", 1), (HQ, "shares no site named", 1)],
-)
-def test_only_a_newly_shared_name_may_be_rejected(receiver, error, expected):
-    """A silent loss still counts, and so does the rejection of a name that the sender has known."""
-    attempt = Attempt(Probe(FAR, "any@acme", "open", True, receiver, True), error=error)
-    assert len(kinds(checker.backlog(after(f"group {SHOP}"), [attempt]))) == expected
-
-
-def test_backlog():
-    """The loss of a site's Redis excuses a missing durable message, but that of a relay's does not."""
-    lost = [Attempt(CALL._replace(durable=True))]
-    assert kinds(checker.backlog(after("flush acme-r1; stop acme-s1"), lost)) == ["backlog-missing"]
-    assert kinds(checker.backlog(after("flush acme-s2"), lost)) == []
-
-
-@pytest.mark.parametrize(
     ("actions", "connected", "healthy", "expected"),
     [
         ("", True, True, []),
@@ -130,19 +113,48 @@ def test_history():
     assert found(joined, added, added | {"kind": "relay", "recorded": False}) == ["no-record"]
 
 
+def test_health_of_a_site():
+    """Waiting work neither stands in for a lost relay, nor is accepted at the end without a reason."""
+    site = after().sites[HQ]
+    waiting = {"healthy": False, "problems": [{"what": "durable messages", "text": "Durable messages for shop"}]}
+    cut_off = {"healthy": False, "problems": [{"what": "gateway's relay", "text": "wss://one is not connected"}]}
+    assert kinds(checker.cut_off_site(site, cut_off)) == kinds(checker.healthy_site(after(), site, waiting, True)) == []
+    assert kinds(checker.cut_off_site(site, waiting)) == ["healthy-but-cut-off"]
+    assert kinds(checker.healthy_site(after(), site, waiting, False)) == ["site-unhealthy"]
+    assert kinds(checker.healthy_site(after(), site, cut_off, True)) == ["site-unhealthy"]
+
+
 @pytest.mark.parametrize(
-    ("actions", "error", "expected"),
+    ("actions", "code", "problems", "expected"),
     [
-        (f"forge {SHOP} {HQ} here", "removed", 0),
-        (f"forge {SHOP} {HQ} here", "", 1),
-        (f"forge {SHOP} globex here", "removed", 1),
-        (f"replace-key acme-r1; forge {SHOP} {HQ} here", "removed", 1),
+        ("", 0, [], []),
+        ("", 1, ["No contact with the partner"], ["relay-unhealthy"]),
+        ("stop globex-r1", 1, ["No contact with the partner"], []),
+        ("stop globex-r1", 0, [], ["relay-healthy-but-cut-off"]),
+        ("add-relay acme-r2; stop acme-r2", 1, ["No contact with the partner"], ["relay-healthy-but-cut-off"]),
     ],
 )
-def test_what_a_forgery_excuses(actions, error, expected):
-    """It excuses no silent loss, no failure between other sites, and nothing once its key is replaced."""
-    model = after(f"recovery-key acme; leak acme-r1; {actions}")
-    assert len(kinds(checker.backlog(model, [Attempt(CALL._replace(durable=True), error=error)]))) == expected
+def test_health_of_a_relay(actions, code, problems, expected):
+    """The check fails while a contact is lost, names it, and passes otherwise."""
+    model = after(actions)
+    status = {"network": {"problems": problems}}
+    assert kinds(checker.relay_health(model, model.relays["acme-r1"], code, status)) == expected
+
+
+@pytest.mark.parametrize(
+    ("actions", "expected"),
+    [
+        (REUSE, ["hq"]),
+        (f"follow {SHOP}; {REUSE}", []),
+        (f"leak acme-r1; usurp {HQ}", []),
+        (f"flush {SHOP}; leak acme-r1; usurp {HQ}", ["hq"]),
+    ],
+)
+def test_names_to_accept(actions, expected):
+    """The operator follows the advice only where the pin can be of another twin than the real holder."""
+    model = after(actions)
+    status = {"problems": [{"advice": "run `rmb-peer twin accept hq`"}]}
+    assert list(checker.names_to_accept(model, model.sites[SHOP], status)) == expected
 
 
 def test_connection_to_an_old_backup():

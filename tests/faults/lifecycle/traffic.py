@@ -1,6 +1,7 @@
 """The clients and services of all sites, on their Redis lists."""
 
 import json
+import time
 from contextlib import suppress
 
 import redis
@@ -8,37 +9,42 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from tests.faults.lifecycle.checker import COMMANDS, Attempt, Probe
-from tests.faults.lifecycle.world import COMMAND_S, World
+from tests.faults.lifecycle.world import COMMAND_S, Failed, World, is_site
 
 CALL_S, KEEP_S = 20, 3600
-LISTS = ("answers", *(f"msgbus.{command}" for command in COMMANDS))
 
 
 class Traffic:
     """Each message carries its number, by which its arrivals and its outcome are recorded."""
 
     def __init__(self, world: World) -> None:
+        self.services = [f"msgbus.{command}" for command in COMMANDS]
+        world.while_waiting = lambda: self._read(self.services)  # outcomes wait until the ledger knows of the action
         self._world = world
         self._attempts: list[Attempt] = []
         self._clients: dict[str, redis.Redis] = {}
 
     def send(self, probe: Probe) -> Attempt:
         """Push one message."""
-        number, attempt = len(self._attempts), Attempt(probe)
+        number = len(self._attempts)
+        attempt = Attempt(probe, sent=time.strftime("%H:%M:%S", time.gmtime()))
         self._attempts.append(attempt)
         message = {"cmd": probe.command, "dst": probe.destination, "json": number, "ref": str(number), "ret": "answers"}
-        message |= {"keep": KEEP_S} if probe.durable else {"exp": CALL_S}
+        message |= {"keep": KEEP_S, "exp": KEEP_S} if probe.durable else {"exp": CALL_S}
         try:
             self._redis(probe.sender).lpush("msgbus.system.local", json.dumps(message))
         except redis.ConnectionError as error:
-            attempt.error = f"not sent: {error}"
+            raise Failed("program-ends", f"{probe.sender} has no Redis: {error}") from error
         return attempt
 
     def serve(self) -> None:
         """At each running site, answer the requests and read the responses that wait."""
-        for site in self._world.twins.keys() & self._world.servers.keys():
+        self._read(["answers", *self.services])
+
+    def _read(self, lists: list[str]) -> None:
+        for site in filter(is_site, self._world.servers):
             with suppress(redis.ConnectionError):  # a gateway that has ended is reported elsewhere
-                while found := self._redis(site).lmpop(len(LISTS), *LISTS, direction="RIGHT", count=100):
+                while found := self._redis(site).lmpop(len(lists), *lists, direction="RIGHT", count=100):
                     for entry in found[1]:
                         self._take(site, found[0], json.loads(entry))
 
@@ -52,10 +58,13 @@ class Traffic:
             self._attempts[message["json"]].arrived.append(site)
             response = {"ref": message["ref"], "dst": message["src"], "json": site}
             self._redis(site).lpush("msgbus.system.reply", json.dumps(response))
-        elif error := message.get("err"):
-            self._attempts[int(message["ref"])].error = f"error {error['code']}, {error['message']}"
+            return
+        attempt = self._attempts[int(message["ref"])]
+        attempt.outcomes += 1
+        if error := message.get("err"):
+            attempt.error = f"error {error['code']}, {error['message']}"
         else:
-            self._attempts[int(message["ref"])].answered = True
+            attempt.answered = True
 
     def _redis(self, site: str) -> redis.Redis:
         if site not in self._clients:

@@ -4,6 +4,8 @@ import json
 import re
 import shutil
 import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
 from itertools import count
 from pathlib import Path
@@ -11,7 +13,18 @@ from pathlib import Path
 import redis
 
 from tests.faults.lifecycle.checker import Violation, rules
-from tests.faults.lifecycle.model import GROUP, PARTNER, PATTERN, USES, Action, Address, Model, network_of
+from tests.faults.lifecycle.model import (
+    GROUP,
+    PARTNER,
+    PATTERN,
+    RESTORES,
+    USES,
+    WITHDRAWALS,
+    Action,
+    Address,
+    Model,
+    network_of,
+)
 from tests.faults.lifecycle.programs import Program, Release
 from tests.support.ports import HOST, server_port
 
@@ -24,7 +37,8 @@ class Failed(Exception):
     """The sequence cannot go on. The arguments are those of a `Violation`."""
 
 
-def _is_site(machine: str) -> bool:
+def is_site(machine: str) -> bool:
+    """Whether the machine runs a gateway, as a stranger's does too."""
     return machine.partition("-")[2].startswith("s")
 
 
@@ -43,6 +57,8 @@ class World:
         self.invitations: dict[tuple[str, str], str] = {}
         self.servers: dict[str, Program] = {}
         self.violations: list[Violation] = []
+        self.while_waiting: Callable[[], object] = bool
+        self.stranger = ""  # the last machine that a thief has admitted
         self._release, self._data, self._numbers = release, data, count(1)
         self._membership: dict[str, list[str]] = {}
         self._leaked_at: dict[str, str] = {}
@@ -57,7 +73,7 @@ class World:
 
     def store(self, machine: str) -> Path:
         """The directory of the machine's embedded Redis."""
-        return self._data / machine / (f"{SITE}/store" if _is_site(machine) else RELAY)
+        return self._data / machine / (f"{SITE}/store" if is_site(machine) else RELAY)
 
     def primary(self, subject: str) -> str:
         """The primary relay of a network, or of a machine's network."""
@@ -78,6 +94,12 @@ class World:
         program = self._spawn(machine, [*words, "--json"], f"last-{words[0]}")
         return json.loads(self._finish(machine, program, COMMAND_S).out or "{}")
 
+    def relay_status(self, relay: str) -> tuple[int, dict]:
+        """The exit code and the JSON of `rmb-relay status --check`."""
+        program = self._spawn(relay, ["status", "--check", "--interval-s", 0, "--json"], "last-status")
+        self._finish(relay, program, COMMAND_S)
+        return program.code, json.loads(program.out or "{}")
+
     def do(self, action: Action) -> str:
         """Do an action here and in the model. Returns the output in which a warning is due, if any."""
         self.note(f"# {' '.join(action)}")
@@ -87,6 +109,9 @@ class World:
         primary = self.primary(action[1])
         if action[0] == "remove-relay":
             return self.must(primary, "relays", "remove", self.addresses[action[1]]).text
+        if action[0] in WITHDRAWALS and any(site.missing and site.id in action for site in self.model.sites.values()):
+            self.repeat(action)
+            return ""
         self._for_sites(action, primary)
         self._for_relays(action, primary)
         self._for_partners(action, primary)
@@ -94,8 +119,43 @@ class World:
         self._for_machines(action)
         return ""
 
+    def repeat(self, change: Action) -> None:
+        """Make a change again that a restore has lost.
+
+        A withdrawal of something that the relay does not know exits with 1, but must hold: the final checks judge that.
+        """
+        kind, subject = change[:2]
+        primary = self.primary(subject)
+        self.note(f"# again: {' '.join(change)}")
+        if kind == "recovery-key":
+            self.must(primary, kind, f"../{subject}.key", "--existing")
+        elif kind == "remove-relay":
+            self.run(primary, "relays", "remove", self.addresses[subject])
+        elif kind == "revoke":
+            self.run(primary, "invite", "--revoke", change[2])
+        else:
+            with suppress(Failed) if kind in WITHDRAWALS else nullcontext():
+                self._for_sites(change, primary)
+                self._for_partners(change, primary)
+
+    @contextmanager
+    def empty_disk(self, relay: str) -> Iterator[None]:
+        """Start a relay without its data, and then run its nightly backup. The product may refuse either."""
+        self.note(f"# {relay} loses its disk")
+        backup = self._data / relay / "last.backup"
+        saved = backup.read_bytes()
+        self._stop(relay)
+        shutil.rmtree(self.store(relay))
+        with suppress(Failed):
+            self._start(relay)
+        yield
+        self.run(relay, "backup", backup.name, "--data", RELAY)
+        if backup.read_bytes() != saved:
+            raise Failed("backup-overwritten", f"{relay} has replaced its backup after a start on an empty disk")
+
     def end_forgery(self, relay: str) -> None:
         """Start the relay that `forge` has stopped. A thief at another address keeps running."""
+        self._stop(self.stranger)
         if thief := self._thieves.pop(self.addresses[relay], None):
             self._finish(*thief, 0)
         if relay not in self.servers:
@@ -108,7 +168,7 @@ class World:
 
     def close(self) -> None:
         """Stop everything."""
-        for machine in sorted(self.servers, key=_is_site, reverse=True):
+        for machine in sorted(self.servers, key=is_site, reverse=True):
             self._stop(machine)
         self._stop_thieves()
 
@@ -183,35 +243,61 @@ class World:
     def _for_keys(self, action: Action, primary: str) -> None:
         match action:
             case "recovery-key", network:
+                if self.model.forged:  # the thief has displaced the primary
+                    self.must(primary, "promote", "--force")
                 self.must(primary, "recovery-key", f"../{network}.key")
             case "leak", relay:
                 self._leaked_at[network_of(relay)] = _now()
                 self.must(relay, "backup", "leaked.backup")
             case "forge", site, victim, place:
                 self._forge(site, victim, place)
+            case ("usurp" | "seize") as kind, site:
+                self._usurp(site, replaces_keys=kind == "seize")
 
     def _forge(self, site: str, victim: str, place: str) -> None:
-        """Run the leaked backup: change a site's group, admit a stranger, and remove a site or end the partnership."""
-        name = network_of(site)
-        leak, thief = self.model.networks[name].leak, f"{name}-thief{next(self._numbers)}"
-        relay, run = leak.relay.id, self.run if leak.void else self.must  # with void keys, any step may be rejected
-        self._stop_thieves()
-        if place == "here" or not leak.void:  # a copy does not start beside its original
-            self._stop(relay)
-        self._forged_at = _now()
-        address = self.addresses[relay] if place == "here" else f"{HOST}:{server_port()}"
-        self.must(thief, "restore", f"../{relay}/leaked.backup", "--data", RELAY)
-        self.must(thief, "promote", "--force")
-        server = self._spawn(
-            thief, ["--domain", address, "--listen", address, "--tls", "own", *self._membership[relay]]
-        )
-        self._thieves[address] = thief, server
-        self._comes_up(thief, server)
-        run(thief, "promote", "--force")  # the other relays may have told it of a later primary
+        """Change a site's group, admit a stranger, and remove a site or end the partnership."""
+        thief = self._steal(network_of(site), place)
+        run = self.must if self.model.forged else self.run  # with void keys, any step may be rejected
         run(thief, "group", "remove" if self.model.sites[site].in_group else "add", GROUP[1:], self.twins[site])
         run(thief, *(["partner", "end", victim] if victim in PARTNER else ["remove", self.twins[victim]]))
         if invitation := run(thief, "invite", "--for", "stranger", "--once", "--group", GROUP[1:]).out:
-            run(f"{name}-stranger{next(self._numbers)}", "join", invitation)
+            run(self.stranger, "join", invitation)
+
+    def _usurp(self, site: str, replaces_keys: bool) -> None:
+        """Give a site's name to a stranger, whose gateway runs. The product may refuse the thief's own keys."""
+        network = network_of(site)
+        thief = self._steal(network, "here")
+        self.must(thief, "rename", self.twins[site], "former")
+        invitation = self.must(thief, "invite", "--for", self.model.sites[site].name, "--once", "--group", GROUP[1:])
+        self.must(self.stranger, "join", invitation.out)
+        self._start_with(self.stranger, f"allow = {json.dumps(rules(network))}")
+        if replaces_keys and not self.run(thief, "recovery-key", "own.key").code:
+            (address,) = self._thieves
+            self._stop_thieves()
+            choices = ["--yes", "--keep", "all,earlier,unknown,relays"]
+            self.run(thief, "replace-key", "--since", self._forged_at, "--recovery-key", "own.key", *choices)
+            self._start_thief(thief, address)
+
+    def _steal(self, network: str, place: str) -> str:
+        """Run the leaked backup as the primary. Returns the thief's machine."""
+        leak = self.model.networks[network].leak
+        thief = f"{network}-thief{next(self._numbers)}"
+        self.stranger = f"{network}-stranger{next(self._numbers)}"
+        self._stop_thieves()
+        if place == "here" or not leak.void:  # a copy does not start beside its original
+            self._stop(leak.relay.id)
+        self._forged_at = _now()
+        self.must(thief, "restore", f"../{leak.relay.id}/leaked.backup", "--data", RELAY)
+        self.must(thief, "promote", "--force")
+        self._start_thief(thief, self.addresses[leak.relay.id] if place == "here" else f"{HOST}:{server_port()}")
+        self.run(thief, "promote", "--force")  # the other relays may have told it of a later primary
+        return thief
+
+    def _start_thief(self, thief: str, address: str) -> None:
+        membership = self._membership[self.model.networks[network_of(thief)].leak.relay.id]
+        server = self._spawn(thief, ["--domain", address, "--listen", address, "--tls", "own", *membership])
+        self._thieves[address] = thief, server
+        self._comes_up(thief, server)
 
     def _stop_thieves(self) -> None:
         while self._thieves:
@@ -237,16 +323,18 @@ class World:
 
     def _for_machines(self, action: Action) -> None:
         kind, machine = action[:2]
-        place = ["--config", SITE] if _is_site(machine) else ["--data", RELAY]
-        if kind in ("stop", "empty", "restore", "restore-over"):
+        place = ["--config", SITE] if is_site(machine) else ["--data", RELAY]
+        if kind in ("stop", "empty", *RESTORES):
             self._stop(machine)
+        if kind == "wipe":
+            shutil.rmtree(self.store(machine), ignore_errors=True)
         if kind in ("empty", "restore"):
             shutil.rmtree(self.store(machine) / "appendonlydir")
             (self.store(machine) / "dump.rdb").unlink(missing_ok=True)
         match kind:
             case "backup":
                 self.must(machine, "backup", "last.backup", *place)
-            case "restore" | "restore-over":
+            case "restore" | "restore-over" | "wipe":
                 self.must(machine, "restore", "last.backup", *place, *["--replace"] * (kind == "restore-over"))
                 self._start(machine)
             case "flush":
@@ -284,21 +372,22 @@ class World:
 
     def _start(self, machine: str) -> None:
         self._stop(machine)
-        if not (_is_site(machine) or machine in self.addresses):
+        if not (is_site(machine) or machine in self.addresses):
             self.addresses[machine] = f"{HOST}:{server_port()}"
             self.all_addresses[self.model.relays[machine].address] = self.addresses[machine]
-        flags = ["--config", SITE] if _is_site(machine) else self._flags(machine, self.addresses[machine])
+        flags = ["--config", SITE] if is_site(machine) else self._flags(machine, self.addresses[machine])
         server = self.servers[machine] = self._spawn(machine, flags)
         if not self._comes_up(machine, server):
-            kind = "gateway-does-not-start" if _is_site(machine) else "relay-does-not-start"
+            kind = "gateway-does-not-start" if is_site(machine) else "relay-does-not-start"
             raise Failed(kind, f"{machine}: {server.text[-500:]}")
 
     def _comes_up(self, machine: str, server: Program) -> bool:
         deadline_s = time.monotonic() + COMMAND_S
-        while not server.ended(0.1) and time.monotonic() < deadline_s:
+        while not server.ended(0.3) and time.monotonic() < deadline_s:
+            self.while_waiting()
             # A gateway without a relay may log only that it waits.
             has_redis = (self.store(machine) / "valkey.sock").exists()
-            if has_redis and ('"event"' if _is_site(machine) else '"listening"') in server.text:
+            if has_redis and ('"event"' if is_site(machine) else '"listening"') in server.text:
                 return True
         return False
 
@@ -308,15 +397,19 @@ class World:
             self._finish(machine, server, 0)
 
     def _spawn(self, machine: str, arguments, log: str = "") -> Program:
-        words = ["rmb-peer" if _is_site(machine) else "rmb-relay", *map(str, arguments)]
+        words = ["rmb-peer" if is_site(machine) else "rmb-relay", *map(str, arguments)]
         if not log:
             log = f"{next(self._numbers):03}"
             self.note(f"{machine}: {' '.join(words)}  # log {log}")
+        self.while_waiting()
         (self._data / machine).mkdir(exist_ok=True)
         return Program(self._release, words, self._data / machine, self._data / "logs" / f"{log}-{machine}")
 
     def _finish(self, machine: str, program: Program, wait_s: float) -> Program:
-        if not program.ended(wait_s):
+        deadline_s = time.monotonic() + wait_s
+        while time.monotonic() < deadline_s and not program.ended(1):
+            self.while_waiting()
+        if not program.ended():
             program.stop()
         if "Traceback (most recent" in program.text:
             self.violations.append(
