@@ -163,7 +163,7 @@ def _changes(
 
 
 class ExportKeeper:
-    """At the primary, updates the exports when groups, names or members change."""
+    """At the primary, updates the exports when groups, names or members change, or a gateway returns one."""
 
     def __init__(self, live: LiveDirectory, states: LinkStates) -> None:
         self._live = live
@@ -176,7 +176,7 @@ class ExportKeeper:
         live.on_reset += [self._over_limit.clear, self._saved.clear]
 
     def _note(self, entries: Sequence[Entry]) -> None:
-        if not all(isinstance(fact, Guest | PartnerRelay | Export) for fact in map(fact_of, entries)):
+        if not all(isinstance(fact, Guest | PartnerRelay) for fact in map(fact_of, entries)):
             self._due.set()
 
     async def run(self) -> None:

@@ -12,6 +12,7 @@ from rmb_peer.protocol.directory.partner_facts import Export, Partner, Share
 from tests.support.directory import key_of
 from tests.support.named_network import named_relay
 from tests.support.ports import server_port
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -77,6 +78,15 @@ async def test_a_returned_withdrawal_ends_an_export_that_was_signed_without_it(a
     await run(acme, "partner share globex @shops")
     await give_back(acme, entries)
     assert not await exported(acme)
+
+
+async def test_an_export_that_returns_alone_is_withdrawn_without_another_change(acme):
+    await acme.live.writer.add(GLOBEX, Share(GLOBEX.key, "shops"), *map(site, range(1, 4)))
+    entries = await lost(acme, *map(export, range(1, 4)))
+    await acme.live.writer.add(*(Membership(twin, "shops", False) for twin in range(1, 4)))
+    for twin, entry in enumerate(entries, 1):  # the first may still profit from the change above
+        await give_back(acme, [entry])
+        await until(lambda twin=twin: not acme.live.directory.partners.is_exported(twin, GLOBEX.key))
 
 
 async def test_a_withdrawal_that_seems_to_hold_wins_over_a_lost_grant(acme):
