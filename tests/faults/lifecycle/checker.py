@@ -207,7 +207,9 @@ def healthy_site(model: Model, site: Site, status: dict, is_waiting: bool) -> It
         "Durable messages for": is_waiting,
         r"\S+@\w+ called (staff|chief), which no rule allows": True,  # the denied probes
         r"The settings name \*@": not any(model.may_talk(site, other) for other in partners),
-        f"The network's group {GROUP} has no members": not any(other.in_group for other in model.sites_of(site.network)),
+        f"The network's group {GROUP} has no members": not any(
+            other.in_group for other in model.sites_of(site.network)
+        ),
     }
     if "problems" not in status:
         yield Violation("site-unhealthy", f"{site.id} has no status")
