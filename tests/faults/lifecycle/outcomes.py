@@ -20,13 +20,14 @@ ERRORS = {
 """The errors that each reason explains."""
 
 TIMEOUT = "error (102|504)|expired"
+UNROUTED = f"error 0, .*(not shared|no longer shares|unknown twin destination)|{TIMEOUT}"  # a relay knew it first
 CALL_ERRORS = {
-    "removed": TIMEOUT,
-    "unshared": f"not shared between|{TIMEOUT}",
-    "forged": TIMEOUT,
-    "suspended": f"error 403|{TIMEOUT}",
+    "removed": UNROUTED,
+    "unshared": UNROUTED,
+    "forged": UNROUTED,
+    "suspended": f"error 403|{UNROUTED}",
     "new holder": "twin accept",
-    "missing": f"error 103|unknown twin destination|not shared between|{TIMEOUT}",
+    "missing": f"error 103|{UNROUTED}",
     "usurped": "twin accept",
     "outage": f"registry|{TIMEOUT}",
     "receiver lost data": "error 106",
