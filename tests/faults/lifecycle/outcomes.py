@@ -10,7 +10,7 @@ from tests.faults.lifecycle.model import JOINS, RESTORES, THEFTS, Action, Model,
 ERRORS = {
     "removed": "error (103|403)",
     "unshared": "error (103|403)",
-    "forged": "error (103|403)",
+    "forged": "error (103|403)|may be lost or processed",  # a response to a removed site is dropped
     "new name": "error 103",
     "missing": "error 103, no site is named",
     "new holder": "may have been delivered",
@@ -36,7 +36,7 @@ CALL_ERRORS = {
 
 LOST_DATA = {"sender lost data", "receiver lost data"}
 INTERRUPTIONS = ("restart", "follow", "repair", "move", "tls", "copy", "flush", "empty", "remove-relay", "replace-key")
-INTERRUPTIONS += (*RESTORES, *THEFTS)
+INTERRUPTIONS += (*JOINS, *RESTORES, *THEFTS)  # a new site's gateway needs time to connect
 
 
 class Route:
