@@ -22,9 +22,9 @@ ERRORS = {
 TIMEOUT = "error (102|504)|expired"
 UNROUTED = f"error 0, .*(not shared|no longer shares|unknown twin destination)|{TIMEOUT}"  # a relay knew it first
 CALL_ERRORS = {
-    "removed": UNROUTED,
+    "removed": f"its receiver was removed|{UNROUTED}",
     "unshared": UNROUTED,
-    "forged": UNROUTED,
+    "forged": f"its receiver was removed|{UNROUTED}",
     "suspended": f"error 403|{UNROUTED}",
     "new holder": "twin accept",
     "missing": f"error 103|{UNROUTED}",
