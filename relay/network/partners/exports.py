@@ -5,7 +5,7 @@ import logging
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from relay.directory.live import LOOK_S, LiveDirectory
 from relay.directory.store import PAGE, DirectoryStore
@@ -13,7 +13,7 @@ from relay.directory.writer import DirectoryWriter, NotPrimary, Plan
 from relay.network.listing import members_of
 from relay.network.partners.link_state import LinkStates
 from rmb_peer.protocol.directory.entry import Entry
-from rmb_peer.protocol.directory.facts import SITES, Fact, Membership, fact_of, group_channel
+from rmb_peer.protocol.directory.facts import SITES, Fact, Membership, Removal, fact_of, group_channel, removal_place
 from rmb_peer.protocol.directory.partner_facts import SHARED_MAX, Export, Guest, PartnerRelay, Share, former_after
 from rmb_peer.protocol.directory.partners import Partners
 from rmb_peer.registry.errors import RegistryUnavailable
@@ -65,9 +65,10 @@ class Coverage:
         covered = await self.sites([share.what for share in shares if share.is_shared])
         places = self._partners.export_places[key]
         before, held = dict(places.chosen), places.facts()
-        for twin, export in before.items():
-            if twin not in covered and _is_in_force(export) and not await self._is_withdrawn(export, shares):
-                covered.add(twin)
+        uncovered = [export for twin, export in before.items() if twin not in covered and _is_in_force(export)]
+        fates = {export.twin_id: await self._fate(export, shares) for export in uncovered}
+        covered.update(twin for twin, fate in fates.items() if fate == "stays")
+        waiting = {twin for twin, fate in fates.items() if fate == "waits"}
         present = {one.twin_id for one in held if one.is_shared}
         wanted: dict[int, Export] = {}
         known = (one for one in covered if one in before or not self._partners.is_excluded(one))
@@ -78,29 +79,35 @@ class Coverage:
         await self._describe(key, [one for one in left if one in before])  # to find the suspended ones
         wanted = {twin: await self._with_former(one, before.get(twin)) for twin, one in wanted.items()}
         over_limit = sum(not self._partners.is_excluded(one) for one in left)
-        return Exports(_changes(before, held, wanted, covered & self._suspended), {*wanted}, over_limit)
+        return Exports(_changes(before, held, wanted, waiting | (covered & self._suspended)), {*wanted}, over_limit)
 
-    async def _is_withdrawn(self, export: Export, shares: list[Share]) -> bool:
-        """Return whether an entry ends an export that no share covers. A restore may have lost those that cover it.
+    async def _fate(self, export: Export, shares: list[Share]) -> Literal["stays", "waits", "ends"]:
+        """Decide on an export that no share covers. A restore may have lost the entries that cover it.
 
         An entry counts if it is later than the export, or arrived later: the export may have been signed without it.
+        If the site may be in an unshared group as well as in a shared one, it waits like a suspended site.
         """
         twin = export.twin_id
         ended = [one for one in shares if not one.is_shared and (isinstance(one.what, str) or one.what == twin)]
-        left = {one.what: Membership(twin, one.what, is_member=False) for one in shares if isinstance(one.what, str)}
-        endings: list[Share | Membership] = [*ended, *left.values()]
-        numbered = await self._store.numbered([export.place, *(fact.place for fact in endings)])
+        left = [Membership(twin, one.what, is_member=False) for one in shares if isinstance(one.what, str)]
+        endings: list[Share | Membership] = [*ended, *left]
+        numbered = await self._store.numbered([export.place, removal_place(twin), *(fact.place for fact in endings)])
         held = {fact_of(entry): (number, entry.version) for number, entry in numbered}
-        if export not in held or any(share not in held for share in ended):  # it is being written
-            return True
-        places = {entry.place for _, entry in numbered}
+        if export not in held or any(isinstance(fact, Removal) for fact in held):
+            return "ends"
         export_number, export_version = held[export]
-        for fact in filter(held.__contains__, endings):
-            number, version = held[fact]
-            names_site = isinstance(fact, Membership) or isinstance(fact.what, int) or left[fact.what].place in places
-            if version > export_version or (names_site and number > export_number):
-                return True
-        return False
+        signed_later = {fact for fact, (_, version) in held.items() if version > export_version}
+        signed_later.update(share for share in ended if share not in held)  # it is being written
+        later = signed_later | {fact for fact, (number, _) in held.items() if number > export_number}
+        if later.intersection([*left, Share(export.partner, twin, is_shared=False)]):
+            return "ends"
+        unshared = {share: Membership(twin, share.what) for share in ended if isinstance(share.what, str)}
+        for share, membership in unshared.items():
+            if (membership in held and share in later) or (export.is_suspended and membership in later):
+                return "ends"
+        if not any(export.is_suspended or share in signed_later for share in unshared):
+            return "stays"
+        return "waits" if any(share.is_shared and isinstance(share.what, str) for share in shares) else "ends"
 
     async def sites(self, named: Iterable[int | str]) -> set[int]:
         """Return the ids that these ids and groups stand for."""

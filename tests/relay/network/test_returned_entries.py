@@ -67,9 +67,29 @@ async def test_only_an_entry_withdraws_an_export(acme):
     await run(acme, "partner unshare globex site-5", 1)
     assert await exported(acme) == {2, 3, 6}
     await run(acme, "twins resume 4")
+    await give_back(acme, await lost(acme, Membership(4, "shops")))
     assert await exported(acme) == {2, 3, 4, 6}
     await run(acme, "partner unshare globex @shops")
     assert not await exported(acme)
+
+
+async def test_a_site_with_missing_groups_waits_when_one_group_is_unshared(acme):
+    async def states():
+        await acme.live.sync()
+        partners = acme.live.directory.partners
+        due = await Coverage(acme.live.store, partners).exports(GLOBEX.key, partners.shares[GLOBEX.key].values())
+        exports = [*partners.exports[GLOBEX.key].values(), *due.facts]
+        return {one.twin_id: "waits" if one.is_suspended else one.is_shared for one in exports}
+
+    await acme.live.writer.add(GLOBEX, Share(GLOBEX.key, "shops"), Share(GLOBEX.key, "depots"))
+    groups = await lost(acme, site(1), Membership(1, "shops"), site(2), Membership(2, "depots"))
+    await give_back(acme, await lost(acme, *map(export, (1, 2, 3))))
+    await run(acme, "partner unshare globex @depots")
+    assert await states() == {1: "waits", 2: "waits", 3: "waits"}
+    await give_back(acme, groups)
+    assert await states() == {1: True, 2: False, 3: "waits"}
+    await run(acme, "partner unshare globex @shops")
+    assert not any((await states()).values())
 
 
 async def test_a_returned_withdrawal_ends_an_export_that_was_signed_without_it(acme):
