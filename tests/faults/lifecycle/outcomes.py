@@ -28,6 +28,7 @@ CALL_ERRORS = {
     "suspended": f"error 403|{UNROUTED}",
     "new holder": "twin accept",
     "missing": f"error 103|{UNROUTED}",
+    "relay lost data": f"error 103|{UNROUTED}",
     "usurped": "twin accept",
     "outage": f"registry|{TIMEOUT}",
     "receiver lost data": "error 106",
@@ -83,6 +84,7 @@ class Route:
             "new name": at_receiver and kind in (*JOINS, "rename"),
             "missing": any(change[0] in JOINS and self._model.sites[change[1]] in self.ends for change in repeats),
             "outage": is_near and kind in INTERRUPTIONS,
+            "relay lost data": is_near and at_relay and kind in ("flush", *RESTORES),
             "sender lost data": loses_data and subject == self.sender.id,
             "receiver lost data": loses_data and at_receiver,
         }
