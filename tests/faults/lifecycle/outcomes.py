@@ -84,7 +84,7 @@ class Route:
             "new name": at_receiver and kind in (*JOINS, "rename"),
             "missing": any(change[0] in JOINS and self._model.sites[change[1]] in self.ends for change in repeats),
             "outage": is_near and kind in INTERRUPTIONS,
-            "relay lost data": is_near and at_relay and kind in ("flush", *RESTORES),
+            "relay lost data": is_near and at_relay and kind in ("flush", *RESTORES, *THEFTS),
             "sender lost data": loses_data and subject == self.sender.id,
             "receiver lost data": loses_data and at_receiver,
         }
