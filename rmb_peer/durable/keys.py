@@ -93,6 +93,7 @@ SPARES = PREFIX + "spares"
 OWED_PREFIX = PREFIX + "owed:"
 """Prefix of the receiver's hashes, by `<twin> <uid>`, of the requests whose senders are owed a report.
 
+`withheld` is set if `queues/departed.lua` has made the request a dead letter, and has the note on its sender.
 `request` is a `Message` without payload. `untaken` is set if the request expired in its service's list. `key` is the
 hash of its idempotency key, which `queues/cancel_search.lua` frees when it removes the waiting request. `stays` is
 set if its list was given no expiry. `account` is that of its sender. `unfinished` replaces `untaken` if a worker had

@@ -24,7 +24,7 @@ from rmb_peer.durable.queue import DurableQueue, lua_source
 from rmb_peer.durable.quota import Quota
 from rmb_peer.durable.wire import has_content, key_digest
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.errors import MessageTooLarge, NoAnswer, RequestExpired
+from rmb_peer.protocol.errors import MessageTooLarge, NoAnswer, NotShared, RequestExpired
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.queues.base import DeadLetter, TakenItem
@@ -53,6 +53,11 @@ CATCH_UP_S_MAX = 30
 
 SWEEP_S, SWEEP_COUNT, SCAN_COUNT = 1.0, 256, 200
 
+_WITHHELD = (
+    NotShared.code,
+    "the receiver made the request a dead letter while this site had no access: it may have run, or be retried there",
+)
+
 
 class Reply(NamedTuple):
     """A service's response in the outbox, with its decoded payload."""
@@ -68,6 +73,7 @@ class _Owed(NamedTuple):
     unfinished: bool
     stays: bool
     account: bytes
+    withheld: str | None
 
 
 class Reports:
@@ -173,6 +179,16 @@ class Reports:
         if may_be_durable(name.partition(" ")[2]):
             await self._writer.apply([_settled(name)])
 
+    async def fail_withheld(self, twin: int, is_final: Callable[[str], bool]) -> None:
+        """Report on the requests that a twin's departure has made dead letters, if `is_final` accepts their note."""
+        cursor = None
+        while cursor != b"0":
+            command = ("ZSCAN", keys.OWED_DEADLINES, cursor or 0, "MATCH", f"{twin} *", "COUNT", SCAN_COUNT)
+            cursor, found = await self._store.call(command)
+            debts = await self._owed([name.decode() for name in found[::2]])
+            final = [owed for owed in debts if owed and owed.withheld is not None and is_final(owed.withheld)]
+            await self._send([(owed, failure_report(owed.request, *_WITHHELD), None) for owed in final])
+
     async def run(self) -> None:
         """Report the requests that expire without a response, until cancelled."""
         for _ in range(CATCH_UP_S_MAX // GRACE_S):
@@ -244,7 +260,7 @@ class Reports:
         return untaken
 
     async def _owed(self, names: Sequence[str]) -> list[_Owed | None]:
-        fields = ("request", "untaken", "unfinished", "stays", "account")
+        fields = ("request", "untaken", "unfinished", "stays", "account", "withheld")
         commands = [("HMGET", keys.OWED_PREFIX + name, *fields) for name in names]
         rows = await self._store.call_many(commands) if names else ()
         return [_parsed(name, row) for name, row in zip(names, rows, strict=True)]
@@ -310,6 +326,8 @@ def _timeout(owed: _Owed, overdue_s: float | None, may_be_evicted: bool) -> Mess
     """Return the report on a request without a response. `overdue_s` is `None` if it has not expired yet."""
     request = owed.request
     code = RequestExpired.code if request.one_way else NoAnswer.code
+    if owed.withheld is not None and not owed.untaken:
+        return failure_report(request, *_WITHHELD)
     if may_be_evicted:  # the request, or its count of failed attempts
         text = (
             "no service has responded, and the receiver's Redis has evicted keys, so the message may be lost or "
@@ -335,7 +353,7 @@ def _timeout(owed: _Owed, overdue_s: float | None, may_be_evicted: bool) -> Mess
 
 
 def _parsed(name: str, row: Sequence[bytes | None]) -> _Owed | None:
-    request, untaken, unfinished, stays, account = row
+    request, untaken, unfinished, stays, account, withheld = row
     with suppress(DecodeError):
         if request:
             return _Owed(
@@ -345,5 +363,6 @@ def _parsed(name: str, row: Sequence[bytes | None]) -> _Owed | None:
                 unfinished is not None,
                 bool(stays),
                 account or b"",
+                None if withheld is None else withheld.decode(),
             )
     return None

@@ -15,7 +15,7 @@ from rmb_peer.durable.departures import Departures
 from rmb_peer.durable.lanes import report_queue, site_of
 from rmb_peer.durable.link import Format2Response, Response
 from rmb_peer.durable.readdressing import Readdressing
-from rmb_peer.durable.transfer import PROBE, TRANSIENT_CODES, Interruption, Limits, Shared, Transfer
+from rmb_peer.durable.transfer import PROBE, TRANSIENT_CODES, Interruption, Limits, Shared, Transfer, new_run
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
@@ -425,6 +425,8 @@ class Sender:
         for queue in list(destination.queues):
             while ids := await self._shared.queue.first(queue):
                 await self.fail(ids, code, text)
+            if queue == report_queue(destination.twin):
+                self._shared.run = new_run()  # if the twin returns, its audit finds that these reports are gone
         return Interruption(text)
 
     async def _exchange_probe(self, destination: _Destination) -> tuple[bytes | RmbError | None, bool]:

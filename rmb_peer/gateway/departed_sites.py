@@ -67,6 +67,9 @@ class DepartedSites:
         senders = None if self._returned is None else await self._returned.notes(reasons.keys() - void.keys())
         new, self._searched = (reasons.keys() - self._searched) | due, set(reasons)
         reasons |= {twin: f"its sender, twin {twin}, was admitted only by a replaced signing key" for twin in void}
+        if self._returned is not None:  # before the store forgets them, so that a restart skips none
+            for twin in await self._requests.twins() - reasons.keys():
+                await self._returned.report_letters(twin)
         await self._requests.store(reasons, senders)
         if new:
             await self._move()

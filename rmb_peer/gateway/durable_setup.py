@@ -50,7 +50,7 @@ class DurableMessages(Durable):
 
     Attributes:
         items: takes durable messages and their responses over from the outbound path.
-        cancelled: see `Reports.cancelled`.
+        cancelled, fail_withheld: see `Reports`.
         receiver: stores the durable messages of other gateways.
     """
 
@@ -130,6 +130,7 @@ class DurableMessages(Durable):
         queues.rollbacks.listeners.append(self.note_rollback)
         self.items = DurableItems(local, writer, journal)
         self.cancelled = local.reports.cancelled
+        self.fail_withheld = local.reports.fail_withheld
 
     async def run(self) -> None:
         """Deliver waiting messages and report timeouts, until cancelled."""

@@ -125,7 +125,7 @@ class MessagePath:
         if (view := registry.network()) is not None:
             from rmb_peer.gateway.returned_sites import ReturnedSites
 
-            returned = ReturnedSites(endpoint, registry, view, queues.store, permits, marks)
+            returned = ReturnedSites(endpoint, registry, view, queues.store, permits, marks, durable.fail_withheld)
             durable.receiver.is_held = returned.holds
             queues.rollbacks.listeners.append(returned.reread)
             tasks.create_task(returned.run())

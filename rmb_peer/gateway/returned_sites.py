@@ -2,12 +2,13 @@
 
 Each such dead letter notes its sender's account and, for a partner's site, the signing keys of that time. An own site
 needs no keys, because only a replacement undoes its removal. The letters are the only stored state.
+After any other return the letters stay, and the site is told that its durable requests have failed.
 """
 
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 
 from rmb_peer.durable import wire
 from rmb_peer.durable.audit import still_awaited
@@ -44,8 +45,10 @@ class ReturnedSites:
         store: RetryingStore,
         permits: Callable[[int, str], bool],
         cancelled: CancelMarks,
+        fail_withheld: Callable[[int, Callable[[str], bool]], Awaitable[None]],
     ) -> None:
-        """`permits` returns whether a twin may call a command."""
+        """`permits` returns whether a twin may call a command. `fail_withheld` is that of `Reports`."""
+        self._fail_withheld = fail_withheld
         self._gate, self._link, self._registry, self._view = endpoint.gate, EndpointLink(endpoint), registry, view
         self._stream, self._permits, self._cancelled = WithheldLetters(store), permits, cancelled
         self._letters: dict[int, list[Letter]] = {}
@@ -60,6 +63,11 @@ class ReturnedSites:
         signing, known = {twin: self._signing(twin) for twin in twins}, self._registry.known_twins()
         pins = {} if known is None else await known.read(list(twins))
         return {twin: f"{pin.account.hex()} {signing[twin]}" for twin, pin in pins.items()}
+
+    async def report_letters(self, twin: int) -> None:
+        """Fail the durable requests that stay dead letters, because a guest has returned under the same keys."""
+        if signing := self._signing(twin):
+            await self._fail_withheld(twin, lambda note: note.partition(" ")[2] in ("", signing))
 
     def reread(self) -> None:
         """Take note that there are other letters now."""

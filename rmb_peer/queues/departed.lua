@@ -19,9 +19,11 @@ local function bury(entry, list)
   local uid = entry:sub(#HEAD + 1, first - 1)
   if list ~= place then reason = reason .. "; a service had taken the request, so it may have run" end
   local group = redis.call("EXISTS", OWED .. twin .. " " .. uid) == 1 and "durable" or "other"
+  local note = redis.call("HGET", DEPARTED, twin .. " sender") or ""
+  if group == "durable" then redis.call("HSET", OWED .. twin .. " " .. uid, "withheld", note) end
   local order = string.format("%010d%012.0f", ARGV[7], 1e12 - 1 - ARGV[8] - (#found - 1) / 2) -- the newest is found first
   redis.call("XADD", DEAD, "*", "kind", "received", "reason", reason, "raw", entry, "uid", uid, "list", list,
-    "group", group, "order", order, "sender", list == place and redis.call("HGET", DEPARTED, twin .. " sender") or "")
+    "group", group, "order", order, "sender", list == place and note or "")
   for _, value in ipairs({ twin, #entry }) do found[#found + 1] = value end
   return true
 end

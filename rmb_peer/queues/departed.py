@@ -30,6 +30,10 @@ class DepartedRequests:
             (STEP_ENTRIES, STEP_BYTES, keys.COMMAND_PREFIX),
         )
 
+    async def twins(self) -> set[int]:
+        """Return the sites that are stored as departed."""
+        return {int(field) for field in await self._store.call(("HKEYS", keys.DEPARTED)) if field.isdigit()}
+
     async def store(self, reasons: Mapping[int, str], senders: Mapping[int, str] | None = None) -> None:
         """Replace the departed sites by these, each with the reason for its dead letters.
 

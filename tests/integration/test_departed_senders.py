@@ -4,6 +4,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
+from rmb_peer.durable.keys import AWAITED_DEADLINES
 from rmb_peer.queues.keys import DEAD
 from tests.integration.test_network_groups import Network
 from tests.integration.test_partner_names import run
@@ -50,3 +51,29 @@ async def test_waiting_requests_become_dead_letters(tmp_path):
         await run(ours, "remove", "faro")
         await hub.gateway.start()
         await has(waiting=0, dead=2)
+
+
+async def test_a_sender_that_missed_its_unsharing_gets_an_error(tmp_path):
+    async with partner_networks(tmp_path) as (acme, globex), AsyncExitStack() as stack:
+        ours = Network(acme, tmp_path, stack)
+        theirs = Network(globex, tmp_path, stack)
+        hub = await ours.site("hub", "--allow", "*@globex:*")
+        guest = await theirs.site("guest")
+        await run(ours, "partner", "share", "globex", "hub")
+        await run(theirs, "partner", "share", "acme", "guest")
+        await until(lambda: all(relay.live.directory.partners.guests for relay in (acme, globex)))
+        await guest.push("hub@acme", cmd="stock.set", keep=600, exp=600, ret="outcome")
+        await until(lambda: guest.redis.exists(AWAITED_DEADLINES))
+        await guest.gateway.stop()
+
+        await run(theirs, "partner", "unshare", "acme", "guest")
+        await until(lambda: hub.redis.xlen(DEAD))
+        await hub.gateway.stop()
+        await run(theirs, "partner", "share", "acme", "guest")
+        await hub.gateway.start()
+        await guest.gateway.start()
+
+        error = (await guest.pop("outcome"))["err"]
+        assert error["code"] == 403
+        assert "dead letter" in error["message"]
+        assert not await hub.redis.exists(LIST)
