@@ -29,6 +29,7 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues import leases
 from rmb_peer.queues.base import TakenItem
 from rmb_peer.queues.cancel_search import CancelSearch, mark_of
+from rmb_peer.queues.departed import DepartedRequests
 from rmb_peer.queues.janitor import Janitor
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.keys import CALLER_GONE, DEAD, EXPIRY_CLOCK, LEASES, OUTBOX, TRIES_PREFIX, lease_list
@@ -416,6 +417,19 @@ async def test_one_way_messages_without_responses_are_limited(site: Site, monkey
     await site.local.reports.sweep(time.time())
     assert [(message.uid, message.no_response) for message in await site.queued("7/reports")] == [("u0", True)]
     assert await site.redis.llen("msgbus.x") == 2
+
+
+async def test_a_one_way_message_that_became_a_dead_letter_fails_at_its_expiry(site: Site) -> None:
+    await site.receive("buried", one_way=True)
+    departed = DepartedRequests(RetryingStore(site.client), lambda *moved: None)
+    await departed.store({7: "unshared"})
+    await departed.move()
+    await site.receive("taken", one_way=True)
+    await site.redis.rpop("msgbus.x")
+    for _, deadline_s in await site.redis.zrange(keys.OWED_DEADLINES, 0, -1, withscores=True):
+        await site.local.reports.sweep(deadline_s)
+    found = {report.uid: (report.error_code, report.no_response) for report in await site.queued("7/reports")}
+    assert found == {"buried": (403, False), "taken": (504, True)}
 
 
 async def test_a_message_that_no_service_took_stays_watched(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -89,6 +89,20 @@ async def test_in_a_conflict_only_that_names_messages_wait(network):
     assert (await reply(shop, "news"))["src"] == str(new.id)
 
 
+async def test_an_accepted_message_for_an_unpinned_name_waits_while_the_relay_knows_no_holder(network):
+    async def is_unknown():
+        return b"no site is named hq" in (await shop.redis.hget(f"{keys.STATE_PREFIX}hq", "error") or b"")
+
+    await network.site("hq")
+    shop = await network.site("shop")
+    await run(network, "remove", "hq")
+    await network.primary.stop()
+    await send(shop, "hq", "1")
+    await network.primary.start()
+    await until(is_unknown)
+    await has(await network.site("hq", folder="new"), "1")
+
+
 async def test_messages_accepted_offline_go_to_the_new_holder_in_order(network):
     old, new = await network.site("hq"), await network.site("next")
     shop = await network.site("shop", follow_names=True, metered=True, allow=("hq:order",))
