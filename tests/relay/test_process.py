@@ -11,6 +11,7 @@ from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import ConnectionClosed
 
 from relay.mailboxes.base import ENTRIES_MAX
+from relay.network_start import STARTS_EMPTY
 from rmb_peer.protocol.address import Address
 from tests.support.hosted_registry import signer
 from tests.support.processes import environment, with_constants
@@ -65,7 +66,9 @@ async def test_it_starts_answers_and_stops(tmp_path: Path, number: signal.Signal
         async with session.get(f"http://{relay.address}/.well-known/rmb") as answer:
             assert (await answer.json())["registry"] == "/registry/v1"
     assert await relay.stop(number) == 0
-    unusual = [line["event"].split(" ")[:2] for line in relay.lines if line["level"] not in ("info", "debug")]
+    *others, last = [line["event"] for line in relay.lines if line["level"] not in ("info", "debug")]
+    assert last == STARTS_EMPTY
+    unusual = [text.split(" ")[:2] for text in others]
     assert unusual == [["any", "twin"], ["any", "client"]], "only the warnings about an open relay"
 
 
@@ -121,6 +124,7 @@ async def test_a_burst_goes_through(tmp_path: Path, registry: str, patient: dict
         await sending
         await next_is_marker(receiver, "9")
         assert await relay.stop() == 0
-    assert {line["level"] for line in relay.lines if not line["event"].startswith("any twin may")} == {"info"}
+    at_start = (STARTS_EMPTY, "any twin may")
+    assert {line["level"] for line in relay.lines if not line["event"].startswith(at_start)} == {"info"}
     closed = [line for line in relay.lines if line["event"] == "session closed" and line["session"] == "9"]
     assert [line["unconfirmed"] for line in closed] == [0]
