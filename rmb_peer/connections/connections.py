@@ -75,8 +75,10 @@ class Connections:
         for connection in list(self._open.values()):
             connection.close(code, text)
 
-    async def open(self, client: Client, site: int | str, command: str, protocol: str, timeout_s: float) -> Connection:
-        """Connect to the service of a command.
+    async def open(
+        self, client: Client, site: int | str, command: str, protocol: str, timeout_s: float, *, fail_fast: bool = True
+    ) -> Connection:
+        """Connect to the service of a command. Without `fail_fast`, the relay queues the opening for an offline site.
 
         Raises:
             CallError, StoreUnavailable: the request failed, as in `Client.call`.
@@ -84,12 +86,14 @@ class Connections:
         """
         if not await self.program.link.is_available():
             raise NoGateway(NOT_SUPPORTED, f"this site's {_NO_GATEWAY}, or correct --redis")
+        queued_tags = None if self._waits else NEED_WORKER
+        tags = self.tags if fail_fast else queued_tags
         with self.offer() as opening:
             payload = Payload(frames.encode_opening(opening.end.id, protocol, time.time()), frames.SCHEMA)
             if self.program.link.takes_openings and not self._waits:
-                response = await self._ask(opening, Call(site, command, payload, tag=self.tags), timeout_s)
+                response = await self._ask(opening, Call(site, command, payload, tag=tags), timeout_s)
             else:
-                response = await client.call(site, command, payload, timeout_s=timeout_s, tag=self.tags)
+                response = await client.call(site, command, payload, timeout_s=timeout_s, tag=tags)
             try:
                 uid = frames.decode_acceptance(response.payload if response.schema == frames.SCHEMA else b"")
             except ValueError:

@@ -8,19 +8,20 @@ from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 
-from rmb_peer.connections.connection import LOCAL_RESET, Reset
+from rmb_peer.connections.connection import LOCAL_RESET, Connection, Reset
 from rmb_peer.connections.connections import Connections
 from rmb_peer.connections.drain import Drain
 from rmb_peer.connections.log_line import CountedPipe, LogLine
 from rmb_peer.connections.pipes import PROTOCOL, Pipe, StandardPipe, TcpPipe, join, reset_on_close
 from rmb_peer.connections.waiting_client import GONE, ClientGone, WaitingClient
+from rmb_peer.protocol.names import OFFLINE
 from rmb_peer.queues.no_worker import is_without_worker
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.error_text import clock_hint, without_wire_prefix
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskSet, end_tasks
 from rmb_peer.sdk.client import Client
-from rmb_peer.sdk.errors import STOPPED, CallError, StoreUnavailable, UnknownTwin
+from rmb_peer.sdk.errors import STOPPED, CallError, RelayError, StoreUnavailable, UnknownTwin
 
 ACCEPT_AGAIN_S = 0.5
 """Pause after a failed accept, as when no file descriptor is left."""
@@ -41,13 +42,23 @@ class Target:
     waits: bool = False
 
 
+async def _open(connections: Connections, client: Client, target: Target, waiting: WaitingClient | None) -> Connection:
+    """Fail at once if the site is offline, unless that would discard the bytes of a client that cannot be told."""
+    try:
+        return await connections.open(client, target.site, target.command, PROTOCOL, target.timeout_s)
+    except RelayError as error:
+        if OFFLINE not in error.text or waiting is None or not waiting.has_finished_writing():
+            raise
+    return await connections.open(client, target.site, target.command, PROTOCOL, target.timeout_s, fail_fast=False)
+
+
 async def _forward(
     pipe: Pipe, connections: Connections, client: Client, target: Target, waiting: WaitingClient | None = None
 ) -> None:
     """Raise `Reset` for every failure."""
     try:
         async with nullcontext() if waiting is None else waiting.watched():
-            connection = await connections.open(client, target.site, target.command, PROTOCOL, target.timeout_s)
+            connection = await _open(connections, client, target, waiting)
     except (CallError, StoreUnavailable, Reset) as error:
         connections.counts["rejected"] += 1
         if isinstance(error, ClientGone):

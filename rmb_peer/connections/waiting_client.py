@@ -5,6 +5,7 @@ Only a reset shows that. A client that closes or half-closes may have finished w
 
 import asyncio
 import logging
+import select
 import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -38,6 +39,15 @@ class WaitingClient:
         except OSError:
             return True
         return False
+
+    def has_finished_writing(self) -> bool:
+        """Return whether the client has sent bytes and ended its input, so that it may never notice a reset."""
+        poll = select.poll()
+        poll.register(self._socket, getattr(select, "POLLRDHUP", select.POLLHUP))
+        try:
+            return bool(poll.poll(0) and self._socket.recv(1, socket.MSG_PEEK))
+        except OSError:
+            return False
 
     @asynccontextmanager
     async def watched(self) -> AsyncIterator[None]:

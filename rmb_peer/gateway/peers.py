@@ -23,6 +23,7 @@ from rmb_peer.protocol.discovery import (
 )
 from rmb_peer.protocol.envelope import FAIL_FAST
 from rmb_peer.protocol.errors import BadRequest, NoAnswer, NotAllowed, RefusedByRelay, RmbError, UnknownBuiltin
+from rmb_peer.protocol.names import OFFLINE
 from rmb_peer.registry.base import Registry, RegistryUnavailable
 from rmb_peer.registry.exclusions import DELETED
 from rmb_peer.registry.group_members import GroupMembers
@@ -33,9 +34,6 @@ LISTINGS_MAX = 4
 
 LIFETIME_S = 60
 """Lifetime of the response."""
-
-OFFLINE = "destination offline"
-"""The text with which relays reject a `fail-fast` request for a twin that is not connected (spec rmb 6.6)."""
 
 _SLOW_REGISTRY = f"the registry did not respond within {LOOKUP_S_MAX:g} s"
 

@@ -50,6 +50,9 @@ NEED_WORKER = "need-worker"
 FAIL_FAST = "fail-fast"
 """Tag that makes relays reject a message immediately if the destination is offline (spec rmb 6.6)."""
 
+OFFLINE = "destination offline"
+"""The text with which relays reject a `fail-fast` request for a twin that is not connected (spec rmb 6.6)."""
+
 
 @lru_cache(maxsize=256)
 def check_command(command: str) -> None:

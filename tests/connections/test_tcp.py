@@ -659,3 +659,22 @@ async def test_resets_from_both_sites_arrive_when_the_gateway_is_back(setup, mon
     await until(lambda: [len(table) for table in tables] == [1, 1])
     await setup.far.gateway.start()
     await is_reset(server, client)
+
+
+@pytest.mark.parametrize("waits", [False, True])
+async def test_only_a_client_that_has_finished_writing_waits_for_an_offline_site(setup, caplog, waits):
+    await setup.serve()
+    await setup.forward(waits=waits)
+    await setup.pair()
+    await setup.far.gateway.stop()
+    try:
+        with socket.create_connection(("127.0.0.1", setup.port)) as client:
+            client.sendall(b"report")
+        await setup.is_rejected(caplog, "offline")
+        assert setup.forwarder._connections.counts["rejected"] == 1
+    finally:
+        await setup.far.gateway.start()
+    reader, _ = await asyncio.wait_for(setup.accepted.get(), PATIENCE_S)
+    assert await reader.read() == b"report"
+    await setup.pair()
+    assert setup.accepted.empty()

@@ -10,7 +10,7 @@ from rmb_peer.connections import waiting_client
 from rmb_peer.connections.connection import Reset
 from rmb_peer.connections.pipes import reset_on_close
 from rmb_peer.connections.waiting_client import WaitingClient
-from tests.support.waiting import NEVER_S, PATIENCE_S
+from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
 
 @pytest.fixture
@@ -46,3 +46,12 @@ async def test_a_client_that_ends_its_input_is_served_however_late(ends, monkeyp
         end(client)
         assert waiting._socket.recv(99, socket.MSG_WAITALL) == b"INCR"  # returns once the end has arrived
         assert not waiting.has_gone()
+
+
+async def test_a_client_has_finished_writing_if_bytes_and_their_end_are_there(ends):
+    client, waiting = ends
+    assert not waiting.has_finished_writing()
+    client.close()
+    await until(waiting.has_finished_writing)
+    assert waiting._socket.recv(99) == b"INCR"
+    assert not waiting.has_finished_writing(), "a port check leaves nothing to deliver"
