@@ -15,6 +15,7 @@ ERRORS = {
     "missing": "error 103, no site is named",
     "new holder": "may have been delivered",
     "receiver lost data": "may be lost or processed",
+    "revived": "no longer knows the message",  # the receiver has reported on it since the sender's backup
     "probe": "error",  # repeated until it succeeds, if it has to
 }
 """The errors that each reason explains."""
@@ -124,6 +125,7 @@ class Ledger:
         self._model = model
         self._attempts: list[Attempt] = []
         self._recent: dict[tuple[str, str], set[str]] = defaultdict(set)
+        self._in_backup: dict[str, list[Attempt]] = {}
 
     def add(self, attempt: Attempt, *reasons: str) -> Attempt:
         """Record a message that was just pushed."""
@@ -142,6 +144,16 @@ class Ledger:
             found = reasons[attempt.probe[:2]]
             if not attempt.outcomes or (action[0] == "restore" and found & LOST_DATA):  # a backup revives messages
                 attempt.reasons |= found
+        self._note_backups(*action[:2])
+
+    def _note_backups(self, kind: str, machine: str) -> None:
+        if kind == "backup":
+            sent = (attempt for attempt in self._attempts if attempt.probe.sender == machine)
+            self._in_backup[machine] = [attempt for attempt in sent if not attempt.outcomes]
+        if kind == "restore":
+            for attempt in self._in_backup.get(machine, ()):
+                if attempt.arrived or attempt.outcomes:
+                    attempt.reasons.add("revived")
 
     def settle(self) -> None:
         """Record that the machines that are connected have heard of every change."""

@@ -9,6 +9,7 @@ from tests.faults.lifecycle.outcomes import Ledger, work
 ANSWERED = {"arrived": ["acme-s1"], "outcomes": 1}
 REJECTED = {"error": "error 403, not shared", "outcomes": 1}
 STOLEN = {"arrived": ["acme-stranger1"], "outcomes": 1}
+FORGOTTEN = {"error": "error 504, twin 7 no longer knows the message", "outcomes": 2}
 UNEXPLAINED = ["unexplained-failure"]
 
 
@@ -19,6 +20,9 @@ UNEXPLAINED = ["unexplained-failure"]
         ("send", ANSWERED | {"outcomes": 2}, ["duplicate"]),
         ("send; restore acme-r1", ANSWERED | {"arrived": ["acme-s1"] * 2}, ["duplicate"]),
         ("backup acme-s1; send; restore acme-s1", ANSWERED | {"arrived": ["acme-s1"] * 2}, []),
+        ("send; backup globex-s1; arrive; restore globex-s1", FORGOTTEN, []),
+        ("send; backup globex-s1; restore globex-s1", FORGOTTEN, UNEXPLAINED),
+        ("backup globex-s1; send; arrive; restore globex-s1", FORGOTTEN, UNEXPLAINED),
         ("send; flush acme-r1", {}, ["no-outcome"]),
         ("send; flush acme-s1", {}, ["no-outcome"]),
         ("send; remove acme-s1", {}, ["no-outcome"]),
@@ -48,6 +52,8 @@ def test_a_durable_message_from_the_partner(steps, result, expected):
     for step in parse(steps):
         if step == ("send",):
             ledger.add(attempt)
+        elif step == ("arrive",):
+            attempt.arrived.append("acme-s1")
         elif step == ("settle",):
             ledger.settle()
         else:
