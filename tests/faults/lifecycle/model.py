@@ -155,6 +155,7 @@ class Model:
         self.forged: str | None = None  # the network with forged changes. The rest of the model never has them
         self.seized = False  # a thief has made the first recovery key, so that the network cannot be recovered
         self._forgery: Action = ()
+        self._forged_end_is_final = False
         for action in actions:
             self.apply(action)
 
@@ -250,6 +251,15 @@ class Model:
         self._spread()
         self.repeats = [change for network in self.networks.values() for change in self._repeat(network)]
         self._spread()
+        if kind == "replace-key" and self._forged_end_is_final:
+            self._confirm_end(network_of(subject))
+
+    def _confirm_end(self, network: str) -> None:
+        """Without a recovery key, a forged end is final if the partner hears of it. The operator removes that doubt."""
+        self._forged_end_is_final = False
+        repeats = self.repeats
+        self.apply(("end", network))
+        self.repeats = [*repeats, ("end", network)]
 
     def _since_backup(self, relay: Relay) -> list[Action]:
         """The changes that a restore loses, because no other running relay returns them."""
@@ -432,7 +442,9 @@ class Model:
         self.forged = network_of(action[1])
         self._forgery = action
         self.seized = action[0] == "seize" and not network.has_recovery_key
-        if action[0] != "forge":
+        if action[0] == "forge":
+            self._forged_end_is_final = action[2] in PARTNER and not network.has_recovery_key
+        else:
             network.usurped.add(self.sites[action[1]].name)
 
     def _replace_key(self, network: Network, relay: Relay) -> None:

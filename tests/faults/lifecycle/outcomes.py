@@ -22,10 +22,11 @@ ERRORS = {
 
 TIMEOUT = "error (102|504)|expired"
 UNROUTED = f"error 0, .*(not shared|no longer shares|unknown twin destination)|{TIMEOUT}"  # a relay knew it first
+ENDED = r"error 0, the partnership with \w+ has ended"
 CALL_ERRORS = {
     "removed": f"its receiver was removed|{UNROUTED}",
-    "unshared": UNROUTED,
-    "forged": f"its receiver was removed|{UNROUTED}",
+    "unshared": f"{ENDED}|{UNROUTED}",
+    "forged": f"its receiver was removed|{ENDED}|{UNROUTED}",
     "suspended": f"error 403|{UNROUTED}",
     "new holder": "twin accept",
     "missing": f"error 103|{UNROUTED}",

@@ -131,3 +131,12 @@ def test_shrinking():
 
     long = parse(f"group acme-s2; stop acme-s2; end acme; copy globex-r1; {REPLACE}; partner acme; flush acme-s1")
     assert written(shrink(long, lambda candidates: next(filter(fails, candidates), None))) == f"stop acme-s2; {REPLACE}"
+
+
+def test_a_forged_end_is_undone_only_with_an_earlier_recovery_key():
+    """A partner waits for a replacement only if it has pinned a recovery key."""
+    theft = "leak acme-r1; forge acme-s1 globex here"
+    assert Model(SETUP + parse(f"recovery-key acme; {theft}; replace-key acme-r1")).partners
+    late = Model(SETUP + parse(f"{theft}; recovery-key acme; replace-key acme-r1"))
+    assert not late.partners
+    assert late.repeats == [("end", "acme")]

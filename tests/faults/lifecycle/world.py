@@ -245,6 +245,9 @@ class World:
             case "recovery-key", network:
                 if self.model.forged:  # the thief has displaced the primary
                     self.must(primary, "promote", "--force")
+                    if not self.run(primary, "recovery-key", f"../{network}.key").code:
+                        return
+                    self.must(primary, "promote", "--force")  # a site may bring the thief's promotion only now
                 self.must(primary, "recovery-key", f"../{network}.key")
             case "leak", relay:
                 self._leaked_at[network_of(relay)] = _now()
