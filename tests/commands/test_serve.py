@@ -316,7 +316,8 @@ async def test_redis_may_go_away_and_come_back(tmp_path: Path) -> None:
         await server.stop()
         go.touch()
         assert process.stderr is not None
-        assert json.loads(await process.stderr.readline())["event"] == "cannot use redis, trying again"
+        while (event := json.loads(await process.stderr.readline())["event"]) != "cannot use redis, trying again":
+            assert event == "cannot check leases, trying again"  # that task may notice first
         server = await EmbeddedValkey.start(tmp_path, port=port)
         redis = Redis.from_url(server.url, socket_timeout=None)
         assert data(await answer(redis)) == b"1"
