@@ -2,7 +2,7 @@
 
 import re
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 
 from tests.faults.lifecycle.checker import Attempt, Probe, Violation, full_name
 from tests.faults.lifecycle.model import JOINS, RESTORES, THEFTS, Action, Model, Site, network_of
@@ -23,11 +23,12 @@ ERRORS = {
 TIMEOUT = "error (102|504)|expired"
 UNROUTED = f"error 0, .*(not shared|no longer shares|unknown twin destination)|{TIMEOUT}"  # a relay knew it first
 ENDED = r"error 0, the partnership with \w+ has ended"
+NOT_ADMITTED = r"error 0, twin \d+ is not admitted to this relay"
 CALL_ERRORS = {
-    "removed": f"its receiver was removed|{UNROUTED}",
+    "removed": f"its receiver was removed|{NOT_ADMITTED}|{UNROUTED}",
     "unshared": f"{ENDED}|{UNROUTED}",
-    "forged": f"its receiver was removed|{ENDED}|{UNROUTED}",
-    "suspended": f"error 403|{UNROUTED}",
+    "forged": f"its receiver was removed|{NOT_ADMITTED}|{ENDED}|{UNROUTED}",
+    "suspended": f"error 403|{NOT_ADMITTED}|{UNROUTED}",
     "new holder": "twin accept",
     "missing": f"error 103|{UNROUTED}",
     "relay lost data": f"error 103|{UNROUTED}",
@@ -169,10 +170,10 @@ class Ledger:
         )
         return any(self._model.sites[site] in route.ends and route.may_wait(attempt) for attempt, route in routes)
 
-    def unfinished(self) -> Iterator[Violation]:
-        """Messages that lack their outcome."""
+    def unfinished(self, unaccepted: Container[int] = ()) -> Iterator[Violation]:
+        """Messages that lack their outcome. `unaccepted` has the `id` of each that a gateway cannot accept yet."""
         for attempt in self._attempts:
-            if not attempt.outcomes and "sender lost data" not in attempt.reasons:
+            if not attempt.outcomes and "sender lost data" not in attempt.reasons and id(attempt) not in unaccepted:
                 route = Route(self._model, *attempt.probe[:2])
                 if route.sender.running and not (attempt.probe.durable and route.may_wait(attempt)):
                     yield Violation("no-outcome", str(attempt))

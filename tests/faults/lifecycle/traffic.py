@@ -37,6 +37,11 @@ class Traffic:
             raise Failed("program-ends", f"{probe.sender} has no Redis: {error}") from error
         return attempt
 
+    def unread(self, site: str) -> list[Attempt]:
+        """The messages that the gateway has not taken from its list."""
+        entries = self._redis(site).lrange("msgbus.system.local", 0, -1)
+        return [self._attempts[json.loads(entry)["json"]] for entry in entries]
+
     def serve(self) -> None:
         """At each running site, answer the requests and read the responses that wait."""
         self._read(["answers", *self.services])

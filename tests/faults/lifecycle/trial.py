@@ -217,8 +217,13 @@ class Trial:
 
     def _come_to_rest(self) -> None:
         """Every message gets its outcome, and every machine becomes healthy."""
-        self._require(lambda: [*self._sites_at_rest(), *self._ledger.unfinished()])
+        self._require(lambda: [*self._sites_at_rest(), *self._ledger.unfinished(self._unaccepted())])
         self._require(lambda: self._relay_health(relay for relay in self._model.relays.values() if not relay.removed))
+
+    def _unaccepted(self) -> set[int]:
+        """A gateway that has lost its data needs the registry to start. While that rejects it, it accepts nothing."""
+        sites = (site for site in self._model.sites.values() if site.running and site.lost_pins and not site.admitted)
+        return {id(attempt) for site in sites for attempt in self._traffic.unread(site.id)}
 
     def _sites_at_rest(self) -> Iterator[Violation]:
         for site in self._model.sites.values():
