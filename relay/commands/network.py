@@ -24,6 +24,7 @@ from relay.signin.invitations import Invitations
 from relay.store import keys
 from relay.store.answers import answer_of
 from relay.store.client import STORE_ERRORS, Store
+from rmb_peer.protocol.directory.facts import Relay
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.site_names import check_site_name, is_site_name, twin_labels
 from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
@@ -77,8 +78,10 @@ async def network_in(store: Store) -> OpenNetwork | None:
         return None
     if (about := await Invitations(store, time.time).about()) is None:
         raise RegistryRefused("no relay has finished starting with this Redis: start the relay first")
-    directory = await writable_directory(store)
-    return OpenNetwork(store, DirectoryWriter(directory, network, bytes.fromhex(about.key), user=unix_user()))
+    own = Relay(bytes.fromhex(about.key), about.url)
+    name = "" if about.at_home else own.name  # the directory's may come from a thief who has moved this relay
+    writer = DirectoryWriter(await writable_directory(store), network, own.key, user=unix_user(), relay_name=name)
+    return OpenNetwork(store, writer)
 
 
 async def open_network(store: Store) -> OpenNetwork:

@@ -37,7 +37,7 @@ class DirectoryWriter:
     ) -> None:
         """Write to `store` as the relay with the public key `relay_key`.
 
-        The history names `user`, who runs a command, and `relay_name` while the directory does not list the relay.
+        The history names `user`, who runs a command, and `relay_name`, or else the directory's name for the relay.
         """
         self.store = store
         self.network = network

@@ -39,7 +39,7 @@ class History:
         self._entries[channel], self._after[channel], self._digests[channel] = held, after, digest_of(held.values())
 
     async def records_for(self, entries: Sequence[Entry], blank: Record, relay_key: bytes, seed: bytes) -> list[Entry]:
-        """Return the entries that record a write. `blank` lacks the lines, and the name of a relay that is listed."""
+        """Return the entries that record a write. `blank` lacks the lines, and may lack the relay's name."""
         facts = [fact for entry in entries if (fact := fact_of(entry))]
         places = {place for fact in facts for place in (fact.place, *named_places(fact))}
         names = Directory(await self._store.get({*places, Relay(relay_key, "").place}))
@@ -47,7 +47,7 @@ class History:
         for entry in entries:
             names.merge(entry)
         lines = [line for line in describe_all(changes, names, seed) if line]
-        record = blank._replace(relay=relay_name(names, relay_key) or blank.relay, lines=lines)
+        record = blank._replace(relay=blank.relay or relay_name(names, relay_key) or "", lines=lines)
         is_derived = all(isinstance(fact, DERIVED) for fact in facts)
         channel = BY_COMMANDS if record.user else BY_PARTNERS if is_derived else BY_RELAY
         return sign_record(record, channel, await self.entries([channel]), entries[-1].version, seed)

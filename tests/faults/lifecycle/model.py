@@ -197,6 +197,10 @@ class Model:
         pair = one.id, other.id
         return victim in pair or (one.network != other.network and (regrouped in pair or victim in PARTNER))
 
+    def has_forged_move(self, network: str) -> bool:
+        """Whether the directory may list a thief's address for a relay."""
+        return self.forged == network and self._forgery[-1] == "away"
+
     def has_pinned(self, site: Site, network: str, name: str) -> bool:
         """Whether the site has certainly pinned that name, which it does with the probes after `SETUP`."""
         is_first = any(FIRST_SITES.get(holder) == name for holder in self.networks[network].holders[name])

@@ -33,6 +33,7 @@ CALL_ERRORS = {
     "missing": f"error 103|{UNROUTED}",
     "relay lost data": f"error 103|{UNROUTED}",
     "usurped": "twin accept",
+    "forged move": "is not, or no longer, a relay of the network",  # until the receiver has updated its record
     "outage": f"registry|{TIMEOUT}",
     "receiver lost data": "error 106",
 }
@@ -67,6 +68,7 @@ class Route:
             "new name": not model.holder(self.network, self.name),
             "new holder": len(self.holders) > 1,
             "forged": any(model.is_cut_by_forgery(self.sender, site) for site in self.holders),
+            "forged move": model.has_forged_move(self.network),
             "missing": any(site.missing for site in self.ends),
             "usurped": is_usurped,
             "unpinned": is_usurped and not model.has_pinned(self.sender, self.network, self.name),

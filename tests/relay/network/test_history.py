@@ -8,7 +8,7 @@ import pwd
 import pytest
 
 from relay.commands.network import unix_user
-from relay.directory.history import records
+from relay.directory.history import channels, records
 from relay.directory.history.records import BY_COMMANDS, BY_PARTNERS, BY_RELAY, KEPT, Line, Record
 from relay.directory.store import PAGE, DirectoryStore
 from relay.directory.writer import DirectoryWriter
@@ -17,7 +17,7 @@ from relay.network.directory_routes import POSTED_BYTES_MAX
 from relay.store import keys
 from rmb_peer.monitoring.status_page.view import View
 from rmb_peer.protocol.directory.entry import Entry, Place, Version
-from rmb_peer.protocol.directory.facts import Membership, Naming, Site, sign_fact
+from rmb_peer.protocol.directory.facts import Membership, Naming, Relay, Site, sign_fact
 from rmb_peer.protocol.directory.partner_facts import Guest
 from rmb_peer.protocol.fingerprint import fingerprint
 from tests.relay.network import test_relays
@@ -76,6 +76,16 @@ async def test_it_says_who_changed_a_site_and_no_site_can_read_that(host, monkey
     assert (await a.command("history", "braga"))[0] == 1
     _, served = await a.request("GET", "/network/entries?channel=history", key=faro.signer)
     assert served["entries"] and "the-operator" not in str(served)
+
+
+@slow
+async def test_a_forged_move_does_not_change_the_author_of_a_command(host, monkeypatch):
+    a = await (await host("a")).found()
+    await a.join("porto")
+    moved = Relay(a.live.relay_key, "wss://thief.invalid")
+    monkeypatch.setattr(channels, "relay_name", lambda *_: moved.name)  # the running relay would correct a real entry
+    assert (await a.command("remove", "porto"))[0] == 0
+    assert (await history(a, "porto"))[-1]["relay"] == a.name
 
 
 @slow
