@@ -32,6 +32,7 @@ CALL_ERRORS = {
     "new holder": "twin accept",
     "missing": f"error 103|{UNROUTED}",
     "relay lost data": f"error 103|{UNROUTED}",
+    "lost grant": r"error 403, site \d+ is not shared with",  # until the grant has returned, or is repeated
     "usurped": "twin accept",
     "forged move": "is not, or no longer, a relay of the network",  # until the receiver has updated its record
     "outage": f"registry|{TIMEOUT}",
@@ -88,6 +89,7 @@ class Route:
         holds = {
             "new name": at_receiver and kind in (*JOINS, "rename"),
             "missing": any(change[0] in JOINS and self._model.sites[change[1]] in self.ends for change in repeats),
+            "lost grant": len(self.networks) > 1 and any(change[0] in ("group", "share") for change in repeats),
             "outage": is_near and kind in INTERRUPTIONS,
             "relay lost data": is_near and at_relay and kind in ("flush", *RESTORES, *THEFTS),
             "sender lost data": loses_data and subject == self.sender.id,
