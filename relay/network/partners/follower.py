@@ -15,7 +15,7 @@ from relay.network.partners.extract import CURSOR_CHARS_MAX, PAGE_BYTES_MAX, WAI
 from relay.network.partners.importer import Importer
 from relay.network.partners.imports import Import
 from relay.network.partners.link_state import CONTACT_S_MAX, LISTED_MAX, LinkState, LinkStates
-from relay.network.partners.returned import take_returned
+from relay.network.partners.returned import EntryRenewal, take_returned
 from relay.registry.store import RegistryStore
 from rmb_peer.protocol.directory.facts import Relay
 from rmb_peer.protocol.directory.keys_fact import KEYS_PLACE
@@ -69,6 +69,7 @@ class PartnerFollower:
         self._states = states
         self._state = replace(state, not_imported=[], over_limit=[], asks_every_s=0.0)
         self._reads = PageBudget(READS)
+        self._renewal = EntryRenewal(importer.live)
         self._interrupted = asyncio.Event()
         self._known = self._circumstances()
         self._cursor = ""
@@ -132,6 +133,7 @@ class PartnerFollower:
         await self._start_again_if_due(signing)
         body = await self._request(relay)
         await take_returned(self._live, body)
+        await self._renewal.take(body)
         if not isinstance(cursor := body.get("cursor"), str) or len(cursor) > CURSOR_CHARS_MAX or not cursor.isascii():
             raise BadRequest(f"{relay.name} sent no valid cursor")
         extract = await self._importer.read(self._partner, body)

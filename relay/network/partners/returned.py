@@ -1,5 +1,7 @@
 """Returns to a partner's relay what it may hear from nobody else: the entry of a copy of it, or a later key."""
 
+import math
+import time
 from contextlib import suppress
 from typing import Any
 
@@ -16,6 +18,9 @@ from rmb_peer.protocol.directory.keys_fact import KEYS_PLACE
 from rmb_peer.protocol.directory.partner_facts import PartnerRelay
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 
+RENEW_EVERY_S = 600.0
+"""Minimum seconds between two entries that one partner can make this relay sign."""
+
 
 async def newer_entry(
     redis: Any, partner: NetworkKeys, relay: PartnerRelay, request: dict[str, Any]
@@ -29,6 +34,12 @@ async def newer_entry(
         await _keep(redis, partner, KEYS_PLACE.key, stated)
     own = entries.get(Relay(relay.key, "").place)
     return newer.to_json() if own and (newer := await _keep(redis, partner, relay.key.hex(), own)) else None
+
+
+def is_behind(relay: PartnerRelay, request: dict[str, Any]) -> bool:
+    """Return whether a relay is known by a later entry than the one that it sends about itself."""
+    place = Relay(relay.key, "").place
+    return any(entry.place == place and entry.version < relay.stated for entry in read_entries(request))
 
 
 async def present_keys(redis: Any, partner: NetworkKeys) -> list[Entry]:
@@ -61,3 +72,23 @@ async def take_returned(live: LiveDirectory, page: dict[str, Any]) -> None:
     if (sent := page.get("newer_entry")) and (entry := Entry.from_json(sent)).place == Relay(live.relay_key, "").place:
         live.network.keys.verify(entry)
         await live.store.receive([entry])
+
+
+class EntryRenewal:
+    """Signs the primary's entry again for a partner that has followed a later one, and has lost that entry."""
+
+    def __init__(self, live: LiveDirectory) -> None:
+        self._live = live
+        self._allowed_at_s = -math.inf
+
+    async def take(self, page: dict[str, Any]) -> None:
+        """Act on `is_behind` in a page. The partner cannot prove it, so only the entry's version changes."""
+        if page.get("is_behind") is True and self._live.is_primary and time.monotonic() >= self._allowed_at_s:
+            self._allowed_at_s = time.monotonic() + RENEW_EVERY_S
+            await self._live.writer.change(self._own_fact)
+            await self._live.sync()
+
+    async def _own_fact(self) -> list[Relay]:
+        await self._live.sync()
+        own = self._live.directory.relays.get(self._live.relay_key)
+        return [] if own is None else [own]

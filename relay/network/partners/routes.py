@@ -26,7 +26,7 @@ from relay.network.partners.importer import Importer
 from relay.network.partners.invitations import PartnerInvitations, partnership_of
 from relay.network.partners.link_state import LISTED_MAX, LinkStates
 from relay.network.partners.pages import ExtractPages
-from relay.network.partners.returned import newer_entry, present_keys
+from relay.network.partners.returned import is_behind, newer_entry, present_keys
 from relay.registry.access import NotAMember
 from relay.registry.parsing import read_json
 from relay.registry.responses import Rejected, json_response, with_error_responses
@@ -153,6 +153,8 @@ class PartnerRoutes:
             returned = await newer_entry(self._redis, self._partners.keys_of(partner.key), relay, body)
         page = await self._next_page(relay, cursor, 0 if returned else min(wait_s, WAIT_S))
         page["newer_entry"] = returned
+        if partner.is_active and returned is None and is_behind(relay, body):
+            page["is_behind"] = True
         self._caller(request)  # it may have been retired meanwhile
         response = json_response(200, page)
         self._requests.charge(client, cost * (response.content_length or 0) / _BYTES_PER_REQUEST, time.monotonic())

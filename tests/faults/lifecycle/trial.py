@@ -218,6 +218,8 @@ class Trial:
     def _come_to_rest(self) -> None:
         """Every message gets its outcome, and every machine becomes healthy."""
         self._require(lambda: [*self._sites_at_rest(), *self._ledger.unfinished(self._unaccepted())])
+        for copied in self._world.copied:  # the alarm is right: the original did not sign the copy's entry
+            self._world.run(copied, "history", "--acknowledge")
         self._require(lambda: self._relay_health(relay for relay in self._model.relays.values() if not relay.removed))
 
     def _unaccepted(self) -> set[int]:

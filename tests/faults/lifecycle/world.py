@@ -63,6 +63,7 @@ class World:
         self._membership: dict[str, list[str]] = {}
         self._leaked_at: dict[str, str] = {}
         self._forged_at = ""
+        self.copied: set[str] = set()  # relays of which a copy has run, and has signed its own address
         self._thieves: dict[str, tuple[str, Program]] = {}  # by address
         (data / "logs").mkdir(parents=True)
 
@@ -222,7 +223,8 @@ class World:
                 spare = f"{relay}-copy{next(self._numbers)}"
                 if not self.run(spare, "restore", f"../{relay}/last.backup", "--data", RELAY).code:
                     copy = self._spawn(spare, self._flags(relay, f"{HOST}:{server_port()}"))
-                    self._comes_up(spare, copy)
+                    if self._comes_up(spare, copy):
+                        self.copied.add(relay)
                     self._finish(spare, copy, COPY_S)
 
     def _for_partners(self, action: Action, primary: str) -> None:

@@ -4,6 +4,7 @@ import pytest
 
 from relay.app import RelayApp
 from relay.network import monitor
+from relay.network.partners import returned, routes
 from relay.network.partners.returned import take_returned
 from relay.network.peers import own_entry, rivals
 from relay.settings.flags import parse_arguments
@@ -141,14 +142,35 @@ async def test_a_copy_notices_that_its_address_leads_to_the_original(host, monke
         await readiness_becomes(relay.app, 200)
 
 
-async def test_a_partner_that_returns_nothing_follows_a_forced_promotion(host):
+async def back_after_a_forgotten_copy(host):
+    """The partner has followed a copy, and has then lost the copy's entry, as in a restore."""
     original, partner, known_as = await with_witness(host, "partner")
     await original.stop()
     copy = await copy_of(original, await host("copy"))
     await until(known_as, equals=(await copy.start()).name)
     await copy.stop()
     await partner.redis.delete(keys.PARTNER_RELAY_ENTRIES)
-    relay = await original.start()
+    return await original.start(), partner, known_as
+
+
+async def test_a_partner_that_has_lost_the_entry_of_a_copy_returns_to_the_original(host):
+    relay, _, known_as = await back_after_a_forgotten_copy(host)
+    await until(known_as, equals=relay.name)
+
+
+async def test_a_partner_cannot_make_a_relay_sign_without_end(host):
+    live = (await (await host("a")).found()).live
+    renewal = returned.EntryRenewal(live)
+    versions = []
+    for page in ({}, {"is_behind": True}, {"is_behind": True}):
+        await renewal.take(page)
+        versions += [held.version for held in await live.store.get([Relay(live.relay_key, "").place])]
+    assert versions[0] < versions[1] == versions[2]
+
+
+async def test_a_partner_that_returns_nothing_follows_a_forced_promotion(host, monkeypatch):
+    monkeypatch.setattr(routes, "is_behind", lambda *_: False)
+    relay, partner, known_as = await back_after_a_forgotten_copy(host)
     with pytest.raises(InvalidSignature):
         await take_returned(relay.live, {"newer_entry": entry(Relay(relay.live.relay_key, partner.url)).to_json()})
     assert (await relay.command("promote", "--force"))[0] == 0
