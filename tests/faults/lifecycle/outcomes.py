@@ -24,9 +24,10 @@ TIMEOUT = "error (102|504)|expired"
 UNROUTED = f"error 0, .*(not shared|no longer shares|unknown twin destination)|{TIMEOUT}"  # a relay knew it first
 ENDED = r"error 0, the partnership with \w+ has ended"
 NOT_ADMITTED = r"error 0, twin \d+ is not admitted to this relay"
+LOOKUP_DENIED = r"error 500, other: site \d+ is not shared with"  # by the relay, before the gateway has the directory
 CALL_ERRORS = {
     "removed": f"its receiver was removed|{NOT_ADMITTED}|{UNROUTED}",
-    "unshared": f"{ENDED}|{UNROUTED}",
+    "unshared": f"{ENDED}|{LOOKUP_DENIED}|{UNROUTED}",
     "forged": f"its receiver was removed|{NOT_ADMITTED}|{ENDED}|{UNROUTED}",
     "suspended": f"error 403|{NOT_ADMITTED}|{UNROUTED}",
     "new holder": "twin accept",
@@ -144,6 +145,9 @@ class Ledger:
     def note(self, action: Action) -> None:
         """Record an action that the model has just applied."""
         reasons = {key: route.obstacles() | route.effects(action) for key, route in self._routes()}
+        for key in reasons.keys() - self._recent.keys():  # a new name is reached through the same relays
+            if any("outage" in found for known, found in self._recent.items() if _way(*known) == _way(*key)):
+                reasons[key].add("outage")
         for key, found in reasons.items():
             self._recent[key] |= found - LOST_DATA
         for attempt in self._attempts:
@@ -199,6 +203,10 @@ class Ledger:
                 for name in state.holders:
                     key = sender.id, full_name(sender, network, name)
                     yield key, Route(self._model, *key)
+
+
+def _way(sender: str, destination: str) -> tuple[str, str]:
+    return sender, destination.partition("@")[2]
 
 
 def _is_explained(attempt: Attempt) -> bool:
