@@ -5,6 +5,7 @@ import logging
 import os
 import signal
 from collections.abc import AsyncIterator, Iterator
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -12,12 +13,14 @@ import pytest_asyncio
 from hypothesis import HealthCheck, settings
 
 from rmb_peer.runtime.server import collect_seldom
+from tests.support.forks import Forks
 from tests.support.lean_processes import keep_bytecode, trust_nobody
 from tests.support.run_order import ORDINARY, TESTS, is_left_out, rank, read_a_share
 from tests.support.services import valkey
 
 keep_bytecode()
 trust_nobody()
+_forks = Forks()  # after these, because it compares each program's variables with the present ones
 
 # Here, because `read_a_share` imports them before any conftest.py of their folder is read.
 pytest.register_assert_rewrite(
@@ -112,3 +115,14 @@ def _programs_hear_ctrl_c() -> None:
     for number in (signal.SIGQUIT, signal.SIGHUP):  # nohup ignores SIGHUP
         if signal.getsignal(number) is signal.SIG_IGN:
             signal.signal(number, lambda *_: None)  # a handler is not inherited
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.add_cleanup(_forks.close)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
+    """Fork the programs that a test or its fixtures start."""
+    with nullcontext() if item.get_closest_marker("real_start") else _forks.in_use():
+        return (yield)

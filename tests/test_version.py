@@ -14,6 +14,8 @@ from rmb_peer.store.archive import check_archive
 from rmb_peer.store.backup import BackupScope, back_up
 from tests.support.processes import ROOT
 
+pytestmark = pytest.mark.real_start
+
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 RELEASES = re.findall(r"^## (.*)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
 MANUAL = {path: path.read_text() for path in [ROOT / "README.md", ROOT / "SECURITY.md", *ROOT.glob("docs/**/*.md")]}

@@ -43,7 +43,7 @@ from tests.support.waiting import until
 USER = 65534
 RELAY = f"ws://127.0.0.1:{CLOSED}"
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can change its user")
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real_start]
 
 GATEWAY = (
     f"rmb-peer --mnemonic-file own/key --relay {RELAY} --registry http://127.0.0.1:{CLOSED} --redis embedded:socket"

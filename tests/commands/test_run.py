@@ -21,6 +21,8 @@ from tests.support.programs import GatewayProgram, RelayProgram, new_secret, run
 from tests.support.services import valkey
 from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
+pytestmark = pytest.mark.real_start
+
 SEED = "0x" + "11" * 32
 
 

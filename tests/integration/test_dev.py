@@ -19,7 +19,10 @@ from rmb_peer.commands import dev
 from tests.support.processes import background, run_peer, start_peer
 from tests.support.waiting import PATIENCE_S, until
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="processes are found by /proc")
+pytestmark = [
+    pytest.mark.skipif(sys.platform != "linux", reason="processes are found by /proc"),
+    pytest.mark.real_start,
+]
 
 PARTS = ["valkey-a", "valkey-b", "relay", "gateway-a", "gateway-b", "echo"]
 

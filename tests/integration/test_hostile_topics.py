@@ -22,7 +22,7 @@ from tests.support.topic_peer import topic_peer
 from tests.support.topics import HTTP, counted, heard, publish, subscribe, until_counted
 from tests.support.waiting import PATIENCE_S
 
-pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module"), pytest.mark.real_start]
 
 MEMBER, DENIED = 2, 4
 NOWHERE = Reference(bytes(32), 20_000)

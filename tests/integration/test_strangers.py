@@ -16,6 +16,8 @@ from tests.support.hosted_registry import signer
 from tests.support.programs import Network, Site, network, payload
 from tests.support.relay import metric
 
+pytestmark = pytest.mark.real_start
+
 ED25519 = ("--key-type", "ed25519")
 RATE_PER_S = 50
 RATE = ("--rate-messages", f"{RATE_PER_S}/s,100", "--stored-bytes", "33554432")

@@ -20,6 +20,7 @@ from tests.manual.reader import Reader
 from tests.manual.situations import BRIDGE, BRIDGE_READY, GATEWAY, RELAY_START, SITUATIONS, valkey
 from tests.manual.world import HOME, TOOLS, World
 from tests.support import own_network
+from tests.support.forks import Forks
 from tests.support.schemas import SCHEMAS, faults
 from tests.support.waiting import until
 
@@ -286,10 +287,9 @@ async def read(world, source):
     return result
 
 
-async def main(root):
+async def main(world):
     assert own_network.is_alone(), "the examples use fixed ports: see tests/support/own_network.py"
     signal.signal(signal.SIGINT, signal.default_int_handler)  # the examples would inherit that it is ignored
-    world = World(root)
     try:
         await world.build()
         while source := (await asyncio.to_thread(sys.stdin.readline)).strip():
@@ -299,4 +299,6 @@ async def main(root):
 
 
 if __name__ == "__main__":
-    asyncio.run(main(Path(sys.argv[1])))
+    world = World(Path(sys.argv[1]))  # first, because it sets the variables of the programs
+    with Forks() as forks, forks.in_use():
+        asyncio.run(main(world))

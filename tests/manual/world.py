@@ -34,6 +34,14 @@ TOOLS += ("uniq", "unshare")
 """The only programs of the machine on the PATH, so that a forgotten mark cannot install or restart anything."""
 
 
+def _without_a_shell(line):
+    """Return the words with which the fork server can run `line`, or None if a shell must interpret it."""
+    plain = re.fullmatch(r"rmb-(peer|relay)((?: +[\w@:/.,=+-]+)*)( +#.*)? *", line)
+    if plain is None:
+        return None
+    return sys.executable, "-m", "relay" if plain[1] == "relay" else "rmb_peer", *plain[2].split()
+
+
 class World:
     def __init__(self, root):
         self.root = root
@@ -91,7 +99,8 @@ class World:
         shutil.copytree(self.root / "saved", self.root / "sites")
 
     async def start(self, line, directory):
-        return await Terminal.start(line, directory, self.variables, self.root / f"logs/{next(self._logs)}")
+        log = self.root / f"logs/{next(self._logs)}"
+        return await Terminal.start(line, directory, self.variables, log, _without_a_shell(line))
 
     async def command(self, program, *words, code=0):
         """Run one of our commands in this process, which saves its start, and return its output."""

@@ -109,6 +109,13 @@ def test_a_fifo_outlives_its_writers(trial: DemoCluster) -> None:
     messages = [json.loads(line) for line in agreed.read_text().splitlines()]
     assert [(m["number"], m["from"], m["data"]) for m in messages] == [(1, "alpha", "one"), (2, "alpha", "two")]
     assert px("check", trial.folder / "alpha.data").stderr.endswith("is in use by another px; stop that one first\n")
+
+    def has_stored_the_commit():  # that follows a heartbeat or two later
+        sockets = shutil.ignore_patterns("*.sock")
+        copy = shutil.copytree(trial.folder / "alpha.data", trial.folder / "copy", ignore=sockets, dirs_exist_ok=True)
+        return "2 messages" in px("check", copy).stdout
+
+    _wait(has_stored_the_commit, "the journal lacks the commit index")
     trial.end()
     assert "is intact: 2 messages" in px("check", trial.folder / "alpha.data").stdout
     assert px("check", trial.folder).returncode == 1

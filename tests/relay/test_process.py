@@ -19,6 +19,8 @@ from tests.support.relay import next_is_marker, receive, request, send, token
 from tests.support.relay_process import RelayProcess
 from tests.support.waiting import NEVER_S, PATIENCE_S
 
+pytestmark = pytest.mark.real_start
+
 
 @pytest.fixture
 def registry(tmp_path: Path) -> str:

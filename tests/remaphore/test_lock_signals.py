@@ -13,7 +13,11 @@ from tests.support.processes import environment
 from tests.support.remaphore import COMMAND, Nodes, Running, nats, open_gate
 from tests.support.waiting import PATIENCE_S
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="finds descendants in /proc")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="finds descendants in /proc"),
+    pytest.mark.real_start,
+]
 
 FAMILY = "setsid sleep 300 & a=$!; b=$(setsid sleep 300 >&2 & echo $!); sleep 300 & echo $$ $a $b $!; wait"
 """Prints its process id and those of a child in another session, an orphan and an ordinary child."""

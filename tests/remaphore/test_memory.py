@@ -17,7 +17,7 @@ from tests.support.processes import Ended
 from tests.support.remaphore import Nodes, Running, nats
 from tests.support.waiting import GROWING_S, NEVER_S, until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real_start]
 
 
 async def start(nodes: Nodes, node: str, command: str, *arguments: str) -> Running:

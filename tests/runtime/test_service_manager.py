@@ -16,6 +16,8 @@ from rmb_peer.runtime import service_manager
 from tests.support.programs import Program, RelayProgram, new_secret, running
 from tests.support.waiting import PATIENCE_S
 
+pytestmark = pytest.mark.real_start
+
 HALF_A_SECOND = "500000"
 
 

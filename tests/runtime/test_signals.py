@@ -12,6 +12,8 @@ from rmb_peer.runtime.hangups import Terminal
 from rmb_peer.runtime.signals import STOPPING, watch_signals
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.real_start
+
 
 @pytest.fixture(autouse=True)
 async def as_before() -> AsyncIterator[None]:

@@ -6,7 +6,7 @@ fixture therefore count for the last test that uses it.
 
 import json
 import os
-from collections import defaultdict
+from collections import Counter, defaultdict
 from pathlib import Path
 
 import pytest
@@ -23,7 +23,7 @@ def processor_s():
 
 
 def pytest_addoption(parser):
-    parser.addoption("--costs", metavar="FILE", type=Path, help="write each test's processor time and duration as JSON")
+    parser.addoption("--costs", metavar="FILE", type=Path, help="write each test's costs as JSON, and print their sums")
 
 
 def pytest_configure(config):
@@ -61,6 +61,7 @@ class Summary:
     def pytest_terminal_summary(self, terminalreporter):
         if self.file is not None:
             self.file.write_text(json.dumps(self.costs, indent=1))
+            self._print_directories(terminalreporter)
         costs = ((self.costs[name]["processor_s"], name) for name in self.unmarked)
         if costly := sorted((cost for cost in costs if cost[0] >= PROCESSOR_S_MAX), reverse=True):
             terminalreporter.section(
@@ -68,3 +69,14 @@ class Summary:
             )
             for cost_s, name in costly[:SHOWN_MAX]:
                 terminalreporter.write_line(f"{cost_s:5.2f} s  {name}")
+
+    def _print_directories(self, terminal):
+        totals = defaultdict(Counter)
+        for name, cost in self.costs.items():
+            directory = Path(*Path(name.partition("::")[0]).parent.parts[:2])
+            totals[str(directory)].update(cost, tests=1)
+            totals["total"].update(cost, tests=1)
+        terminal.section("costs per directory")
+        terminal.write_line("processor s  duration s   tests")
+        for name, total in sorted(totals.items(), key=lambda item: -item[1]["processor_s"]):
+            terminal.write_line(f"{total['processor_s']:11.0f} {total['duration_s']:11.0f} {total['tests']:7}  {name}")

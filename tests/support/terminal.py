@@ -13,13 +13,14 @@ class Terminal:
     """All output goes to one file. A pipeline fails if any of its commands does."""
 
     @classmethod
-    async def start(cls, line, directory, variables, log):
+    async def start(cls, line, directory, variables, log, words=None):
+        """Run `line` in a shell, or run the equivalent `words` without one."""
         self = cls()
         self.line, self.log = line, log
         with log.open("wb") as output:
             # With the trap, the shell outlives Ctrl-C and waits until its commands have shut down.
             self.process = await asyncio.create_subprocess_exec(
-                *("bash", "-o", "pipefail", "-c", f"trap : INT; {line}"),
+                *(words or ("bash", "-o", "pipefail", "-c", f"trap : INT; {line}")),
                 cwd=directory,
                 env=variables,
                 stdin=DEVNULL,

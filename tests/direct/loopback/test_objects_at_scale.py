@@ -33,7 +33,7 @@ from tests.support.relay_process import RelayProcess
 from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import FACTOR, until
 
-pytestmark = [pytest.mark.long_simulation, pytest.mark.timeout(4 * PATIENCE_S)]
+pytestmark = [pytest.mark.long_simulation, pytest.mark.real_start, pytest.mark.timeout(4 * PATIENCE_S)]
 
 SCALE = float(os.environ.get("RMB_OBJECTS_SCALE", "0.01"))
 BRIDGE_MIB_MAX = 150

@@ -1,17 +1,17 @@
-"""The client of the fork server."""
+"""The programs of any release, started from a fork server. Linux only."""
 
-import json
 import os
+import select
 import signal
 import socket
-import subprocess
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 from tests.support.certificates import authority_pem, issue
+from tests.support.forks import fork, running_server
 
 STOP_S = 30
 
@@ -21,22 +21,20 @@ class Release:
     """A release's programs, its fork server, and a certificate with its key from a CA that they trust."""
 
     programs: Path
-    server: Path
+    server: socket.socket
+    env: dict[str, str]
     certificate: tuple[Path, Path]
 
 
 @contextmanager
 def forking(programs: Path) -> Iterator[Release]:
-    """Run the fork server. No program outlives it."""
+    """Run the fork server."""
     with tempfile.TemporaryDirectory(prefix="rmb-forks-") as name:
         folder = Path(name)
         (folder / "ca.pem").write_bytes(authority_pem())
         env = {"PATH": os.environ["PATH"], "HOME": name, "SSL_CERT_FILE": f"{name}/ca.pem", "SSL_CERT_DIR": os.devnull}
-        words = [programs / "python", "-P", Path(__file__).with_name("fork_server.py"), folder / "socket"]
-        pipe = subprocess.PIPE
-        with subprocess.Popen(words, stdin=pipe, stdout=pipe, env=env, process_group=0) as server:
-            server.stdout.readline()
-            yield Release(programs, folder / "socket", issue(1).write(folder))
+        with running_server(programs / "python", env) as server:
+            yield Release(programs, server, env, issue(1).write(folder))
 
 
 class Program:
@@ -45,12 +43,10 @@ class Program:
     def __init__(self, release: Release, words: list[str], home: Path, log: Path) -> None:
         self.code: int | None = None
         self._out, self._err = log.with_suffix(".out"), log.with_suffix(".err")
-        self._out.write_text("")
-        self._err.write_text("")
-        request = {"words": [release.programs / words[0], *words[1:]], "home": home, "out": self._out, "err": self._err}
-        self._server = socket.socket(socket.AF_UNIX)
-        self._server.connect(str(release.server))
-        self._server.sendall(json.dumps(request, default=str).encode() + b"\n")
+        command = [release.programs / words[0], *map(str, words[1:])]
+        with Path(os.devnull).open() as nothing, self._out.open("w") as out, self._err.open("w") as err:
+            files = [nothing.fileno(), out.fileno(), err.fileno()]
+            self._pidfd = os.pidfd_open(fork(release.server, command, files, release.env, home, group=0))
 
     @property
     def out(self) -> str:
@@ -63,16 +59,17 @@ class Program:
     def ended(self, wait_s: float = 0) -> bool:
         """Whether it has ended, or does so in that time."""
         if self.code is None:
-            self._server.settimeout(wait_s)
-            with suppress(TimeoutError, BlockingIOError):
-                self.code = int(self._server.recv(16) or -signal.SIGKILL)
-                self._server.close()
+            events = select.poll()
+            events.register(self._pidfd, select.POLLIN)
+            if events.poll(wait_s * 1000):
+                end = os.waitid(os.P_PIDFD, self._pidfd, os.WEXITED)
+                self.code = end.si_status if end.si_code == os.CLD_EXITED else -end.si_status
+                os.close(self._pidfd)
         return self.code is not None
 
     def stop(self) -> None:
         """End it, gracefully if possible."""
         for number in (signal.SIGTERM, signal.SIGKILL):
-            with suppress(OSError):
-                self._server.sendall(bytes([number]))
-            if self.ended(STOP_S):
-                return
+            if self.code is None:
+                signal.pidfd_send_signal(self._pidfd, number)
+                self.ended(STOP_S)

@@ -6,8 +6,9 @@ import pytest
 
 from tests.faults.__main__ import main
 from tests.faults.lifecycle.sequences import FLEET, RECOVERY
+from tests.support.forks import only_linux
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1500)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1500), only_linux]
 
 
 def test_three_sequences_pass(capsys):

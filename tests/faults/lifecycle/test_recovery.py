@@ -10,8 +10,9 @@ from tests.faults.lifecycle.campaign import LifecyclePlan
 from tests.faults.lifecycle.model import feasible, parse
 from tests.faults.lifecycle.programs import forking
 from tests.faults.lifecycle.trial import Trial
+from tests.support.forks import only_linux
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1500)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1500), only_linux]
 
 FORGE = "forge acme-s2 acme-s1 here"
 ACTIONS = parse(

@@ -12,7 +12,7 @@ import pytest
 
 from tests.px.campaigns.cluster import cluster, outputs_of, start
 
-pytestmark = pytest.mark.skipif(not Path("/proc/self/stat").exists(), reason="reads /proc")
+pytestmark = [pytest.mark.skipif(not Path("/proc/self/stat").exists(), reason="reads /proc"), pytest.mark.real_start]
 
 
 def processor_s(member) -> float:

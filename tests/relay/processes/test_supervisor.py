@@ -20,6 +20,8 @@ from tests.support.programs import RelayProgram, running
 from tests.support.relay import metric, receive, request, send, token
 from tests.support.waiting import PATIENCE_S, until
 
+pytestmark = pytest.mark.real_start
+
 SESSIONS = 16
 """Clients whose connections are certainly not all with one process: the kernel shares them out by address."""
 
