@@ -1,4 +1,4 @@
-"""Settings of Hypothesis, and how many tests run side by side; README.md here says how a failure is replayed."""
+"""Settings of Hypothesis, and how many tests run side by side; support/README.md says how to replay a failure."""
 
 import gc
 import logging

@@ -1,4 +1,4 @@
-"""Members beside the original px itself. `tests/README.md` says how it is built."""
+"""Members beside the original px itself. `README.md` in this directory says how it is built."""
 
 import asyncio
 import os
