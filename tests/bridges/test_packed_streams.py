@@ -119,15 +119,18 @@ async def test_a_response_that_is_too_slow_gets_more_time(pair, monkeypatch):
     monkeypatch.setattr(subscriber, "RETRY_S_FIRST", 0.01)
     a, b = pair
     ask = b.ask
+    expired = []
 
     async def slow(twin, command, payload, timeout_s):
         if MessagesRequest.from_bytes(payload).stream and timeout_s < 200:
+            expired.append(timeout_s)
             raise NoAnswer(twin, int(timeout_s))
         return await ask(twin, command, payload, timeout_s)
 
     b.ask = slow
     async with b.following(a, "s.>"):
         await b.until_stored("S", 20)
+    assert expired
 
 
 def test_a_mirror_needs_a_signature_on_each_message():

@@ -281,8 +281,11 @@ async def test_other_data_directories(home, line, name):
 
 @needs_root
 def test_remaphore_with_a_users_environment(home):
+    warnings = []
     with redirected(home / "state"):
-        ReplayCache(lambda: home / "state/seen", print).note(bytes(32), 2, 1)
+        ReplayCache(lambda: home / "state/seen", warnings.append).note(bytes(32), 2, 1)
+    (warning,) = warnings
+    assert "Permission denied" in warning
 
 
 @needs_root

@@ -595,6 +595,8 @@ async def test_a_store_that_refuses_for_now_is_waited_for(tmp_path: Path, call: 
         async with asyncio.timeout(PATIENCE_S):
             while not (queues.trouble or attempt.done()):
                 await asyncio.sleep(0.002)  # polls what another task sets
+            runs_despite_full = refusal == "full memory" and call in ("bury", "remember", "announce")
+            assert attempt.done() == runs_despite_full
             await redis.execute_command(*mend_it)
             await attempt
         await queues.close()

@@ -13,6 +13,7 @@ from rmb_peer.queues import instance_guard
 from rmb_peer.queues.connection import connect
 from rmb_peer.queues.instance_guard import AnotherGateway, InstanceGuard, gateway_client_name
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.slow
 
@@ -52,8 +53,10 @@ async def test_two_that_start_at_once_do_not_both_give_way(url: str) -> None:
 async def test_a_predecessor_that_goes_is_waited_for(url: str) -> None:
     """A killed process is mostly still listed when its successor looks for the first time."""
     first, second = await connect(url, FIRST), await connect(url, SECOND)
-    claiming = asyncio.create_task(InstanceGuard(second, SECOND).wait_until_gone(patience_s=60.0))
-    await asyncio.sleep(0)
+    guard = InstanceGuard(second, SECOND)
+    claiming = asyncio.create_task(guard.wait_until_gone(patience_s=PATIENCE_S))
+    await until(lambda: guard.is_listed)
+    assert not claiming.done()
     await first.aclose()
     await claiming
     await second.aclose()
@@ -61,11 +64,14 @@ async def test_a_predecessor_that_goes_is_waited_for(url: str) -> None:
 
 async def test_another_database_and_other_clients_are_no_rivals(url: str) -> None:
     """One Redis may serve several gateways, each with a database of its own."""
-    first, second = await connect(f"{url}/1", FIRST), await connect(url, SECOND)
+    first = await connect(f"{url}/1", FIRST)
     other = Redis.from_url(url, client_name="some-service")
     redis: Any = other
     await redis.ping()
-    await InstanceGuard(second, SECOND).wait_until_gone(patience_s=0.0)
+    second = await connect(url, SECOND)  # last, because only an older client can be a rival
+    guard = InstanceGuard(second, SECOND)
+    await guard.wait_until_gone(patience_s=0.0)
+    assert guard.is_listed
     for client in (first, second, other):
         await client.aclose()
 

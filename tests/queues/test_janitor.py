@@ -200,12 +200,13 @@ async def test_what_waits_is_bounded(redis: Any, monkeypatch: pytest.MonkeyPatch
     assert (await redis.zcard(keys.LATER), await redis.llen("msgbus.x")) == (1, 1)
 
 
-async def test_it_waits_for_a_store_that_comes_back(tmp_path: Path) -> None:
+async def test_it_waits_for_a_store_that_comes_back(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """A janitor that runs survives the absence of its store."""
     async with valkey(tmp_path, port=0) as (server, _):
         url = server.url
     client = Redis.from_url(url, socket_timeout=None)
     running = asyncio.create_task(Janitor(client, period_s=0.05).run())
+    await until(lambda: "cannot check leases" in caplog.text)
     async with valkey(tmp_path, port=server.port) as (_, other):
         await hold(other, "w", entry())
         await die(other, "w")

@@ -167,9 +167,11 @@ async def test_sidecars_that_were_not_written_before_a_kill(store, three, monkey
     """The next life writes them, on both sides."""
     a, b, _ = three
     put = store.put
+    rejected = set()
 
     async def refusing(bucket, key, *more):
         if key == meta_key("k"):
+            rejected.add(bucket)
             raise StoreError("S3 says no")
         return await put(bucket, key, *more)
 
@@ -180,6 +182,7 @@ async def test_sidecars_that_were_not_written_before_a_kill(store, three, monkey
     monkeypatch.setattr(store, "put", refusing)
     async with a.publishing(a.bucket), b.following(a, a.bucket, b.bucket) as follower:
         await holds(follower, 1)
+        await until(lambda: rejected, equals={a.bucket, b.bucket})
     monkeypatch.undo()
     async with a.publishing(a.bucket), b.following(a, a.bucket, b.bucket):
         await until(are_written)

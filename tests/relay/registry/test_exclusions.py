@@ -141,6 +141,7 @@ async def test_a_deletion_spares_other_twins_whose_keys_the_record_lists(redis):
         liar = with_new_key(liar, signer(name), now, now + 86400, None)
     await store.store(sign_twin(liar, signer("1")))
     await store.delete(1)
+    assert await store.get(1) is None
     await store.exclusions.check(signer("2").account)
     await store.store(sign_twin(replace(victim, version=victim.version + 1), signer("2")))
 

@@ -144,13 +144,19 @@ async def test_work_stops_when_the_store_is_away(tmp_path: Path) -> None:
 async def test_work_that_returns_gives_it_up(store: Redis) -> None:
     """One round of work, then others have their turn, then another round."""
     rounds: list[int] = []
+    lease = Lease(store, "work", lease_s=0.3)
+    other = Lease(store, "work", lease_s=LONG_S)
 
     async def work() -> None:
         rounds.append(1)
 
-    keeping = asyncio.create_task(Lease(store, "work", lease_s=0.3).keep(work))
+    keeping = asyncio.create_task(lease.keep(work))
     try:
-        await until(lambda: len(rounds) >= 3)
+        await until(lambda: rounds)
+        await until(other.take)
+        rounds.clear()
+        await other.release()
+        await until(lambda: rounds)
     finally:
         await end_tasks([keeping])
 

@@ -63,10 +63,14 @@ class Flaky(RelayTransport):
 
     def __init__(self, failures: int) -> None:
         self.failures = failures
+        self.accepted: list[QueuedEnvelope] = []
 
     async def deliver(self, batch: Sequence[QueuedEnvelope]) -> Sequence[PostResult]:
         self.failures -= 1
-        return [TryAgain("timeout", "no answer") if self.failures >= 0 else Accepted()] * len(batch)
+        if self.failures >= 0:
+            return [TryAgain("timeout", "no answer")] * len(batch)
+        self.accepted += batch
+        return [Accepted()] * len(batch)
 
     async def close(self) -> None:
         """Nothing is open."""
@@ -79,10 +83,11 @@ async def test_nothing_is_skipped(monkeypatch: pytest.MonkeyPatch, failures: int
     outbox = Outbox()
     outbox.losses = losses
     asked = iter([True, *[False] * lapses])
+    transport = Flaky(failures)
     one = RelaySender(
         "far.test",
         cast(Any, outbox),
-        Flaky(failures),
+        transport,
         cast(Any, Fallbacks()),
         KnownRelays(Ranker(60.0, random.random), SETTINGS, time.time),
         SETTINGS,
@@ -95,14 +100,18 @@ async def test_nothing_is_skipped(monkeypatch: pytest.MonkeyPatch, failures: int
     await until(lambda: not outbox.waiting)
     one.finish()
     await running
+    assert len(transport.accepted) == 1
+    assert outbox.losses == 0
+    assert list(asked) == []
 
 
 async def test_pauses_from_before_the_clock_was_set_back_end() -> None:
     outbox, ahead_s = Outbox(), time.time() + 86400
+    transport = Flaky(0)
     one = RelaySender(
         "far.test",
         cast(Any, outbox),
-        Flaky(0),
+        transport,
         cast(Any, Fallbacks()),
         KnownRelays(Ranker(60.0, random.random), SETTINGS, time.time),
         SETTINGS,
@@ -116,3 +125,4 @@ async def test_pauses_from_before_the_clock_was_set_back_end() -> None:
     await until(lambda: not outbox.waiting)
     one.finish()
     await running
+    assert len(transport.accepted) == 1
