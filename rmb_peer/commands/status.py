@@ -33,9 +33,10 @@ A site is healthy if it has no problem, such as a message that has waited 30 s. 
 service or an offline destination, so such problems change the exit code only with --check.
 For an end-to-end delivery check, see /readyz of --http.
 
---json: healthy, problems (what, text, advice, stops_delivery), running, connected, stale, seen_s_ago, identity, live
-(relays, access, tunnels, counts, last_error, ...), depths, oldest_s, store_problem, durable (as in
-`rmb-peer queues --json`), gateways (those with --standby: active, heard_s, details).
+--json: healthy, problems (code, severity, cause, remedy; also what, text, advice, stops_delivery),
+running, connected, stale, seen_s_ago, identity, live (relays, access, tunnels, counts, last_error, ...), depths,
+oldest_s, store_problem, durable (as in `rmb-peer queues --json`), gateways (those with --standby:
+active, heard_s, details).
 
 exit codes:
   {EXIT_OK}  running, and connected to a relay
@@ -63,11 +64,13 @@ def main(argv: list[str]) -> int:
 
 
 def _status(store: "StoreReader", arguments: argparse.Namespace) -> int:
-    from rmb_peer.inspection.health import is_locked_out, site_problems
+    from rmb_peer.inspection.health import is_locked_out, problem_fields, site_problems
+    from rmb_peer.runtime.problems import is_healthy
 
     status = store.status()
     problems = site_problems(status, store.waiting_queues(), _entries(arguments.site_file or arguments.config))
-    status["healthy"], status["problems"] = not problems, [problem._asdict() for problem in problems]
+    status["healthy"] = is_healthy(problems)
+    status["problems"] = [problem_fields(problem) for problem in problems]
     relays = _relays(status["live"])
     status["connected"] = bool(status["running"]) and any(relay.get("connected") for relay in relays)
     if arguments.json:
@@ -81,7 +84,7 @@ def _status(store: "StoreReader", arguments: argparse.Namespace) -> int:
         return EXIT_STORE_REFUSES
     if not status["connected"]:
         return EXIT_NOT_CONNECTED
-    return EXIT_UNHEALTHY if arguments.check and problems else EXIT_OK
+    return EXIT_UNHEALTHY if arguments.check and not status["healthy"] else EXIT_OK
 
 
 def _entries(file: Path | None) -> list[str]:
@@ -167,7 +170,8 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
         print()
         print_table(("entry", "state"), [(printable(name), "not running" if entries[name] else up) for name in entries])
     for problem in status["problems"]:
-        print(f"\nproblem: {printable(without_wire_prefix(problem['text']))}\n  to do: {problem['advice']}")
+        label = "warning" if problem["severity"] == "warning" else "problem"
+        print(f"\n{label}: {printable(without_wire_prefix(problem['text']))}\n  to do: {problem['advice']}")
 
 
 def _roles(gateways: list[dict[str, Any]]) -> dict[str, str]:

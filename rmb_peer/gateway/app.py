@@ -239,7 +239,8 @@ class Gateway:
             registry = await stack.enter_async_context(self._registry(self._config.relay))
             registry.remember(KnownTwins.in_redis(queues.call))
             self._rules.groups.attach(registry.network())
-            collector.group_problems, collector.access = self._rules.problems, self._rules.exposure
+            collector.problem_sources.append(self._rules.problems)
+            collector.access = self._rules.exposure
             collector.tunnels = self.tunnels.status
             kept = PersistentTwinCache(queues.call, twin_key, self._registry_label, keep_s=STALE_S)
             cache = CachedRegistry(registry, kept=kept)

@@ -40,22 +40,24 @@ async def listening(
     Args:
         address: see `parse_http_address`.
         observation: supplies status, metrics and readiness.
-        redis_url: the gateway's Redis, which the status page reads.
+        redis_url: the gateway's Redis, which the status page and the gauge of problems read.
         token_file: holds the token that the status page requires; see `status_page.access`.
 
     Raises:
         BadRequest: `address` is invalid, or the token file cannot be used.
         OtherError: the port is in use, or the address is not local.
     """
+    from rmb_peer.gateway.status_gauge import ProblemsGauge
     from rmb_peer.gateway.status_source import GatewaySource
     from rmb_peer.monitoring.status_page.access import Access
     from rmb_peer.monitoring.status_page.routes import StatusPage
 
     host, port = parse_http_address(address)
     status_page = StatusPage(GatewaySource(observation, redis_url).source(), Access.read(token_file))
+    gauge = ProblemsGauge(observation, redis_url)
 
     async def metrics() -> Page:
-        return Page(200, observation.metrics(), CONTENT_TYPE)
+        return Page(200, observation.metrics() + await gauge.text(), CONTENT_TYPE)
 
     async def health() -> Page:
         return json_page(200, {"status": "ok", "state": observation.state})

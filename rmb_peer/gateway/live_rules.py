@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from dataclasses import replace
@@ -27,6 +27,7 @@ from rmb_peer.registry.live_groups import LiveGroups
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
+from rmb_peer.runtime.problems import Problem, Severity
 from rmb_peer.runtime.reloads import Reloads, reload_problems
 from rmb_peer.store.handover import rules_digest
 
@@ -140,12 +141,22 @@ class LiveRules:
         self.groups.on_directory = gate.forget
         self._apply_access(self._reloads.config)
 
-    def problems(self) -> list[tuple[str, str]]:
-        """Return a text and advice for each setting that does not work as it suggests, and for partners' calls."""
-        rejected = [] if self._enforced_at is None else self._enforced_at[0].problems()
-        own = reload_problems(self._reloads.failure) + ([(_HELD, OWN_SITES_ADVICE)] if self._closed.held else [])
-        own += [] if (names := self._names()) is None else names.changes.problems()
-        return own + self.groups.problems() + rejected + ([] if self.topics is None else self.topics.problems())
+    def problems(self) -> Iterator[Problem]:
+        """Yield a problem for each setting that does not work as it suggests, and for rejected calls."""
+        for cause, remedy in reload_problems(self._reloads.failure):
+            yield Problem("reload_rejected", Severity.ERROR, cause, remedy)
+        if self._closed.held:
+            yield Problem("access_held_closed", Severity.ERROR, _HELD, OWN_SITES_ADVICE)
+        if (names := self._names()) is not None:
+            yield from (Problem("name_conflict", Severity.ERROR, *texts) for texts in names.changes.problems())
+        yield from (Problem("group_unusable", Severity.ERROR, *texts) for texts in self.groups.problems())
+        if self._enforced_at is not None:
+            gate = self._enforced_at[0]
+            yield from (Problem("partner_call_denied", Severity.ERROR, *texts) for texts in gate.guests.problems())
+            # Any twin can choose such a session id.
+            yield from (Problem("session_unsafe", Severity.WARNING, *texts) for texts in gate.session_problems())
+        if self.topics is not None:
+            yield from (Problem("topic_without_partner", Severity.ERROR, *texts) for texts in self.topics.problems())
 
     def permits(self, twin: int, command: str) -> bool:
         """Return whether the current rules let a twin call a command."""

@@ -45,6 +45,7 @@ from rmb_peer.queues.unread import UnreadResponses
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.http_response import CLOCK_S_MAX
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.problems import ProblemSource
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.tasks import is_set_within
 from rmb_peer.runtime.ticks import until_tick_s
@@ -130,7 +131,7 @@ class StatusCollector:
         parts, ordered, streams: the gateway's components; `None` until `set_running` is called.
         name: the gateway's own site name, if it has one.
         exclusion: returns why the registry has excluded this site, if it has.
-        group_problems: returns a text and advice for each doubtful group in the settings.
+        problem_sources: the components' functions that yield their problems. Every output shows those.
         access: returns who may call what; see `LiveRules.exposure`.
         tunnels: returns the state of `rmb-peer tunnels`; see `Tunnels.status`.
         relays_problem: returns why the site cannot follow the relays of its network, if so.
@@ -176,7 +177,7 @@ class StatusCollector:
         self.streams: Streams | None = None
         self.name: OwnName | None = None
         self.exclusion: Callable[[], str | None] = lambda: None
-        self.group_problems: Callable[[], list[tuple[str, str]]] = list
+        self.problem_sources: list[ProblemSource] = []
         self.access: Callable[[], dict[str, Any] | None] = lambda: None
         self.tunnels: Callable[[], dict[str, Any] | None] = lambda: None
         self.relays_problem: Callable[[], str | None] = lambda: None
@@ -283,6 +284,7 @@ class StatusCollector:
     def live(self) -> dict[str, Any]:
         """Return the gateway's current state and counters as a JSON-serialisable dict."""
         error = self._journal.last_error
+        problems = [problem for source in self.problem_sources for problem in source()]
         fields: dict[str, Any] = {
             "at_s": self._wall_clock(),
             "every_s": PUBLISH_EVERY_S,
@@ -299,7 +301,9 @@ class StatusCollector:
             "name_problem": self.name.problem if self.name else None,
             "registry_problem": self._registry_problem,
             "exclusion": self.exclusion(),
-            "group_problems": [{"text": text, "advice": advice} for text, advice in self.group_problems()],
+            "problems": [problem.to_json() for problem in problems],
+            # Commands up to 0.5.0 read this field instead.
+            "group_problems": [{"text": problem.cause, "advice": problem.remedy} for problem in problems],
             "access": self.access(),
             "tunnels": self.tunnels(),
             "relays_problem": self.relays_problem(),

@@ -12,7 +12,6 @@ from rmb_peer.gateway.offered_commands import read_offered
 from rmb_peer.gateway.status import StatusProvider
 from rmb_peer.gateway.status_tables import Activity
 from rmb_peer.gateway.status_view import SERIES, numbers_of, view_of
-from rmb_peer.inspection.persistence import read_persistence
 from rmb_peer.inspection.recent_messages import recent_messages
 from rmb_peer.inspection.search import traces_of, uids_of
 from rmb_peer.inspection.store_reader import Queue, StoreReader
@@ -22,7 +21,6 @@ from rmb_peer.monitoring.status_page.view import View
 from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.library import open_synchronous_redis
-from rmb_peer.store.server import NOT_PERSISTENT
 
 FOUND_MAX = 20
 """Maximum number of messages that a search on the status page shows, newest first."""
@@ -36,8 +34,8 @@ REST = 20
 Scans are at least this many times the last scan's duration apart. A scan takes seconds with a million keys.
 """
 
-_Stored = tuple[list[Queue] | None, str | None, Activity | None]
-"""What the page shows from Redis: its queues, its problem if any, and the gateway's activity."""
+_Stored = tuple[dict[str, Any], list[Queue] | None, str | None, Activity | None]
+"""What the page shows from Redis: `StoreReader.site_facts`, its queues, its problem, and the gateway's activity."""
 
 
 class GatewaySource:
@@ -56,7 +54,7 @@ class GatewaySource:
 
         Each scans whole streams in a thread, so running several at once would only be slower.
         """
-        self._stored: _Stored = None, None, None
+        self._stored: _Stored = {}, None, None, None
         self._next_scan_s = 0.0
 
     def source(self) -> Source:
@@ -77,10 +75,11 @@ class GatewaySource:
             if began_s >= self._next_scan_s:
                 self._stored = await asyncio.to_thread(self._read_store)
                 self._next_scan_s = began_s + REST * (time.monotonic() - began_s)
-            stored = self._stored
+            facts, queues, problem, activity = self._stored
         parts = self._collector.parts
         twin = None if parts is None else parts.endpoint.who.twin_id
-        return view_of(self._collector.live(), twin, (readiness.ready, readiness.facts), *stored)
+        live = self._collector.live() | facts
+        return view_of(live, twin, (readiness.ready, readiness.facts), queues, problem, activity)
 
     async def _find(self, name: str) -> list[dict[str, Any]]:
         async with self._one_at_a_time:
@@ -93,18 +92,18 @@ class GatewaySource:
         with open_synchronous_redis(self._redis_url, answer_s_max=ANSWER_S_MAX) as redis:
             store = StoreReader(redis)
             try:
-                queues, problem = store.queues(), store.problem()
-                if problem is None and read_persistence(redis)["durable_at_risk"]:
-                    problem = NOT_PERSISTENT
-            except RedisError:
-                return None, None, None  # the gateway's own status reports the Redis error
+                facts = store.site_facts()
+                queues = store.queues()
+                problem = store.problem()
+            except RedisError as error:
+                return {"store_trouble": reason_of(error)}, None, None, None
             try:
                 offered = asyncio.run(read_offered(partial(asyncio.to_thread, redis.execute_command)))
                 workers = {one.command: one.workers for one in offered.commands}
                 recent, letters = recent_messages(store, LISTED_MAX), store.newest_letters(LISTED_MAX)
-                return queues, problem, Activity(store.site_names(), workers, recent, letters)
+                return facts, queues, problem, Activity(store.site_names(), workers, recent, letters)
             except RedisError as error:
-                return queues, problem or f"did not return the services and messages: {reason_of(error)}", None
+                return facts, queues, problem or f"did not return the services and messages: {reason_of(error)}", None
 
     def _read_messages(self, name: str) -> list[dict[str, Any]]:
         with open_synchronous_redis(self._redis_url, answer_s_max=ANSWER_S_MAX) as redis:

@@ -6,7 +6,7 @@ from typing import Any
 from rmb_peer.gateway.status_tables import ROWS_MAX as ROWS_MAX
 from rmb_peer.gateway.status_tables import STALE_S as STALE_S
 from rmb_peer.gateway.status_tables import Activity, activity_tables, durable_tables, oldest_cell
-from rmb_peer.inspection.health import gateway_problems, stuck_queues
+from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.inspection.network_text import age_text
 from rmb_peer.inspection.store_reader import Queue
 from rmb_peer.monitoring.status_page.history import Series
@@ -21,7 +21,7 @@ SERIES = (
 )
 
 RECENT_S = 600.0
-"""Seconds after a message has failed during which the status page lists that failure as a problem."""
+"""Seconds after a message has failed during which the status page mentions that failure below the problems."""
 
 _FAILURES = ("refused", "not-sent", "answered-error", "expired", "unshared", "not-queued", "service-failed")
 
@@ -51,7 +51,7 @@ def view_of(
     """Build the content of the status page, except for the charts.
 
     Args:
-        live: the gateway's current state and counters, from `StatusCollector.live`.
+        live: the gateway's current state and counters, from `StatusCollector.live`, and `StoreReader.site_facts`.
         twin: the gateway's twin id, once it is known.
         readiness: the result of the readiness check and its details.
         queues: the length of each Redis list; `None` if Redis could not be read.
@@ -89,8 +89,7 @@ def view_of(
 
 
 def _problems(live: Mapping[str, Any], store_problem: str | None, queues: Sequence[Queue]) -> list[str]:
-    found = [problem.text for problem in (*gateway_problems(live, store_problem), *stuck_queues(queues))]
-    found += live.get("role_problems", ())
+    found = [problem.cause for problem in gateway_problems(live, store_problem, queues)]
     error = live["last_error"]
     if error is not None and live["at_s"] - error["at_s"] < RECENT_S:
         found.append(f"{span_text(live['at_s'] - error['at_s'])} ago a message failed: {error['text']}")

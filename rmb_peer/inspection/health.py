@@ -1,13 +1,18 @@
-"""What is wrong at a site, as `status`, `doctor` and the status page all report it. No I/O."""
+"""The list of a site's problems, which `status`, `doctor`, the status page and the gauge show. No I/O.
+
+The rules here read Redis's state, and the status fields that gateways of earlier releases publish too. A new problem
+of a component needs no rule: the component yields it; see `StatusCollector.problem_sources`.
+"""
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, NamedTuple
+from typing import Any
 
 from rmb_peer.inspection.durable_messages import queue_label
 from rmb_peer.inspection.store_reader import DurableQueue, Queue
 from rmb_peer.queues import keys
 from rmb_peer.queues.dead_totals import CAUSES, LIMITS
 from rmb_peer.runtime.durations import span_text
+from rmb_peer.runtime.problems import Problem, Severity
 from rmb_peer.store.advice import NOT_PERSISTENT, PERSISTENCE_ADVICE, advice_if_full
 from rmb_peer.store.handover import member_problems
 from rmb_peer.store.lease_members import Member
@@ -15,51 +20,75 @@ from rmb_peer.store.lease_members import Member
 STUCK_S = 25.0
 """Seconds after which a waiting message is a problem. Ages are rounded, so this reports all that have waited 30 s."""
 
-DENY_RULES, TUNNELS = "deny rules", "tunnels"
-"""The components whose problems `doctor` treats as errors although messages are delivered."""
-
 LISTED_MAX = 10
 """Number of queues with old messages that are reported one by one."""
 
+_COMPONENTS = {
+    "clock": "gateway clock",
+    "data": "store data",
+    "dead": "dead letters",
+    "deny": "deny rules",
+    "durable": "durable messages",
+    "group": "groups",
+    "lease": "leases",
+    "order": "ordered lists",
+    "pins": "pinned keys",
+    "recovery": "recovery key",
+    "relay": "gateway's relay",
+    "relays": "network's relays",
+}
+"""The components whose name is not simply the first word of their codes."""
 
-class Problem(NamedTuple):
-    """A reason why a site is not healthy.
+_STARTING = Problem(
+    "gateway_starting", Severity.ERROR, "The gateway has not begun to connect to its relays", "see its log"
+)
 
-    Attributes:
-        what: the affected component.
-        text: the observation, as a sentence without a full stop.
-        advice: what to do.
-        stops_delivery: whether this site cannot send or receive at all until it is fixed.
-    """
 
-    what: str
-    text: str
-    advice: str
-    stops_delivery: bool = False
+def component_of(problem: Problem) -> str:
+    """Return the affected component: the field `what` of `status` and `doctor`."""
+    word = problem.code.partition("_")[0]
+    return _COMPONENTS.get(word, word)
+
+
+def fails_doctor(problem: Problem) -> bool:
+    """Return whether `doctor` fails. Unlike `status --check`, it passes most problems that leave delivery working."""
+    return problem.severity is Severity.CRITICAL or component_of(problem) in ("deny rules", "tunnels")
+
+
+def problem_fields(problem: Problem) -> dict[str, Any]:
+    """Return the object that `status --json` has for a problem."""
+    return {
+        "what": component_of(problem),
+        "text": problem.cause,
+        "advice": problem.remedy,
+        "stops_delivery": problem.severity is Severity.CRITICAL,
+        **problem.to_json(),
+    }
 
 
 def site_problems(status: Mapping[str, Any], queues: Iterable[Queue], entries: Iterable[str] = ()) -> list[Problem]:
-    """Return all problems, given `StoreReader.status`, `StoreReader.waiting_queues` and the entries in the settings."""
+    """Return `gateway_problems`, after those that only another process can see.
+
+    The arguments are `StoreReader.status`, `StoreReader.waiting_queues` and the entries in the settings.
+    """
     found = []
     if is_locked_out(status):
-        found.append(Problem("gateway", "No gateway can work on this Redis now", "repair its replicas", True))
+        text = "No gateway can work on this Redis now"
+        found.append(Problem("gateway_locked_out", Severity.CRITICAL, text, "repair its replicas"))
     elif not status["running"]:
-        found.append(Problem("gateway", "No gateway runs on this Redis", "start it", True))
+        found.append(Problem("gateway_not_running", Severity.CRITICAL, "No gateway runs on this Redis", "start it"))
     elif status["stale"]:
-        found.append(Problem("gateway", "The gateway has not published its state in time", "see its log", True))
-    elif not status["live"].get("relays"):
-        found.append(Problem("gateway", "The gateway has not begun to connect to its relays", "see its log"))
-    members = [Member(**gateway) for gateway in status["gateways"]]
-    found += (Problem("standby", *problem) for problem in member_problems(members, "gateway"))
-    if status.get("persistence", {}).get("durable_at_risk"):
-        found.append(Problem("disk", f"Redis {NOT_PERSISTENT}", PERSISTENCE_ADVICE))
+        text = "The gateway has not published its state in time"
+        found.append(Problem("gateway_stale", Severity.CRITICAL, text, "see its log"))
+    elif not status["live"].get("relays") and status["live"].get("state") != "starting":
+        found.append(_STARTING)
     live = status["live"] if status["running"] else {}
     known = (live.get("tunnels") or {}).get("entries", ())
     if live and (unknown := [name for name in entries if name not in known]):
         advice = "reload the gateway; it must read this file, and be of version 0.5.0 or later"
-        found.append(Problem(TUNNELS, f"Entries in the settings are not loaded: {', '.join(unknown)}", advice))
-    live = {**live, "dead_letters": status.get("dead_letters")}  # read from Redis, so also known without a gateway
-    return [*found, *gateway_problems(live, status["store_problem"]), *stuck_queues(queues)]
+        text = f"Entries in the settings are not loaded: {', '.join(unknown)}"
+        found.append(Problem("tunnels_not_loaded", Severity.ERROR, text, advice))
+    return [*found, *gateway_problems({**live, **status}, status["store_problem"], queues)]
 
 
 def is_locked_out(status: Mapping[str, Any]) -> bool:
@@ -68,74 +97,118 @@ def is_locked_out(status: Mapping[str, Any]) -> bool:
     return is_unseen and str(status["store_problem"] or "").startswith("refuses to confirm")
 
 
-def gateway_problems(live: Mapping[str, Any], store_problem: str | None) -> Iterator[Problem]:
-    """Yield the problems in the state that a gateway publishes, which may be of another release."""
+def gateway_problems(
+    live: Mapping[str, Any], store_problem: str | None, queues: Iterable[Queue] = ()
+) -> Iterator[Problem]:
+    """Yield the problems that a gateway can see itself.
+
+    Args:
+        live: the state that it publishes, which may be of another release, and `StoreReader.site_facts`.
+        store_problem: why Redis rejects writes, may evict entries or cannot be read.
+        queues: the queues in Redis.
+    """
+    if live.get("state") == "starting":
+        yield _STARTING
+    members = [Member(**gateway) for gateway in live.get("gateways", ())]
+    yield from (Problem("standby_unreliable", Severity.ERROR, *texts) for texts in member_problems(members, "gateway"))
+    if live.get("persistence", {}).get("durable_at_risk"):
+        yield Problem("disk_not_persistent", Severity.ERROR, f"Redis {NOT_PERSISTENT}", PERSISTENCE_ADVICE)
     if store_problem or live.get("store_trouble"):
         text = f"Redis {store_problem or 'failed: ' + str(live['store_trouble'])}"
-        yield Problem("store", text, advice_if_full(text) or "see the requirements in docs/operations/redis.md")
+        advice = advice_if_full(text) or "see the requirements in docs/operations/redis.md"
+        yield Problem("store_unsuitable" if store_problem else "store_failing", Severity.ERROR, text, advice)
+    yield from _published_problems(live)
+    yield from stuck_queues(queues)
+
+
+def _published_problems(live: Mapping[str, Any]) -> Iterator[Problem]:
     if problem := live.get("clock_problem"):
-        yield Problem("gateway clock", f"Wrong clock: {problem}", "set the clock", True)
+        yield Problem("clock_wrong", Severity.CRITICAL, f"Wrong clock: {problem}", "set the clock")
     if problem := live.get("exclusion"):
-        yield Problem("membership", f"This site is shut out: {problem}", "ask the registry's operator", True)
+        yield Problem(
+            "membership_ended", Severity.CRITICAL, f"This site is shut out: {problem}", "ask the registry's operator"
+        )
     for name, held in (live.get("doubtful_leases") or {}).items():
         text = f"A request in {name} may be stranded"
         advice = f"if no worker is running it, run `rmb-peer queues --requeue {held}` once; see docs/guides/leases.md"
-        yield Problem("leases", text, advice)
+        yield Problem("lease_stranded", Severity.ERROR, text, advice)
     if problem := live.get("pins_problem"):
         advice = "compare the sites' fingerprints, then run `rmb-peer twin accept --all` and restart the gateway"
-        yield Problem("pinned keys", f"The pins have started again: {problem}", advice)
+        yield Problem("pins_reset", Severity.ERROR, f"The pins have started again: {problem}", advice)
     for twin_id in live.get("pin_conflicts") or ():
         text = f"The registry's record of twin {twin_id} contradicts its pin, so messages to and from it fail"
         advice = f"compare its fingerprint with its owner, then run `rmb-peer twin accept {twin_id}`"
-        yield Problem("pinned keys", text, advice)
+        yield Problem("pins_conflict", Severity.ERROR, text, advice)
     for word in (live.get("access") or {}).get("unknown_denied", ()):
         text = f"A `deny` rule names {word}, but the network has no such group, so it denies nobody"
         yield Problem(
-            DENY_RULES, text, "correct the name, and reload the gateway: `rmb-relay group list` has the groups"
+            "deny_group_unknown",
+            Severity.ERROR,
+            text,
+            "correct the name, and reload the gateway: `rmb-relay group list` has the groups",
         )
-    for group in _objects(live.get("group_problems")):
-        yield Problem("groups", str(group.get("text")), str(group.get("advice")))
+    if "problems" in live:
+        yield from map(Problem.from_json, _objects(live["problems"]))
+    else:  # up to 0.5.0, components published their problems without codes
+        for group in _objects(live.get("group_problems")):
+            yield Problem("group_unusable", Severity.ERROR, str(group.get("text")), str(group.get("advice")))
     for one in _objects((live.get("tunnels") or {}).get("problems")):
-        yield Problem(TUNNELS, str(one.get("text")), str(one.get("advice")))
+        yield Problem("tunnels_not_working", Severity.ERROR, str(one.get("text")), str(one.get("advice")))
     for address, reason in (live.get("app_problems") or {}).items():
         advice = "remove that cause, or give them another address: see `rmb-peer app list`"
-        yield Problem("applications", f"Applications cannot connect to {address}: {reason}", advice)
+        yield Problem(
+            "applications_cannot_connect", Severity.ERROR, f"Applications cannot connect to {address}: {reason}", advice
+        )
     if problem := live.get("name_problem"):
         advice = "ask the network's operator" if live.get("network") else "choose another --name"
-        yield Problem("name", f"The name {live.get('name')} is not registered: {problem}", advice)
+        yield Problem(
+            "name_not_registered", Severity.ERROR, f"The name {live.get('name')} is not registered: {problem}", advice
+        )
     rejoin = _advice_if_unknown(live)
     if isinstance(network := live.get("network"), dict):
         yield from _network_problems(network, rejoin or "check the relays; the gateway's log says why")
     if problem := live.get("registry_problem"):
-        yield Problem("registry", f"The registry is unavailable: {problem}", rejoin or "check the relay that hosts it")
+        yield Problem(
+            "registry_unavailable",
+            Severity.ERROR,
+            f"The registry is unavailable: {problem}",
+            rejoin or "check the relay that hosts it",
+        )
     if problem := live.get("relays_problem"):
         advice = "until then, other sites reach this one through the relays that its record lists"
-        yield Problem("network's relays", f"This site does not follow its network's relays: {problem}", advice)
+        yield Problem(
+            "relays_not_followed", Severity.ERROR, f"This site does not follow its network's relays: {problem}", advice
+        )
     if rollbacks := live.get("store_rollbacks"):
         text = f"Redis was flushed or rolled back to an earlier state ({rollbacks} since the start)"
         yield Problem(
-            "store data", text, "the gateway's log says when; messages of that time may be lost or duplicated"
+            "data_rolled_back",
+            Severity.ERROR,
+            text,
+            "the gateway's log says when; messages of that time may be lost or duplicated",
         )
     for command in live.get("unserved") or ():
         text = f"Requests for {command!r} keep ending before a worker takes them"
-        yield Problem("service", text, "start the service, or give it more workers")
+        yield Problem("service_too_slow", Severity.ERROR, text, "start the service, or give it more workers")
     yield from _dead_letter_problems(live.get("dead_letters") or {})
     relays = _objects(live.get("relays"))
-    is_cut_off = not any(relay.get("connected") for relay in relays)
+    severity = Severity.ERROR if any(relay.get("connected") for relay in relays) else Severity.CRITICAL
     for relay in relays:
         if not relay.get("connected"):
             why = (relay.get("last_error") or {}).get("text", "it has not responded yet")
             advice = rejoin or "check the relay, and the network between it and the host of the active gateway"
-            yield Problem("gateway's relay", f"{relay.get('url')} is not connected: {why}", advice, is_cut_off)
+            yield Problem("relay_disconnected", severity, f"{relay.get('url')} is not connected: {why}", advice)
     if isinstance(connections := live.get("connections"), dict):
         yield from _connection_problems(connections)
     if isinstance(order := live.get("order"), dict):
         if order.get("trouble"):
-            yield Problem("ordered lists", f"Ordered lists are stalled: {order['trouble']}", "see `px status`")
+            yield Problem(
+                "order_stalled", Severity.ERROR, f"Ordered lists are stalled: {order['trouble']}", "see `px status`"
+            )
         for one in _objects(order.get("groups")):
             if one.get("obstacle"):
                 text = f"The ordered list {one.get('name')} is blocked: {one['obstacle']}"
-                yield Problem("ordered lists", text, "check the program that reads it")
+                yield Problem("order_blocked", Severity.ERROR, text, "check the program that reads it")
 
 
 def _advice_if_unknown(live: Mapping[str, Any]) -> str | None:
@@ -155,39 +228,59 @@ def _advice_if_unknown(live: Mapping[str, Any]) -> str | None:
 def _network_problems(network: Mapping[str, Any], unread_advice: str) -> Iterator[Problem]:
     if mismatch := network.get("name_mismatch"):
         text, _, advice = str(mismatch).partition(": ")
-        yield Problem("name", f"The setting `name` is ignored: {text}", advice)
+        yield Problem("name_ignored", Severity.ERROR, f"The setting `name` is ignored: {text}", advice)
     if network.get("other_recovery_key"):
         text = "The network key has endorsed a second recovery key, so someone else may hold the network key"
-        yield Problem("recovery key", text, "tell the network's operator, and compare with `rmb-relay status`")
+        yield Problem(
+            "recovery_key_contested",
+            Severity.ERROR,
+            text,
+            "tell the network's operator, and compare with `rmb-relay status`",
+        )
     if network.get("replacing_key"):
         text = "The network has a new signing key, but this site has not read the new directory yet"
-        yield Problem("directory", text, unread_advice)
+        yield Problem("directory_key_replaced", Severity.ERROR, text, unread_advice)
     if network.get("overdue"):
         age_s = network.get("confirmed_s_ago")
         when = "yet" if age_s is None else f"for {span_text(age_s)}"
         text = f"No relay has confirmed the network's directory {when}, so removals may be missing here"
-        yield Problem("directory", text, unread_advice)
+        yield Problem("directory_overdue", Severity.ERROR, text, unread_advice)
 
 
 def _connection_problems(connections: Mapping[str, Any]) -> Iterator[Problem]:
     if problem := connections.get("socket_problem"):
         text = f"The gateway has no local socket ({problem}), so connections use the slower Redis lists"
-        yield Problem("connections", text, "let the gateway listen on a Unix socket, and restart it")
+        yield Problem(
+            "connections_without_socket",
+            Severity.ERROR,
+            text,
+            "let the gateway listen on a Unix socket, and restart it",
+        )
     if connections.get("is_dropping"):
         text = f"Frames of connections are being dropped ({connections.get('dropped')} since the start)"
-        yield Problem("connections", text, "they are sent again; check Redis, the relays and the programs at both ends")
+        yield Problem(
+            "connections_dropping",
+            Severity.ERROR,
+            text,
+            "they are sent again; check Redis, the relays and the programs at both ends",
+        )
 
 
 def _dead_letter_problems(summary: Mapping[str, Any]) -> Iterator[Problem]:
     if dropped := summary.get("unacknowledged"):
         causes = "; ".join(f"{count} {CAUSES[cause]}" for cause, count in dropped.items())
         advice = "retry or purge the others, or raise the limit; then run `rmb-peer dead acknowledge`"
-        yield Problem("dead letters", f"Dead letters were dropped: {causes}", advice)
+        yield Problem("dead_letters_dropped", Severity.ERROR, f"Dead letters were dropped: {causes}", advice)
     for limit in summary.get("near_limits", ()):
         text = (
             f"Dead letters use {summary['used_percent'][limit]} % of {LIMITS[limit]}; above it the oldest are deleted"
         )
-        yield Problem("dead letters", text, "retry or purge them, or accept that with `rmb-peer dead acknowledge`")
+        yield Problem(
+            "dead_letters_near_limit",
+            Severity.ERROR,
+            text,
+            "retry or purge them, or accept that with `rmb-peer dead acknowledge`",
+        )
 
 
 def stuck_queues(queues: Iterable[Queue]) -> list[Problem]:
@@ -195,7 +288,9 @@ def stuck_queues(queues: Iterable[Queue]) -> list[Problem]:
     old = sorted((one for one in queues if (one.oldest_s or 0) >= STUCK_S), key=lambda one: -(one.oldest_s or 0))
     found = [problem for problem in map(_stuck, old) if problem is not None]
     if (more := len(found) - LISTED_MAX) > 0:
-        found[LISTED_MAX:] = [Problem("queues", f"Old messages wait in {more} more queues", "see `rmb-peer queues`")]
+        found[LISTED_MAX:] = [
+            Problem("queues_stuck", Severity.ERROR, f"Old messages wait in {more} more queues", "see `rmb-peer queues`")
+        ]
     return found
 
 
@@ -203,12 +298,22 @@ def _stuck(queue: Queue) -> Problem | None:
     waiting = f"{queue.entries} waiting, the oldest for {span_text(queue.oldest_s)}"
     if isinstance(queue, DurableQueue):
         text = f"Durable messages for {queue_label(queue.site, queue.twin)}: {waiting} ({queue.reason})"
-        return Problem("durable messages", text, "remove that cause before their `keep` ends, or see `rmb-peer cancel`")
+        return Problem(
+            "durable_stuck",
+            Severity.ERROR,
+            text,
+            "remove that cause before their `keep` ends, or see `rmb-peer cancel`",
+        )
     if queue.what == "service":
         text = f"Requests for {queue.name.removeprefix(keys.COMMAND_PREFIX)!r}: {waiting}"
-        return Problem("service", text, "start the service, or give it more workers")
+        return Problem("service_stuck", Severity.ERROR, text, "start the service, or give it more workers")
     if queue.name == keys.OUTBOX:
-        return Problem("outbox", f"Messages that no relay has acknowledged: {waiting}", "see the gateway's log")
+        return Problem(
+            "outbox_stuck",
+            Severity.ERROR,
+            f"Messages that no relay has acknowledged: {waiting}",
+            "see the gateway's log",
+        )
     return None
 
 

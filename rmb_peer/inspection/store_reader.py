@@ -409,11 +409,17 @@ class StoreReader:
             "identity": identity,
             "live": live,
             "store_problem": store_problem,
-            "persistence": read_persistence(self._redis),
             "durable": [asdict(queue) for queue in self.durable_queues()],
-            "dead_letters": self.dead_totals().summary(),
             "depths": {queue.name: queue.entries for queue in own},
             "oldest_s": {queue.name: queue.oldest_s for queue in own if queue.oldest_s},
+            **self.site_facts(),
+        }
+
+    def site_facts(self) -> dict[str, Any]:
+        """Return the fields of `status` from which problems follow, whether or not a gateway runs."""
+        return {
+            "persistence": read_persistence(self._redis),
+            "dead_letters": self.dead_totals().summary(),
             "gateways": [asdict(member) for member in self.gateways()],
         }
 

@@ -73,7 +73,7 @@ async def listening(stack, local, redis_url):
 
 
 def problems(made):
-    return [problem.text for problem in gateway_problems({"connections": made.status()}, None)]
+    return [problem.cause for problem in gateway_problems({"connections": made.status()}, None)]
 
 
 async def test_an_unknown_connection_is_reset_only_after_its_program_had_time_to_register(ends, monkeypatch):

@@ -16,7 +16,7 @@ from rmb_peer.commands.tunnelling.runner import Runner
 from rmb_peer.connections.connection import Reset
 from rmb_peer.connections.connections import Connections
 from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.inspection.health import TUNNELS, site_problems
+from rmb_peer.inspection.health import component_of, site_problems
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.sdk import Client, RemoteError
 from tests.connections.test_tunnels_command import PAGE, respond
@@ -52,7 +52,7 @@ async def test_either_reload_is_enough_and_a_mismatch_allows_nothing(tmp_path, m
         async def shows(problem="", access=""):
             def is_shown():
                 status = StoreReader(redis).status()
-                texts = "".join(one.text for one in site_problems(status, ()) if one.what == TUNNELS)
+                texts = "".join(one.cause for one in site_problems(status, ()) if component_of(one) == "tunnels")
                 return (problem in texts if problem else not texts) and access in str(status["live"].get("access"))
 
             await until_slowly(is_shown)

@@ -17,7 +17,7 @@ from rmb_peer.endpoint.outsiders import Outsiders
 from rmb_peer.endpoint.policy import ALL_OWN_SITES
 from rmb_peer.gateway.exposure import UNSTATED, exposure, restricting_rule
 from rmb_peer.gateway.live_rules import LiveRules
-from rmb_peer.inspection.health import DENY_RULES, gateway_problems
+from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.protocol.directory.facts import Membership
 from rmb_peer.protocol.errors import BadRequest, NotAllowed
 from rmb_peer.registry.memory import MemoryRegistry
@@ -63,7 +63,7 @@ class Gateway:
         return calls
 
     def is_held(self):
-        return any("stays closed" in text for text, _ in self.rules.problems())
+        return any("stays closed" in problem.cause for problem in self.rules.problems())
 
 
 @pytest.mark.slow
@@ -129,10 +129,10 @@ async def test_a_gateway_that_was_never_closed_stays_open_and_warns(allow, caplo
 async def test_a_rejected_reload_is_a_problem_until_one_succeeds():
     await (gateway := Gateway()).start(allow=["7,8:*"])
     gateway.reloads.reload(lambda: config(allow=["7,:*"]))
-    ((text, _),) = gateway.rules.problems()
+    (text,) = (problem.cause for problem in gateway.rules.problems())
     assert "the old rules still apply" in text and "'7,:*'" in text
     await gateway.reload(allow=["7:*"])
-    assert not gateway.rules.problems()
+    assert not list(gateway.rules.problems())
 
 
 def test_own_sites_has_two_values():
@@ -177,7 +177,7 @@ async def test_a_denied_group_that_never_existed_is_an_error_but_an_emptied_one_
     await (gateway := Gateway()).start(deny=["@contracters,@trial:*"])
     gateway.view.tell(Membership(7, "trial", False))
     (problem,) = gateway_problems({"access": gateway.rules.exposure()}, None)
-    assert (problem.what, "@contracters" in problem.text) == (DENY_RULES, True)
+    assert (problem.code, "@contracters" in problem.cause) == ("deny_group_unknown", True)
 
 
 @pytest.mark.parametrize(

@@ -115,7 +115,7 @@ def test_a_hidden_group_and_an_empty_one_are_reported():
     assert site.problems() == [hidden]
     site.tell(Removal(8, (key_of(8),)))
     live = {"group_problems": [{"text": text, "advice": advice} for text, advice in site.rules.groups.problems()]}
-    assert [problem.text for problem in gateway_problems(live, None)] == [empty, hidden]
+    assert [problem.cause for problem in gateway_problems(live, None)] == [empty, hidden]
 
 
 def test_joining_lifts_a_block():

@@ -42,7 +42,7 @@ class Site:
         return allowed
 
     def problems(self):
-        return [": ".join(problem) for problem in self.rules.problems()]
+        return [f"{problem.cause}: {problem.remedy}" for problem in self.rules.problems()]
 
 
 @pytest.mark.parametrize("allow", [[], ["*:*"], ["7,21:*"], ["7,alias:*"], ["@shops:*"]])

@@ -18,12 +18,12 @@ async def test_names_workers_and_the_newest_dead_letters(store_of_worker: str) -
         await redis.set(keys.ALIVE_PREFIX + "w", "here")
         for number in range(LISTED_MAX + 2):
             await redis.xadd(keys.DEAD, {"kind": "request", "reason": str(number), "raw": "payload"})
-        _, _, activity = await asyncio.to_thread(source._read_store)
+        *_, activity = await asyncio.to_thread(source._read_store)
         assert activity is not None
         assert (activity.names, activity.workers) == ({7: "lisbon"}, {"add": 1})
         newest = [(str(number), b"") for number in range(LISTED_MAX + 1, 1, -1)]
         assert [(letter.reason, letter.raw) for letter in activity.letters] == newest
 
         await redis.set("rmb:names", "not a hash")
-        queues, problem, activity = await asyncio.to_thread(source._read_store)
+        _, queues, problem, activity = await asyncio.to_thread(source._read_store)
         assert queues and problem and activity is None

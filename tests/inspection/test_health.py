@@ -80,5 +80,5 @@ def test_doctor_reports_that_the_running_gateway_has_no_relay(redis_url, gateway
 
 def test_many_old_queues_are_summed_up():
     problems = stuck_queues(Queue(f"msgbus.c{age_s}", "service", 1, age_s) for age_s in range(100, 200))
-    assert (len(problems), "'c199'" in problems[0].text) == (LISTED_MAX + 1, True)
-    assert f"{100 - LISTED_MAX} more queues" in problems[-1].text
+    assert (len(problems), "'c199'" in problems[0].cause) == (LISTED_MAX + 1, True)
+    assert f"{100 - LISTED_MAX} more queues" in problems[-1].cause

@@ -102,7 +102,7 @@ async def test_dropped_letters_are_shown_until_they_are_acknowledged(net):
 
     async def published():
         """What the status page shows."""
-        return [one.text for one in gateway_problems(json.loads(await a.redis.get(keys.STATUS_LIVE)), None)][:1]
+        return [one.cause for one in gateway_problems(json.loads(await a.redis.get(keys.STATUS_LIVE)), None)][:1]
 
     await a.redis.lpush(keys.LOCAL_REQUESTS, *["x" * 3000] * 5)
     await until(problems, equals=["use"])

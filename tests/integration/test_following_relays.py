@@ -96,7 +96,7 @@ class Site:
         await until(listed, equals={relay.name for relay in relays})
 
     async def problems(self):
-        return " ".join(problem.text for problem in gateway_problems(await self.live(), None))
+        return " ".join(problem.cause for problem in gateway_problems(await self.live(), None))
 
     def flags(self, folder):
         """Write the site's settings to a file, and return the flags with which a command acts as the site."""

@@ -94,4 +94,4 @@ async def test_a_running_janitor_reports_an_id_that_requeues_one_attempt(site, m
 
 
 def test_the_status_names_a_doubtful_lease():
-    assert any(LEASE in problem.text for problem in gateway_problems({"doubtful_leases": {LEASE: "5f0c"}}, None))
+    assert any(LEASE in problem.cause for problem in gateway_problems({"doubtful_leases": {LEASE: "5f0c"}}, None))

@@ -15,7 +15,7 @@ from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.embedded.valkey import checked_url_in
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.database_owner import OWN_DATABASE, read_owner
-from rmb_peer.inspection.health import DENY_RULES, TUNNELS, is_locked_out, site_problems
+from rmb_peer.inspection.health import component_of, fails_doctor, is_locked_out, site_problems
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues import keys
@@ -34,6 +34,8 @@ from rmb_peer.store.watch import SentinelWatch, place_name, sentinels_of, watch_
 
 START = "start the gateway, with the flags that you gave to this command"
 _NO_FAILOVER = "start no planned failover before all do; after removing a replica, run SENTINEL RESET on each Sentinel"
+_EXAMINED = ("store_unsuitable", "disk_not_persistent", "gateway_not_running", "gateway_locked_out")
+"""The problems for which `doctor` has findings of its own, since it also runs before a gateway's first start."""
 
 
 def store_url(config: GatewayConfig) -> str:
@@ -180,9 +182,9 @@ def _gateway(store: StoreReader, entries: tuple[str, ...] = ()) -> Iterator[Find
     else:
         yield doubtful("gateway", "none runs on this Redis", START)
     for problem in site_problems(status, store.waiting_queues(), entries):
-        if problem.what not in ("store", "disk") and (status["running"] or problem.what != "gateway"):  # see above
-            is_error = problem.stops_delivery or problem.what in (DENY_RULES, TUNNELS)
-            yield (wrong if is_error else doubtful)(problem.what, printable(problem.text), problem.advice)
+        if problem.code not in _EXAMINED or (status["running"] and fails_doctor(problem)):
+            report = wrong if fails_doctor(problem) else doubtful
+            yield report(component_of(problem), printable(problem.cause), problem.remedy)
     if not is_locked_out(status) and (gateways := store.gateways()):
         text = printable(members_text(gateways))
         if not any(gateway.active for gateway in gateways):

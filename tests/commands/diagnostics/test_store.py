@@ -54,5 +54,5 @@ async def test_a_full_store_is_not_mistaken_for_a_wrong_url(tmp_path, lacking) -
         found = [one.advice for one in examine_store(GatewayConfig(redis=server.url)) if one.result == "wrong"]
         await store.config_set("save", "")
     (problem,) = gateway_problems({}, f"refuses writes: {rejected.value}")
-    for advice in (found[0], problem[2], redis_unreachable(server.url, rejected.value).rpartition(". ")[2]):
+    for advice in (found[0], problem.remedy, redis_unreachable(server.url, rejected.value).rpartition(". ")[2]):
         assert {"disk": "space on its disk", "memory": "raise its memory limit"}[lacking] in advice
