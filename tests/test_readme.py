@@ -166,7 +166,7 @@ def test_the_metrics_page_lists_exactly_the_metrics_in_the_source() -> None:
         r"""(?:family|gauge|counter)\(\s*"(\w+)"|"(\w+_\w+)",\s*"(?:counter|gauge|histogram)"|"(rmb_gateway_\w+)",""",
     )
     for path in (*ROOT.glob("rmb_peer/**/*.py"), *ROOT.glob("relay/**/*.py")):
-        if "prometheus" in (source := path.read_text(encoding="utf-8")):
+        if re.search("prometheus|problems_gauge", source := path.read_text(encoding="utf-8")):
             names.update("".join(groups) for groups in literal.findall(source))
     rows = re.findall(
         r"(?m)^\| `(?!process_)(\w+)` \| (?:counter|gauge|histogram) ", PAGES["docs/reference/metrics.md"]

@@ -47,6 +47,7 @@ Other modules:
 - `settings.py` declares the settings; `config.py` merges and validates their values.
 - `registration.py` publishes the gateway's relays and encryption key in its registry record.
 - `status.py` collects the data for `rmb-peer status`, `/metrics` and `/readyz`; `http.py` serves the last two.
+- `status_gauge.py` adds the gauge of problems to `/metrics`.
 - `probe.py` sends a request to the gateway's own twin through the relay, as an end-to-end health check.
 
 DESIGN.md has the guarantees and the reasons.

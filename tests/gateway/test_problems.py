@@ -16,6 +16,7 @@ from redis import Redis
 
 from rmb_peer.commands import status
 from rmb_peer.commands.diagnostics.store import examine_store
+from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.durable import keys as durable_keys
 from rmb_peer.gateway import status_gauge, status_source
 from rmb_peer.gateway.app import Gateway
@@ -53,7 +54,9 @@ async def shared(tmp_path_factory):
         store, _ = await stack.enter_async_context(valkey(folder / "store", port=0))
         relay = await stack.enter_async_context(running(RelayProgram(folder / "relay")))
         address = f"127.0.0.1:{server_port()}"
-        config = GatewayConfig(key_type="ed25519", redis=store.url, relay=(relay.url,), http=address, name="hq", standby=True)
+        config = GatewayConfig(
+            key_type="ed25519", redis=store.url, relay=(relay.url,), http=address, name="hq", standby=True
+        )
         gateway = Gateway(config, new_identity())
         stack.push_async_callback(asyncio.wait_for, asyncio.create_task(gateway.run()), PATIENCE_S)
         stack.callback(gateway.stop)
@@ -221,9 +224,10 @@ async def outputs_without(site, code, severity):
         return ["status"]
     cause = found[0]["cause"]
     findings = await asyncio.to_thread(list, examine_store(site.config))
+    words = DOCTORS_WORDS.get(code, printable(cause))
     outputs = {
         "--check": (exit_code == 0) == shown["healthy"] == (severity == "warning"),
-        "doctor": any(DOCTORS_WORDS.get(code, cause) in finding.text for finding in findings if finding.result != "ok"),
+        "doctor": any(words in finding.text for finding in findings if finding.result != "ok"),
         "page": cause in await page(site),
         "gauge": f'rmb_problems{{code="{code}",severity="{severity}"}} {len(found)}\n' in await metrics(site),
     }
