@@ -42,6 +42,7 @@ from relay.federation.outbound.metrics import federation_families
 from relay.federation_setup import address_policy
 from relay.http.server import Server
 from relay.http.status_source import relay_source
+from relay.http.status_view import failing_relays
 from relay.http_setup import (
     KEEPALIVE_S,
     PROTOCOLS,
@@ -67,6 +68,7 @@ from relay.mailboxes.upkeep import Upkeep
 from relay.monitoring.eviction import EvictionWatch
 from relay.monitoring.metrics import Metrics
 from relay.monitoring.probe import Probe, ProbeIdentity, ProbeLookup
+from relay.monitoring.problems import Notice, Total, relay_notices
 from relay.monitoring.readiness import Readiness
 from relay.network_start import settled
 from relay.own_keys import open_own_keys
@@ -386,12 +388,19 @@ class RelayApp:
             invitations = self.network.members.invitations
         guests = invitations if self._config.limits.admission == "ticket" else None
         readiness.is_retired, readiness.is_displaced = sign_in.is_retired, sign_in.is_displaced
+        up.run(readiness.watch(self.mailboxes.ping))
+        self.metrics.notices = self._problem_notices
         source = relay_source(
             up.own_name, self._all_metrics, readiness, self.federation, guests, self._now_s, network=sign_in.status
         )
         self.admin_address = await serve_admin(
             up.stack, self._config, up.app, source, self._all_metrics, self.mailboxes, readiness
         )
+
+    def _problem_notices(self, total: Total) -> list[Notice]:
+        failing = failing_relays(self.federation.relays.statuses()) if self.federation else []
+        of_network = self.network.monitor.notices if self.network else []
+        return relay_notices(self.readiness.latest(), total, failing) + of_network
 
     async def _give_notice(self, readiness: Readiness) -> None:
         """Begin the shutdown by failing `/readyz`, and keep serving for `drain_notice_s` seconds.

@@ -7,18 +7,18 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from relay.commands.common import RED, YELLOW, coloured, print_fields, print_table
+from relay.commands.common import YELLOW, print_fields, print_table
 from relay.commands.network import network_in
 from relay.commands.partner_list import print_partners
 from relay.commands.scrape import Samples
 from relay.commands.store import opened_store
+from relay.monitoring.problems import UNDISCLOSED, Notice, notice
 from relay.network.listing import HEADS
-from relay.network.status import RECOVERY_ADVICE, RELAY_HEADS, NetworkStatus, read_status
+from relay.network.status import RECOVERY_ADVICE, RELAY_HEADS, UNREADABLE, NetworkStatus, read_status
 from relay.store.client import STORE_ERRORS
 from rmb_peer.protocol.directory.facts import COMMON
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
-from rmb_peer.runtime.printable import printable
 
 SITES_MAX = 20
 """Number of sites that the status lists."""
@@ -29,6 +29,7 @@ class NetworkPart:
 
     Attributes:
         fields: the object `network` of `--json`.
+        notices: the problems of the network.
     """
 
     def __init__(self, flags: argparse.Namespace, samples: Samples, well_known: dict[str, Any]) -> None:
@@ -38,6 +39,8 @@ class NetworkPart:
             with suppress(*STORE_ERRORS, RegistryUnavailable, RegistryRefused, ValueError):
                 self._status = asyncio.run(_read(flags, well_known.get("relay_key")))
         self.fields = self._status.fields() if self._status else _from_metrics(samples, well_known)
+        self.notices = list(self._status.notices()) if self._status else _counted(samples)
+        self.fields["problems"] = [one.text for one in self.notices]
         self.fields["key"] = well_known["network"].get("key")
 
     def print(self) -> None:
@@ -53,8 +56,6 @@ class NetworkPart:
                 ("sites", str(fields["site_count"]), ""),
             ]
         )
-        for problem in fields["problems"]:
-            print(coloured(f"problem: {printable(problem)}", RED))
         if status is None:
             print(
                 "To list its sites, relays and partners, give this relay's --data or --config: its Redis was not read."
@@ -90,11 +91,23 @@ async def _read(flags: argparse.Namespace, relay_key: object) -> NetworkStatus |
 
 
 def _from_metrics(samples: Samples, well_known: dict[str, Any]) -> dict[str, Any]:
-    primary, sites, problems = (samples.total(f"relay_network_{name}") for name in ("primary", "sites", "problems"))
-    found = [f"the relay's status page shows problems of the network: {problems:g}"] if problems else []
+    primary = samples.total("relay_network_primary")
+    sites = samples.total("relay_network_sites")
     return {
         "name": well_known["network"].get("name"),
         "role": "unknown" if primary is None else "primary" if primary else "relay",
         "site_count": None if sites is None else round(sites),
-        "problems": ["the relay's metrics lack the state of its network"] if problems is None else found,
     }
+
+
+def _counted(samples: Samples) -> list[Notice]:
+    """Return the network's problems as any client of the metrics sees them: only their number."""
+    codes = samples.by("code")
+    if UNREADABLE.problem.code in codes:
+        return [UNREADABLE]
+    remedy = "To see the details, give this relay's --data or --config"
+    if (count := samples.total("relay_network_problems")) is None:
+        return [notice("network_unknown", "the relay's metrics lack the state of its network", remedy, joint=None)]
+    count = codes.get(UNDISCLOSED, {}).get("rmb_problems", count)  # the other gauge is stale while Redis fails
+    cause = f"the relay's status page shows problems of the network: {count:g}"
+    return [notice(UNDISCLOSED, cause, remedy, joint=None)] if count else []

@@ -9,7 +9,7 @@ import time
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from math import isfinite
+from math import inf, isfinite
 from pathlib import Path
 from typing import Any, Literal
 
@@ -20,6 +20,7 @@ from relay.commands.common import (
     GREEN,
     RED,
     YELLOW,
+    coloured,
     complain,
     make_parser,
     print_fields,
@@ -28,12 +29,15 @@ from relay.commands.common import (
 from relay.commands.relay_locator import LOCATOR_HELP, add_locator_flags, find_relay
 from relay.commands.scrape import Samples, Unreachable, get_json, get_samples
 from relay.entrance.certificates import CertificateBad, pin_of_file
+from relay.monitoring.problems import FailingRelay, Notice, counted_only, readiness_notices, relay_notices
 from relay.monitoring.registry_copy import copy_status
 from relay.monitoring.totals import carried
 from relay.settings.config import LISTEN_PORT, RelayConfig
 from relay.settings.location import Location, location_of, read_location
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.durations import span_text
+from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.problems import Severity, is_healthy
 from rmb_peer.runtime.relay_trust import RelayTrust
 from rmb_peer.runtime.settings import flag_type, read_seconds
 
@@ -58,12 +62,12 @@ examples:
 
 --json: ready (status, reason, step, latency_ms, unavailable_shards), version, uptime_s, sessions, rates,
 totals, stored, store_may_evict, refusals, throttled (per setting), federation (per remote relay), registry,
-network (in a named network).
+network (in a named network), problems (code, severity, cause, remedy).
 
 exit codes:
   {EXIT_OK}  ready: the relay delivers messages
   {EXIT_FAILED}  not ready, or a Redis shard is unavailable; the line "readiness" says why.
-     With --check, also a problem of its network or partners, or a Redis that may evict messages
+     With --check, also any other problem that is more than a warning
   {EXIT_USAGE}  wrong usage, or no relay responds
 """
 
@@ -109,21 +113,34 @@ def main(argv: list[str]) -> int:
     if code not in (200, 503):
         ready = {"status": "unknown", "reason": f"/readyz returned {code}"}
     status = summary(first, second, span_s, ready, well_known, time.time())
+    notices = _notices((code, ready), second or first, status["federation"])
     network = None
     if isinstance(well_known.get("network"), dict):
         from relay.commands.network_status import NetworkPart
 
         network = NetworkPart(arguments, second or first, well_known)
         status["network"] = network.fields
+        notices += network.notices
+    status["problems"] = [one.problem.to_json() for one in notices]
     if arguments.json:
         print(json.dumps(status, indent=2))
     else:
-        _print(status)
+        _print(status, notices)
         if network is not None:
             network.print()
-    if arguments.check and (status["store_may_evict"] or (network is not None and network.fields["problems"])):
-        return EXIT_FAILED
-    return EXIT_OK if code == 200 and "unavailable_shards" not in ready else EXIT_FAILED
+    decisive = notices if arguments.check else readiness_notices(code, ready)
+    return EXIT_OK if is_healthy(one.problem for one in decisive) else EXIT_FAILED
+
+
+def _notices(ready: tuple[int, dict[str, Any]], samples: Samples, federation: dict[str, Any]) -> list[Notice]:
+    failing = [
+        FailingRelay(name, int(row["waiting"]), row.get("last_error", {}).get("reason", "unknown"))
+        for name, row in federation.items()
+        if row.get("open") and isfinite(row.get("waiting", inf))
+    ]
+    known = relay_notices(ready, samples.total, failing)
+    counted = (dict(labels) for name, labels in samples.values if name == "rmb_problems")
+    return [*known, *counted_only(counted, known)]
 
 
 def _locate(parser: argparse.ArgumentParser, arguments: argparse.Namespace) -> Location:
@@ -262,7 +279,7 @@ def _short(name: str) -> str:
     return name
 
 
-def _print(status: dict[str, Any]) -> None:
+def _print(status: dict[str, Any], notices: list[Notice]) -> None:
     ready, rates, totals = status["ready"], status["rates"] or {}, status["totals"]
     good = ready.get("status") == "ready"
     if good:
@@ -291,15 +308,15 @@ def _print(status: dict[str, Any]) -> None:
         fields.append(("chain", f"block {chain['block']}, {shown}", "" if chain["following"] else YELLOW))
     if status["stored"]:
         fields.append(("stored", ", ".join(f"{_number(n)} {name}" for name, n in status["stored"].items()), ""))
-    if status["store_may_evict"]:
-        advice = "may evict messages when its memory is full: set its maxmemory-policy to noeviction"
-        fields.append(("store", advice, RED))
     for setting, one in status["throttled"].items():
         text = f"by {setting}{' now, and' if one['now'] else ''} for {span_text(one['total_s'])} since its start"
         fields.append(("throttled", f"{text}; the log names senders", YELLOW if one["now"] else ""))
     if not status["refusals"]:
         fields.append(("refusals", "none", ""))
     print_fields(fields)
+    for problem, line in notices:
+        label, colour = ("warning", YELLOW) if problem.severity is Severity.WARNING else ("problem", RED)
+        print(coloured(f"{label}: {printable(line)}", colour))
     if status["refusals"]:
         print()
         rows = sorted(status["refusals"].items(), key=lambda row: -row[1])

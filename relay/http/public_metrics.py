@@ -1,13 +1,17 @@
-"""Keeps the metrics about partners from strangers on the public port."""
+"""Keeps the metrics about partners, and which problems a network has, from strangers on the public port."""
 
 import logging
+import re
 
 from aiohttp import web
 
+from relay.monitoring.problems import NETWORK_PREFIXES, PARTNER_OUTBOX, UNDISCLOSED
 from rmb_peer.monitoring.status_page.access import Access
 from rmb_peer.runtime.logs import event, get_logger
 
 _LOG = get_logger("relay")
+_PARTNER_LABEL = f'{PARTNER_OUTBOX}"'.encode()
+_NETWORK_CODE = re.compile(rf'^rmb_problems\{{code="(?:{"|".join(NETWORK_PREFIXES)})'.encode())
 _WITHHELD = (
     "a client got /metrics without the series about partners: if it is your scraper, let it send the token of "
     "--status-token-file, or use --admin-listen or --public-metrics all"
@@ -27,8 +31,18 @@ class PublicMetrics:
         if self._access.answer(request.remote, request.headers) == "welcome":
             return text
         lines = text.splitlines(keepends=True)
-        shown = [line for line in lines if b"relay_partner_" not in line and b'.partner.invalid"' not in line]
+        shown = [line for line in lines if b"relay_partner_" not in line and _PARTNER_LABEL not in line]
         if len(shown) < len(lines) and not self._has_warned:
             self._has_warned = True
             event(_LOG, logging.WARNING, _WITHHELD, client=request.remote)
-        return b"".join(shown)
+        return b"".join(_without_network_codes(shown))
+
+
+def _without_network_codes(lines: list[bytes]) -> list[bytes]:
+    """Replace the network's problems by their number, which `relay_network_problems` also gives."""
+    count = sum(float(line.rpartition(b" ")[2]) for line in lines if _NETWORK_CODE.match(line))
+    shown = [line for line in lines if not _NETWORK_CODE.match(line)]
+    if count:
+        first = shown.index(b"# TYPE rmb_problems gauge\n") + 1  # a sorted position would hint at the code
+        shown.insert(first, f'rmb_problems{{code="{UNDISCLOSED}",severity="error"}} {count:g}\n'.encode())
+    return shown

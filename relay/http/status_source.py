@@ -64,10 +64,11 @@ def relay_source(
         return numbers_of(read_totals((await scrape()).decode()))
 
     async def view() -> View:
+        ready = await readiness.ask()  # first, so that the metrics have its result
         totals = read_totals((await scrape()).decode())
         guests = None if invitations is None else await invitations.guests(ROWS_MAX)
         listed = None if network is None else network.lists
-        shown = view_of(name, await readiness.ask(), totals, remotes(), guests, now_s(), listed=listed)
+        shown = view_of(name, ready, totals, remotes(), guests, now_s(), listed=listed)
         return shown if network is None else await network.added_to(shown)
 
     return Source(view, numbers, SERIES, retry=retry)

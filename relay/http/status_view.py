@@ -5,6 +5,7 @@ from typing import Any
 
 from relay.federation.outbound.health import BreakerState
 from relay.federation.outbound.known_relays import RelayStatus
+from relay.monitoring.problems import PROBLEMS_MAX, FailingRelay, counted_only, readiness_notices, relay_notices
 from relay.monitoring.registry_copy import copy_status
 from relay.monitoring.totals import Totals, carried
 from relay.signin.invitations import InvitationUsage
@@ -13,6 +14,8 @@ from rmb_peer.monitoring.status_page.history import Series
 from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, View, shortened
 from rmb_peer.protocol.site_names import twin_labels
 from rmb_peer.runtime.durations import span_text
+
+__all__ = ["PROBLEMS_MAX", "ROWS_MAX", "SERIES", "can_retry", "failing_relays", "numbers_of", "view_of"]
 
 SERIES = (
     Series("in", "Messages in"),
@@ -25,12 +28,6 @@ ROWS_MAX = 100
 """Maximum number of rows in a table of the relay's status page.
 
 It is limited because untrusted senders can make this relay list any number of other relays.
-"""
-
-PROBLEMS_MAX = 5
-"""Maximum number of failing relays that the status page lists as problems at its top.
-
-The others appear only in the page's table of remote relays.
 """
 
 
@@ -65,14 +62,9 @@ def view_of(
         now_s: the Unix time in seconds.
         listed: in a named network, which adds tables of its sites and relays: whether those cover a remote relay.
     """
-    status, facts = ready
-    good = status == 200 and "unavailable_shards" not in facts
-    if good:
-        state = f"Messages flow: one went in and out in {facts['latency_ms']:.0f} ms"
-    elif status == 200:
-        state = f"Some messages do not flow. {facts['reason']}"
-    else:
-        state = f"Messages do not flow: {facts.get('reason', 'unknown')} (step: {facts.get('step', 'unknown')})"
+    notices = relay_notices(ready, totals.sums.get, failing_relays(remotes))
+    outage = next(readiness_notices(*ready), None)
+    state = outage.problem.cause if outage else f"Messages flow: one went in and out in {ready[1]['latency_ms']:.0f} ms"
     started_s = totals.sums.get("process_start_time_seconds")
     age = "" if started_s is None else f", running for {span_text(max(0.0, now_s - started_s))}"
     if copy := copy_status(totals.sums.get):
@@ -83,24 +75,19 @@ def view_of(
     return View(
         title=f"Relay {name}",
         about=f"rmb-relay {__version__}{age}",
-        tone="good" if good else "bad",
+        tone="bad" if outage else "good",
         state=state,
-        problems=tuple(_problems(totals, remotes, now_s)),
+        problems=tuple(one.text for one in (*notices, *counted_only(totals.problems, notices))),
         tables=(*invited, *([_others(title, others, now_s)] if others or listed is None else []), _refusals(totals)),
     )
 
 
-def _problems(totals: Totals, remotes: Sequence[RelayStatus], now_s: float) -> list[str]:
-    found = []
-    if totals.sums.get("relay_store_may_evict"):
-        found.append("Redis may evict messages when its memory is full: set its maxmemory-policy to noeviction")
-    if (copy := copy_status(totals.sums.get)) and copy["state"] not in ("current", "copying"):
-        found.append(f"Registry copy: {copy['text']}")
-    failing = [one for one in remotes if one.state is not BreakerState.CLOSED and one.count]
-    return found + [
-        f"{remote.name} accepts no messages, and {remote.count} are queued: {remote.health.error}. To retry now: "
-        f"rmb-relay federation retry {remote.name}"
-        for remote in sorted(failing, key=lambda one: -one.count)[:PROBLEMS_MAX]
+def failing_relays(remotes: Sequence[RelayStatus]) -> list[FailingRelay]:
+    """Return the remote relays whose circuit breaker is not closed."""
+    return [
+        FailingRelay(remote.name, remote.count, remote.health.error)
+        for remote in remotes
+        if remote.state is not BreakerState.CLOSED
     ]
 
 

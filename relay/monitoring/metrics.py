@@ -13,9 +13,11 @@ import prometheus_client  # noqa: F401 - else the first scrape would import it, 
 
 from relay.mailboxes.base import StorageUsage, Why
 from relay.monitoring.histogram import Histogram
+from relay.monitoring.problems import Notice, Total
 from relay.throttling import Throttling
 from rmb_peer.monitoring.prometheus import Family, Sample, family, head, text_of
 from rmb_peer.protocol.link.outcomes import OutcomeCode
+from rmb_peer.runtime.problems import problems_gauge
 
 Eviction = Literal["closed", "back_pressure_timeout", "cancelled"]
 """Metric label for why a session ended: `closed` by the client or a lost connection, `back_pressure_timeout` if the
@@ -78,6 +80,7 @@ class Metrics:
         registry_copy: returns the name, help text and value of each gauge of the copy of another relay's registry.
         network: like `registry_copy`, for a named network.
         partners: returns the metrics about its partners.
+        notices: returns the problems of this process, given its other metrics.
         registry_copy_rejected: forged or malformed entries that were not copied.
         directory_forged: requests with a forged entry of the directory; `None` outside a named network.
         directory_foreign: signed entries that the primary did not write, or whose version is impossible.
@@ -138,6 +141,7 @@ class Metrics:
     directory_foreign: int = field(default=0, kw_only=True)
     network: Callable[[], Iterable[tuple[str, str, float]]] = field(default=tuple, kw_only=True)
     partners: Callable[[], Iterable[Family]] = field(default=tuple, kw_only=True)
+    notices: Callable[[Total], Iterable[Notice]] = field(default=lambda _: (), kw_only=True)
     throttling: defaultdict[str, Throttling] = field(default_factory=lambda: defaultdict(Throttling), kw_only=True)
 
     def note_throttled(self, setting: str, pause_s: float, **sender: object) -> None:
@@ -232,7 +236,10 @@ class Metrics:
 
     def text(self) -> bytes:
         """Return all metrics, including process metrics, in the Prometheus text format."""
-        lines = [line for each in self._families() for line in family(*each)]
+        families = [(name, kind, text, list(samples)) for name, kind, text, samples in self._families()]
+        sums = {name.removesuffix("_total"): sum(value for _, value in samples) for name, _, _, samples in families}
+        families.append(problems_gauge(one.problem for one in self.notices(sums.get)))
+        lines = [line for each in families for line in family(*each)]
         name = "relay_delivery_seconds"
         lines += head(name, "histogram", "From an envelope's arrival to its delivery.")
         lines += self.written.lines(name, {"stage": "written"})

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from relay.mailboxes.base import MailboxFailed
 from relay.monitoring.probe import PROBE_TWIN, ProbeFailed
 from rmb_peer.store.shortages import shortage
 from rmb_peer.store.slots import slot_of
@@ -35,6 +36,7 @@ class Readiness:
         self._one_at_a_time = asyncio.Lock()
         self._last: tuple[float, Answer] | None = None
         self._stopping = False
+        self._look = asyncio.Event()
         self.is_retired: Callable[[], bool] = lambda: False
         self.is_displaced: Callable[[], bool] = lambda: False
 
@@ -44,6 +46,40 @@ class Readiness:
 
     async def ask(self) -> Answer:
         """Return the status (200 or 503) and body for `/readyz`, from a probe at most `PROBE_EVERY_S` old."""
+        if (refusal := self._refusal()) is not None:
+            return refusal
+        async with self._one_at_a_time:
+            if self._last is None or self._clock() - self._last[0] >= PROBE_EVERY_S:
+                answer = await self._run_probe()
+                self._last = self._clock(), answer
+                if self._failure() is not None:
+                    self._look.set()
+            answer = self._last[1]
+        return _stopping() if self._stopping else answer
+
+    def latest(self) -> Answer:
+        """Return what is known without waiting, for a scrape, and let `watch` check Redis for the next one."""
+        self._look.set()
+        return self._refusal() or self._failure() or (200, self._shard_facts())
+
+    async def watch(self, ping: Callable[[], Awaitable[object]]) -> None:
+        """Keep `latest` true even if no client asks `/readyz`. Runs until cancelled.
+
+        A test message counts in the metrics, so one is sent only if Redis or the previous one has failed.
+        """
+        while True:
+            await self._look.wait()
+            self._look.clear()
+            if self._failure() is not None or not await _responds(ping):
+                await self.ask()
+            if self._failure() is not None:
+                self._look.set()
+            await asyncio.sleep(PROBE_EVERY_S)
+
+    def _failure(self) -> Answer | None:
+        return self._last[1] if self._last is not None and self._last[1][0] != 200 else None
+
+    def _refusal(self) -> Answer | None:
         if self._stopping:
             return _stopping()
         if self.is_retired():
@@ -51,12 +87,7 @@ class Readiness:
         if self.is_displaced():
             reason = "sites are sent to another relay with this one's key: see `rmb-relay relays`"
             return 503, {"status": "failing", "step": "sign in", "reason": reason}
-        async with self._one_at_a_time:
-            if self._last is None or self._clock() - self._last[0] >= PROBE_EVERY_S:
-                answer = await self._run_probe()
-                self._last = self._clock(), answer
-            answer = self._last[1]
-        return _stopping() if self._stopping else answer
+        return None
 
     async def _run_probe(self) -> Answer:
         """Send the test message. While only some shards are unavailable, the status is 200 and "degraded".
@@ -87,6 +118,14 @@ class Readiness:
         named = ", ".join(f"slots {shard}" for shard in shards)
         reason = f"Redis shard unavailable ({named}): its twins wait; the relay's log has the address and the cause"
         return {"status": "degraded", "reason": reason, "unavailable_shards": shards}
+
+
+async def _responds(ping: Callable[[], Awaitable[object]]) -> bool:
+    try:
+        await ping()
+    except MailboxFailed:
+        return False
+    return shortage() is None
 
 
 def _stopping() -> Answer:

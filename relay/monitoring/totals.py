@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 _REASON = re.compile(r'reason="([^"]*)"')
+_LABEL = re.compile(r'(\w+)="([^"]*)"')
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,10 +18,12 @@ class Totals:
     Attributes:
         sums: the sum of each metric, by name without any `_total` suffix.
         refusals: `relay_refusals` by reason.
+        problems: the labels of each sample of `rmb_problems`.
     """
 
     sums: dict[str, float] = field(default_factory=dict)
     refusals: dict[str, float] = field(default_factory=dict)
+    problems: list[dict[str, str]] = field(default_factory=list, kw_only=True)
 
 
 def read_totals(text: str) -> Totals:
@@ -35,6 +38,8 @@ def read_totals(text: str) -> Totals:
         totals.sums[name] = totals.sums.get(name, 0.0) + value
         if name == "relay_refusals" and (reason := _REASON.search(labels)):
             totals.refusals[reason[1]] = totals.refusals.get(reason[1], 0.0) + value
+        if name == "rmb_problems":
+            totals.problems.append(dict(_LABEL.findall(labels)))
     return totals
 
 

@@ -1,6 +1,7 @@
 """Connects a named network to the metrics and the status page of a relay process."""
 
 import asyncio
+import itertools
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -10,20 +11,25 @@ from relay.directory.border import Border, outbox_suffix
 from relay.directory.contacts import ContactBook
 from relay.directory.live import LiveDirectory
 from relay.http.status_view import ROWS_MAX
+from relay.monitoring.problems import Notice
 from relay.network import history
 from relay.network.listing import HEADS, ListedSite
 from relay.network.partners import status as partners
 from relay.network.partners.link_state import LinkStates
 from relay.network.peer_state import DISPLACED
-from relay.network.status import RECOVERY_ADVICE, RELAY_HEADS, ListedRelay, NetworkStatus, read_status
+from relay.network.status import RECOVERY_ADVICE, RELAY_HEADS, UNREADABLE, ListedRelay, NetworkStatus, read_status
 from relay.store.client import Store
 from rmb_peer.monitoring.prometheus import Family
 from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, View, shortened
+from rmb_peer.protocol.directory.facts import Site
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime.ticks import next_tick
 
 GAUGES_S = 5.0
 """Seconds between two updates of the metrics."""
+
+NAMES_EVERY = 12
+"""Number of updates from one search for sites that have lost their name to the next. It reads all names."""
 
 CHANGES_SHOWN = 20
 
@@ -37,6 +43,7 @@ class NetworkMonitor:
     Attributes:
         contacts: to be told of sign-ins.
         gauges: the name, help text and latest value of each metric.
+        notices: the latest problems of the network.
         is_displaced: whether sites and partners are sent to a copy of this relay.
     """
 
@@ -44,6 +51,8 @@ class NetworkMonitor:
         """Show the network of `live`; `now_s` returns Unix seconds."""
         self.contacts = ContactBook(redis, now_s)
         self.gauges: list[tuple[str, str, float]] = []
+        self.notices: list[Notice] = []
+        self._unnamed: list[Site] = []
         self._partners: list[partners.PartnerStatus] = []
         self.is_displaced = False
         self._live = live
@@ -51,11 +60,18 @@ class NetworkMonitor:
         self._now_s = now_s
 
     async def run(self) -> None:
-        """Update `gauges` until cancelled. While Redis is unavailable, they keep their values."""
-        while True:
-            with suppress(RegistryUnavailable):
+        """Update `gauges` and `notices` until cancelled. While Redis is unavailable, the gauges keep their values."""
+        for update in itertools.count():
+            try:
+                if update % NAMES_EVERY == 0:
+                    self._unnamed = await self._live.writer.store.displaced()
                 status = await self._status(0)
-                self.gauges, self._partners = list(status.gauges()), status.partners
+            except RegistryUnavailable:
+                self.notices = [UNREADABLE]
+            else:
+                self.notices = list(status.notices())
+                self.gauges = list(status.gauges())
+                self._partners = status.partners
                 self.is_displaced = status.report.problem.startswith(DISPLACED)
             await asyncio.sleep(GAUGES_S)
 
@@ -81,9 +97,10 @@ class NetworkMonitor:
 
     async def _status(self, sites_max: int) -> NetworkStatus:
         live = self._live
-        return await read_status(
+        status = await read_status(
             self._redis, live.network.name, live.directory, live.relay_key, self._now_s(), sites_max
         )
+        return replace(status, displaced=self._unnamed)
 
     def lists(self, outbox: str) -> bool:
         """Return whether an outbox is for a relay of this network or of a partner."""
@@ -96,7 +113,7 @@ class NetworkMonitor:
             status = await self._status(ROWS_MAX)
             changes = await history.recent_changes(self._live.writer, CHANGES_SHOWN)
         except RegistryUnavailable:
-            return replace(view, problems=(*view.problems, "The network cannot be shown: Redis is unavailable"))
+            return replace(view, problems=(*view.problems, UNREADABLE.text))
         return replace(
             view,
             about=f"{status.role.capitalize()} of the network {status.name}; {view.about}",

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from relay.directory.alarm import read_alarm
 from relay.directory.store import DirectoryStore
 from relay.directory.takeovers import ADVICE, read_clones
+from relay.monitoring.problems import Notice, notice
 from relay.network.foreign_entries import FOREIGN_ADVICE
 from relay.network.listing import ListedSite, SiteListing
 from relay.network.partners.status import PartnerStatus, read_partners
@@ -28,6 +29,10 @@ PARTNER_PROBLEMS_SHOWN = 10
 
 RECOVERY_ADVICE = "to survive a leaked backup, run `rmb-relay recovery-key FILE` at the primary"
 
+UNREADABLE = notice(
+    "network_unknown", "The network cannot be shown: Redis is unavailable", "Check the relay's Redis", joint=None
+)
+
 RELAY_HEADS = ("relay", "role", "this relay's copy of its data")
 
 
@@ -41,6 +46,24 @@ class ListedRelay(NamedTuple):
     def is_out_of_contact(self, now_s: float) -> bool:
         """Return whether this is another relay that has not responded lately."""
         return self.state is not None and self.state.contact_s <= now_s - CONTACT_S_MAX
+
+    def notices(self, now_s: float) -> Iterator[Notice]:
+        """Yield a problem if it is out of contact."""
+        detail = f"Copy: {self.cells(now_s)[2]}"
+        if self.is_out_of_contact(now_s) and self.is_primary:
+            yield notice(
+                "network_primary_silent",
+                f"No contact with the primary relay, {self.name}, so sites cannot join or be changed from here",
+                "If it is lost for good, run `rmb-relay promote`",
+                detail=detail,
+            )
+        elif self.is_out_of_contact(now_s):
+            yield notice(
+                "network_relay_silent",
+                f"No contact with the relay {self.name}, which may not know of recent changes",
+                f"If it is lost for good, run `rmb-relay relays remove {self.name}`",
+                detail=detail,
+            )
 
     def cells(self, now_s: float) -> tuple[str, str, str]:
         """Return the columns `RELAY_HEADS`. The last is untrusted text."""
@@ -56,7 +79,7 @@ class NetworkStatus:
         keys: `None` without a recovery key.
         is_shared: whether the relays share a px log, and so cannot have one.
         alarm_ms: as `Alarm.raised_ms`.
-        displaced: as `DirectoryStore.displaced`. Only the command reads them: that is too slow for each scrape.
+        displaced: as `DirectoryStore.displaced`. `read_status` leaves them out, because finding them is slow.
     """
 
     name: str
@@ -80,43 +103,44 @@ class NetworkStatus:
 
     def problems(self) -> list[str]:
         """Return one sentence for each problem. They contain untrusted text."""
+        return [one.text for one in self.notices()]
+
+    def notices(self) -> Iterator[Notice]:
+        """Yield the problems of the network and its partnerships. Each code begins with one of `NETWORK_PREFIXES`."""
         if self.report.problem == RETIRED:  # so the other relays and the partners reject it
-            return [RETIRED]
-        found = [self.report.problem] if self.report.problem else []
+            yield notice("network_relay_removed", *RETIRED.split(": ", 1), joint=": ")
+            return
+        if self.report.problem:
+            remedy = "Compare `rmb-relay relays` here and at the primary, and check this relay's log"
+            yield notice("network_entry_wrong", self.report.problem, remedy, joint=None)
         if self.alarm_ms:
-            found.append(
+            yield notice(
+                "network_foreign_changes",
                 f"Since {datetime.fromtimestamp(self.alarm_ms // 1000, UTC):%Y-%m-%dT%H:%M:%SZ} this relay has "
-                f"received changes that it did not make, so someone else may have the signing key: {FOREIGN_ADVICE}"
+                "received changes that it did not make, so someone else may have the signing key",
+                FOREIGN_ADVICE,
+                joint=": ",
             )
         for relay in self.relays:
-            text = relay.cells(self.now_s)[2]
-            if relay.is_out_of_contact(self.now_s) and relay.is_primary:
-                found.append(
-                    f"No contact with the primary relay, {relay.name}, so sites cannot join or be changed from here. "
-                    f"If it is lost for good, run `rmb-relay promote`. Copy: {text}"
-                )
-            elif relay.is_out_of_contact(self.now_s):
-                found.append(
-                    f"No contact with the relay {relay.name}, which may not know of recent changes. If it is lost for "
-                    f"good, run `rmb-relay relays remove {relay.name}`. Copy: {text}"
-                )
+            yield from relay.notices(self.now_s)
         if dropped := self.report.dropped:
             named = "; ".join(dropped[:DROPPED_SHOWN])
-            found.append(f"A promotion has dropped changes ({len(dropped)}), which `rmb-relay relays` lists: {named}")
-        found += (
-            f"Two gateways take turns as the site {site.name or site.twin}, from {', '.join(site.clones)}: {ADVICE}"
-            for site in self.cloned
-        )
-        found += (
-            f"Twin {site.twin_id} has lost the name {site.name} to a later site. Give one of them another name with "
-            "`rmb-relay rename`, or remove it"
-            for site in self.displaced
-        )
-        of_partners = [problem for one in self.partners for problem in one.problems(self.now_s)]
-        found += of_partners[:PARTNER_PROBLEMS_SHOWN]
+            cause = f"A promotion has dropped changes ({len(dropped)}), which `rmb-relay relays` lists: {named}"
+            yield notice("network_changes_dropped", cause, "Repeat the changes that you still need", joint=None)
+        for site in self.cloned:
+            cause = f"Two gateways take turns as the site {site.name or site.twin}, from {', '.join(site.clones)}"
+            yield notice("network_site_cloned", cause, ADVICE, joint=": ")
+        for unnamed in self.displaced:
+            yield notice(
+                "network_name_lost",
+                f"Twin {unnamed.twin_id} has lost the name {unnamed.name} to a later site",
+                "Give one of them another name with `rmb-relay rename`, or remove it",
+            )
+        of_partners = [one for partner in self.partners for one in partner.notices(self.now_s)]
+        yield from of_partners[:PARTNER_PROBLEMS_SHOWN]
         if (left := len(of_partners) - PARTNER_PROBLEMS_SHOWN) > 0:
-            found.append(f"Partners have {left} more problems, which `rmb-relay partner list` shows")
-        return found
+            cause = f"Partners have {left} more problems, which `rmb-relay partner list` shows"
+            yield notice("partner_more_problems", cause, "Run `rmb-relay partner list`", joint=None)
 
     def gauges(self) -> Iterator[tuple[str, str, float]]:
         """Yield the name, help text and value of each metric."""

@@ -12,6 +12,7 @@ from relay.directory.store import PAGE, DirectoryStore
 from relay.federation.outbound.health import RelayHealth, read_health
 from relay.federation.outbound.outbox import Outboxes
 from relay.federation.outbound.outbox_records import OutboxFailed, OutboxView
+from relay.monitoring.problems import Notice, notice
 from relay.network.partners.link_state import CONTACT_S_MAX, LinkState, LinkStates
 from relay.store.client import Store
 from rmb_peer.monitoring.prometheus import Family
@@ -138,58 +139,88 @@ class PartnerStatus:
 
     def problems(self, now_s: float) -> list[str]:
         """Return one sentence for each problem. Any text of the partner is at the end, and untrusted."""
-        name, state, found = self.partner.name, self.state, list[str]()
+        return [one.text for one in self.notices(now_s)]
+
+    def notices(self, now_s: float) -> list[Notice]:
+        """Return the problems of the partnership. Each code begins with `partner_`, which hides it from strangers."""
+        return [*self._link_notices(now_s), *self._sharing_notices()]
+
+    def _link_notices(self, now_s: float) -> Iterator[Notice]:
+        name = self.partner.name
+        state = self.state
         if self.dormant:
-            found.append(
+            yield notice(
+                "partner_may_resume",
                 f"{name} has ended the partnership, but can undo that for "
-                f"{span_text(max(0, self.partner.resume_until_s - now_s))}, and then gets back {_some(self.dormant)}. "
+                f"{span_text(max(0, self.partner.resume_until_s - now_s))}, and then gets back {_some(self.dormant)}",
                 f"Unless its key has leaked, run `rmb-relay partner end {name}`. "
-                f"`rmb-relay partner unshare {name} SITE` ends one share"
+                f"`rmb-relay partner unshare {name} SITE` ends one share",
             )
         if self.link(now_s) == "down":
-            reason = f"Last error: {_quoted(state.error)}" if state.error else "Check that this relay is running"
-            found.append(
-                f"No contact with the partner {name}, so its changes do not arrive here. If neither network has a "
-                f"relay left at an address that the other knows, both run `rmb-relay partner end`, and then use "
-                f"`rmb-relay partner invite`, `join` and `share` again. {reason}"
+            yield notice(
+                "partner_down",
+                f"No contact with the partner {name}, so its changes do not arrive here",
+                "If neither network has a relay left at an address that the other knows, both run `rmb-relay partner "
+                "end`, and then use `rmb-relay partner invite`, `join` and `share` again",
+                detail=f"Last error: {_quoted(state.error)}" if state.error else "Check that this relay is running",
             )
         if self.link(now_s) == "one-way":
-            found.append(
-                f"The partner {name} does not reach this relay, so its messages do not arrive here. Open this relay's "
-                "address (see `rmb-relay relays`) to it; `rmb-relay partner list` at the partner shows its error"
+            yield notice(
+                "partner_one_way",
+                f"The partner {name} does not reach this relay, so its messages do not arrive here",
+                "Open this relay's address (see `rmb-relay relays`) to it; `rmb-relay partner list` at the partner "
+                "shows its error",
             )
         if state.is_outdated and self.in_slots:
-            found.append(
+            yield notice(
+                "partner_outdated",
                 f"{name} runs 0.4.0, which gets only the first {SHARED_MAX} sites that were ever shared with it. "
-                f"It lacks {self.in_slots}: ask its operator to upgrade"
+                f"It lacks {self.in_slots}",
+                "ask its operator to upgrade",
+                joint=": ",
             )
-        for one in (one for one in self.outboxes if one.is_stuck):
-            action = "resume" if one.view.orders.paused else "retry"
-            found.append(
-                f"{one.view.count} messages wait for a relay of {name}. To send them now, run `rmb-relay federation "
-                f"{action} {one.name}`. {one.relay}: {'paused' if action == 'resume' else _quoted(one.health.error)}"
+        for outbox in (outbox for outbox in self.outboxes if outbox.is_stuck):
+            action = "resume" if outbox.view.orders.paused else "retry"
+            yield notice(
+                "partner_outbox_stuck",
+                f"{outbox.view.count} messages wait for a relay of {name}",
+                f"To send them now, run `rmb-relay federation {action} {outbox.name}`",
+                detail=f"{outbox.relay}: {'paused' if action == 'resume' else _quoted(outbox.health.error)}",
             )
         if self.link(now_s) == "up" and (oldest_s := self.oldest_s(now_s) or 0) >= LATE_S:
             advice = f"Send less, or ask its operator to raise {PARTNER_RATE}"
             if "out" not in self.throttled(now_s):
                 advice = f"The link or a receiver is too slow, or the partner's {PARTNER_RATE} is too low"
-            found.append(f"{self.waiting} messages wait for {name}, the oldest for {span_text(oldest_s)}. {advice}")
+            cause = f"{self.waiting} messages wait for {name}, the oldest for {span_text(oldest_s)}"
+            yield notice("partner_outbox_late", cause, advice)
+
+    def _sharing_notices(self) -> Iterator[Notice]:
+        name = self.partner.name
+        state = self.state
         if state.not_imported:
-            found.append(
+            yield notice(
+                "partner_ids_used_here",
                 f"Sites of {name} are not imported, because their ids are or were in use here: "
-                f"{_some(state.not_imported)}. Ask its operator to remove them, invite them again and share them"
+                f"{_some(state.not_imported)}",
+                "Ask its operator to remove them, invite them again and share them",
             )
-        if there := [self.exported[one] for one in state.not_imported_there if one in self.exported]:
-            found.append(
+        if there := [self.exported[twin] for twin in state.not_imported_there if twin in self.exported]:
+            yield notice(
+                "partner_ids_used_there",
                 f"{name} reports that it cannot import sites, because their ids are or were in use there: "
-                f"{_some(there)}. To give them new ids, remove them, invite them again and share them"
+                f"{_some(there)}",
+                "To give them new ids, remove them, invite them again and share them",
             )
         limit = f"a partnership has at most {SHARED_MAX} in each direction"
         if state.over_limit:
-            found.append(f"Sites of {name} are not imported, because {limit}: {_some(state.over_limit)}")
+            cause = f"Sites of {name} are not imported, because {limit}: {_some(state.over_limit)}"
+            yield notice("partner_import_limit", cause, "Ask its operator to share fewer sites", joint=None)
         if state.not_exported:
-            found.append(f"{state.not_exported} sites are not shared with {name}, because {limit}")
-        return found + [f"A part of the data of {name} is not used: {_quoted(text)}" for text in state.problems]
+            cause = f"{state.not_exported} sites are not shared with {name}, because {limit}"
+            yield notice("partner_export_limit", cause, "Share fewer, with `rmb-relay partner unshare`", joint=None)
+        for text in state.problems:
+            cause = f"A part of the data of {name} is not used: {_quoted(text)}"
+            yield notice("partner_data_unused", cause, "If this lasts, tell its operator", joint=None)
 
     def cells(self, now_s: float) -> tuple[str, ...]:
         """Return the columns `HEADS`. The last is untrusted text."""

@@ -1,0 +1,110 @@
+"""The relay's list of problems, for its gauge, its status page and `rmb-relay status`. No I/O.
+
+The rules read `/readyz` and the metrics, so they also cover several processes and a relay of an earlier release.
+Those of a named network are in `network/status.py` and `network/partners/status.py`.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from relay.monitoring.registry_copy import copy_status
+from rmb_peer.runtime.problems import Problem, Severity
+
+PROBLEMS_MAX = 5
+"""Maximum number of failing relays that are listed as problems. The table of remote relays has the others."""
+
+NETWORK_PREFIXES = ("network_", "partner_")
+"""How each code of a named network begins. Strangers see `UNDISCLOSED` instead of these codes."""
+
+UNDISCLOSED = "network_problem"
+
+PARTNER_OUTBOX = ".partner.invalid"
+
+Total = Callable[[str], float | None]
+"""Returns a metric by name, summed over its labels."""
+
+
+class Notice(NamedTuple):
+    """A problem, and the line that shows it to a person."""
+
+    problem: Problem
+    text: str
+
+
+class FailingRelay(NamedTuple):
+    """A remote relay whose circuit breaker is not closed."""
+
+    name: str
+    waiting: int
+    error: str
+
+
+def notice(
+    code: str,
+    cause: str,
+    remedy: str,
+    *,
+    severity: Severity = Severity.ERROR,
+    joint: str | None = ". ",
+    detail: str = "",
+) -> Notice:
+    """Return a problem with its line, in which `joint` separates cause and remedy; `None` omits the remedy.
+
+    `detail` may be untrusted. It ends the cause and the line, so that it cannot pass for the remedy.
+    """
+    end = f". {detail}" if detail else ""
+    text = cause if joint is None else f"{cause}{joint}{remedy}"
+    return Notice(Problem(code, severity, cause + end, remedy), text + end)
+
+
+def relay_notices(ready: tuple[int, Mapping[str, Any]], total: Total, failing: Iterable[FailingRelay]) -> list[Notice]:
+    """Return the problems that any relay can have. `ready` is the status and body of `/readyz`."""
+    return [*_metric_notices(total), *_federation_notices(failing), *readiness_notices(*ready)]
+
+
+def readiness_notices(status: int, facts: Mapping[str, Any]) -> Iterator[Notice]:
+    """Yield the problem in a response of `/readyz`, if it has one."""
+    reason = facts.get("reason", "unknown")
+    if status != 200:
+        cause = f"Messages do not flow: {reason} (step: {facts.get('step', 'unknown')})"
+        yield notice("not_ready", cause, "Check the relay's log and its Redis", severity=Severity.CRITICAL)
+    elif "unavailable_shards" in facts:
+        yield notice("shard_unavailable", f"Some messages do not flow. {reason}", "Start a server of that shard")
+
+
+def counted_only(counted: Iterable[Mapping[str, str]], known: Sequence[Notice]) -> Iterator[Notice]:
+    """Yield the problems that the gauge has and `known` lacks: those of another process, or of a later release.
+
+    `counted` has the labels of the gauge's samples. Those of a named network are skipped, since it is read afresh.
+    """
+    codes = {one.problem.code for one in known}
+    for problem in map(Problem.from_json, counted):
+        if problem.code not in codes and not problem.code.startswith(NETWORK_PREFIXES):
+            cause = f"A process of the relay reports {problem.code}"
+            yield notice(problem.code, cause, "Check the relay's log", severity=problem.severity)
+
+
+def _metric_notices(total: Total) -> Iterator[Notice]:
+    if total("relay_store_may_evict"):
+        cause = "Redis may evict messages when its memory is full"
+        yield notice("store_may_evict", cause, "set its maxmemory-policy to noeviction", joint=": ")
+    if copy := copy_status(total):
+        cause = f"Registry copy: {copy['text']}"
+        if copy["state"] == "older_relay":
+            remedy = "Upgrade the registry's relay"
+            yield notice("registry_outdated", cause, remedy, severity=Severity.WARNING, joint=None)
+        elif copy["state"] not in ("current", "copying"):
+            remedy = "Check that the registry's relay runs, and that its --registry-read-from has this relay's address"
+            yield notice("registry_copy_failing", cause, remedy, joint=None)
+
+
+def _federation_notices(failing: Iterable[FailingRelay]) -> Iterator[Notice]:
+    # A partner's outbox has a code of its own, which strangers do not see.
+    stuck = [remote for remote in failing if remote.waiting and not remote.name.endswith(PARTNER_OUTBOX)]
+    for remote in sorted(stuck, key=lambda remote: -remote.waiting)[:PROBLEMS_MAX]:
+        yield notice(
+            "remote_relay_failing",
+            f"{remote.name} accepts no messages, and {remote.waiting} are queued: {remote.error}",
+            f"To retry now: rmb-relay federation retry {remote.name}",
+            severity=Severity.WARNING,  # any sender can name a relay that does not exist
+        )
