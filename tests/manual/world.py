@@ -34,14 +34,6 @@ TOOLS += ("uniq", "unshare")
 """The only programs of the machine on the PATH, so that a forgotten mark cannot install or restart anything."""
 
 
-def _without_a_shell(line):
-    """Return the words with which the fork server can run `line`, or None if a shell must interpret it."""
-    plain = re.fullmatch(r"rmb-(peer|relay)((?: +[\w@:/.,=+-]+)*)( +#.*)? *", line)
-    if plain is None:
-        return None
-    return sys.executable, "-m", "relay" if plain[1] == "relay" else "rmb_peer", *plain[2].split()
-
-
 class World:
     def __init__(self, root):
         self.root = root
@@ -98,9 +90,9 @@ class World:
         shutil.rmtree(self.root / "sites")
         shutil.copytree(self.root / "saved", self.root / "sites")
 
-    async def start(self, line, directory):
+    async def start(self, line, directory, words=None):
         log = self.root / f"logs/{next(self._logs)}"
-        return await Terminal.start(line, directory, self.variables, log, _without_a_shell(line))
+        return await Terminal.start(line, directory, self.variables, log, words)
 
     async def command(self, program, *words, code=0):
         """Run one of our commands in this process, which saves its start, and return its output."""
@@ -137,7 +129,9 @@ class World:
 
     async def _keep_running(self, name, line, directory, ready):
         if name not in self.running:
-            self.running[name] = await self.start(line, directory)
+            program, *flags = line.split()
+            forked = sys.executable, "-m", MODULES[program].removesuffix(".cli"), *flags  # the examples really start
+            self.running[name] = await self.start(line, directory, forked)
             await self.running[name].until(ready)
 
     def _service(self, name):
