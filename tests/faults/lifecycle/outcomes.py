@@ -13,6 +13,7 @@ ERRORS = {
     "forged": "error (103|403)|may be lost or processed",  # a response to a removed site is dropped
     "new name": "error 103",
     "missing": "error 103, no site is named",
+    "name flushed": "error 103, no site is named",  # until the site has returned its entry
     "new holder": "may have been delivered",
     "receiver lost data": "may be lost or processed",
     "revived": "no longer knows the message",  # the receiver has reported on it since the sender's backup
@@ -87,7 +88,9 @@ class Route:
         is_near = at_receiver or subject == self.sender.id or (at_relay and network_of(subject) in self.networks)
         repeats = self._model.repeats
         loses_data = kind in ("flush", "empty", "restore")
+        is_pinned = self._model.has_pinned(self.sender, self.network, self.name)
         holds = {
+            "name flushed": kind == "flush" and at_relay and is_near and not is_pinned,
             "new name": at_receiver and kind in (*JOINS, "rename"),
             "missing": any(change[0] in JOINS and self._model.sites[change[1]] in self.ends for change in repeats),
             "lost grant": len(self.networks) > 1 and any(change[0] in ("group", "share") for change in repeats),

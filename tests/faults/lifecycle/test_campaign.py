@@ -15,5 +15,6 @@ def test_three_sequences_pass(capsys):
     """Together, these seeds draw most kinds of action, apart from those of `test_recovery.py`."""
     skip = ",".join(FLEET + RECOVERY)
     code = main(["--lifecycle", "--seed", "28", "--sequences", "3", "--skip", skip, "--shrink", "0", "--json"])
-    assert [result for result in json.loads(capsys.readouterr().out)["sequences"] if result["violations"]] == []
+    failed = [result for result in json.loads(capsys.readouterr().out)["sequences"] if result["violations"]]
+    assert not failed, json.dumps(failed, indent=1)
     assert code == 0
