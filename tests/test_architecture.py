@@ -346,7 +346,7 @@ def test_messages_of_other_parties_are_parsed_with_limits() -> None:
 
 
 def test_nothing_is_loose_at_the_top() -> None:
-    """A new file has a room: see DESIGN.md of the package for which."""
+    """A new file belongs in a package: docs/architecture.md says which."""
     assert {path.name for path in (ROOT / "rmb_peer").glob("*.*")} == {
         "__init__.py",
         "__main__.py",

@@ -1,4 +1,4 @@
-"""Publish/subscribe service of a gateway (docs/guides/topics.md). Connects the components listed in DESIGN.md."""
+"""Publish/subscribe service of a gateway (docs/guides/topics.md). Connects this package's components."""
 
 import asyncio
 import logging
