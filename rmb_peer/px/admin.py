@@ -1,14 +1,14 @@
 """Administration of a running member: status, membership changes, configuration reloads and warnings."""
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import fields, replace
 from pathlib import Path
 from typing import Any
 
 from cryptography import x509
 
-from rmb_peer.px.api.removal import OLD_RELEASE, REMOVED
+from rmb_peer.px.api.removal import REMOVED, SERVES_REMOVED, UNDO_REMOVAL, WAS_REMOVED
 from rmb_peer.px.core import events as ev
 from rmb_peer.px.core.entries import Configuration, Entry, name_of
 from rmb_peer.px.core.membership import REMOVED_MAX
@@ -16,15 +16,15 @@ from rmb_peer.px.core.quorum import is_majority
 from rmb_peer.px.core.replica import Replica
 from rmb_peer.px.core.validation import is_member_name
 from rmb_peer.px.preflight import credential_warnings
+from rmb_peer.px.problems import cluster_problems, sentence
 from rmb_peer.px.settings import Settings, read_settings
 from rmb_peer.px.transport.peers import Links
 from rmb_peer.runtime.directory_owner import reading_settings
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.problems import Problem, ProblemSource, Severity
 
 WARN_TICKS = 10
 _RELOADED = ("certificate", "key", "roots", "peers", "warnings")
-_UNLISTED = "{0} is a voter but is not in `servers`: add it there, or run px members CONFIG.json remove {0}"
-_WITHOUT_VOTE = "{0} is a non-voting member; to make it a voter: px members CONFIG.json add {0}"
 _log = get_logger("px")
 
 
@@ -32,7 +32,7 @@ class AdminHandler:
     """Executes an operator's requests to a running px member: report status, change the voters, reload settings.
 
     It reads the state of the Paxos state machine directly, but changes that state only by passing events to the
-    callback `tell`.
+    callback `tell`. The status also lists the problems of the components in `sources`.
     """
 
     def __init__(
@@ -42,7 +42,11 @@ class AdminHandler:
         links: Links,
         tell: Callable[[ev.Event], None],
         pipe_problems: Callable[[], list[str]] = list,
+        *,
+        sources: tuple[ProblemSource, ...] = (),
     ) -> None:
+        self._sources = (self._pipe_warnings, self._settings_problems, self._membership_problems, *sources)
+        self._reload_failure = ""
         self._pipe_problems = pipe_problems
         self._settings = settings
         self._replica = replica
@@ -79,7 +83,8 @@ class AdminHandler:
         replica, state, links = self._replica, self._replica.state, self._links
         voters = state.configuration.voters if state.configuration else ()
         names = [name_of(voter) for voter in voters]
-        return {
+        reported = [problem for source in self._sources for problem in source()]
+        status = {
             "member": name_of(replica.me),
             "cluster": state.eras[-1].cluster if links.card.cluster in dict(state.eras) else None,
             "recovered": {"cluster": state.eras[-2].cluster, "number": state.eras[-1].after}
@@ -105,8 +110,9 @@ class AdminHandler:
             "disk_full": replica.disk_is_full,
             "message_bytes_max": self._settings.message_bytes_max,
             "changes_need_majority": replica.changes_need_majority,
-            "warnings": [*self._pipe_problems(), *self._warnings()],
+            "warnings": [sentence(problem) for problem in reported],
         }
+        return status | {"problems": [problem.to_json() for problem in (*cluster_problems(status), *reported)]}
 
     def tick(self) -> None:
         """Do the member's periodic upkeep: reload its certificate and configuration files if they have changed, resend
@@ -120,29 +126,44 @@ class AdminHandler:
         if self._wish is not None:
             self._tell(self._wish)
         if self._ticks % WARN_TICKS == 0 or self._is_removed():
-            warned, self._warned = self._warned, self._warnings()
+            warned = self._warned
+            self._warned = [sentence(problem) for problem in (*self._settings_problems(), *self._membership_problems())]
             for text in self._warned:
                 if text not in warned:
                     event(_log, logging.WARNING, text)
         self._ticks += 1
 
-    def _warnings(self) -> list[str]:
-        replica, me = self._replica, name_of(self._replica.me)
+    def _pipe_warnings(self) -> Iterator[Problem]:
+        for cause in self._pipe_problems():
+            yield Problem("pipe_unusable", Severity.WARNING, cause, "check log.in and log.out")
+
+    def _settings_problems(self) -> Iterator[Problem]:
+        for cause in self._settings.warnings:
+            yield Problem("setting_doubtful", Severity.WARNING, cause, f"check {self._settings.file}")
         shown = {name: x509.load_der_x509_certificate(der) for name, der in self._links.certificates.items()}
-        warnings = [
-            *self._settings.warnings,
-            *credential_warnings(self._settings, self._links.hellos.credentials, shown),
-        ]
+        for cause in credential_warnings(self._settings, self._links.hellos.credentials, shown):
+            yield Problem("certificate_doubtful", Severity.WARNING, cause, "see `px certs --help`")
+        if self._reload_failure:
+            cause = f"the changed files were rejected, so the old settings still apply: {self._reload_failure}"
+            yield Problem("reload_rejected", Severity.ERROR, cause, "correct them before the next start")
+
+    def _membership_problems(self) -> Iterator[Problem]:
+        replica = self._replica
+        me = name_of(replica.me)
         if replica.state.removed():
-            warnings += map(OLD_RELEASE.format, self._links.without_removals())
+            for name in self._links.without_removals():
+                yield Problem("member_outdated", Severity.WARNING, SERVES_REMOVED.format(name), "upgrade it")
         if self._is_removed():
-            warnings.append(REMOVED.format(me))
+            yield Problem("member_removed", Severity.CRITICAL, WAS_REMOVED.format(me), UNDO_REMOVAL.format(me))
         elif (configuration := replica.state.configuration) is not None and not self._is_behind():
-            voters, listed = set(map(name_of, configuration.voters)), {peer.name for peer in self._settings.peers}
+            voters = set(map(name_of, configuration.voters))
+            for name in sorted(voters - {peer.name for peer in self._settings.peers} - {me}):
+                remedy = f"add it there, or run px members CONFIG.json remove {name}"
+                yield Problem("voter_unlisted", Severity.WARNING, f"{name} is a voter but is not in `servers`", remedy)
             following = self._links.carriers().keys() - voters - replica.left_out - set(configuration.invited)
-            warnings += map(_UNLISTED.format, sorted(voters - listed - {me}))
-            warnings += map(_WITHOUT_VOTE.format, sorted(following.difference(replica.state.removed())))
-        return warnings
+            for name in sorted(following.difference(replica.state.removed())):
+                remedy = f"to make it a voter: px members CONFIG.json add {name}"
+                yield Problem("member_without_vote", Severity.WARNING, f"{name} is a non-voting member", remedy)
 
     # --- voters -------------------------------------------------------------------------------------------------------
 
@@ -241,7 +262,9 @@ class AdminHandler:
             self._links.load(new)
         except (ValueError, OSError) as error:
             event(_log, logging.ERROR, "reload failed; keeping the current settings", reason=str(error))
+            self._reload_failure = str(error)
             return
+        self._reload_failure = ""
         self._settings, self._ticks = replace(old, **{name: getattr(new, name) for name in _RELOADED}), 0
         self._replica.names, self._replica.readers = self._settings.founders(), self._settings.readers()
         others = [field.name for field in fields(new) if field.compare and field.name not in _RELOADED]

@@ -71,7 +71,7 @@ examples:
 
 exit codes:
   0  success, or graceful shutdown
-  1  failure; for `status`: no majority; for `check-config`: warnings
+  1  failure; for `status`: unhealthy; for `check-config`: warnings
   2  invalid arguments or settings
 """
 
@@ -138,7 +138,7 @@ def build_parser() -> argparse.ArgumentParser:
         "--from", type=_number, default=1, dest="first", metavar="N", help="first message number (default: 1)"
     )
 
-    status = add("status", _status, "Show the leader and lagging or unreachable members. Exit code 1: no majority.")
+    status = add("status", _status, "Show the leader, lagging members and problems. Exit code 1: unhealthy.")
     status.add_argument("--json", action="store_true", help="print the status as JSON")
 
     members = add("members", _members, "Add voters, or remove members. A new voter catches up first.")

@@ -101,7 +101,14 @@ class Node:
         self._pipes = Pipes(piped, self._clients, self._history)
         self._disk = Disk(self._journal, settings, application, self._on_disk_event, self._delivered_number)
         self._catching_up = CatchUpServer(self._journal.archive, self._links, lambda: self._journal.segment_bytes)
-        self._admin = AdminHandler(settings, self._member.replica, self._links, self._handle, self._pipes.problems)
+        self._admin = AdminHandler(
+            settings,
+            self._member.replica,
+            self._links,
+            self._handle,
+            self._pipes.warnings,
+            sources=(self._pipes.failures, self._safeguards.problems),
+        )
         self._links.removals = self._member.removals
         self._links.trusts = self._member.admission.trusts
         self._links.round_trip_s = self._member.replica.round_trips.least_s
@@ -226,15 +233,14 @@ class Node:
 
     def status(self) -> dict[str, Any]:
         """Return this member's status and its view of the other members, as printed by `px status --json`."""
-        status = self._admin.status()
-        return status | {"warnings": [*status["warnings"], *self._safeguards.warnings()]}
+        return self._admin.status()
 
     def operate(self, question: dict[str, Any]) -> dict[str, Any] | None:
         """Execute the JSON request `question` if it is administrative, such as a status query, and return the response.
 
         Return None if it is another kind of request.
         """
-        return self.status() if "status" in question else self._admin.answer(question)
+        return self._admin.answer(question)
 
     # --- timers -------------------------------------------------------------------------------------------------------
 

@@ -5,8 +5,10 @@ from pathlib import Path
 
 from rmb_peer.px.core.entries import name_of
 from rmb_peer.px.core.member import Member
+from rmb_peer.px.problems import sentence
 from rmb_peer.px.storage import origin
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.problems import Problem, Severity
 
 _log = get_logger("px")
 
@@ -73,30 +75,33 @@ class Safeguards:
         except OSError as error:  # a full disk must not stop the member
             event(_log, logging.WARNING, "cannot record the state of the data directory", reason=str(error))
 
+    def problems(self) -> list[Problem]:
+        """Return the problems with clock skew and a suspected journal rollback."""
+        return list(self._by_subject().values())
+
     def warnings(self) -> list[str]:
-        """Return the current warnings about clock skew and a suspected journal rollback, for `px status`."""
-        return list(self._warnings().values())
+        """Return `problems` as text."""
+        return [sentence(problem) for problem in self.problems()]
 
     def tick(self) -> None:
-        """Log the warnings about clock skew and journal rollback that are new since the last call."""
-        warnings = self._warnings()
-        for subject in warnings.keys() - self._logged:
-            event(_log, logging.WARNING, warnings[subject])
-        self._logged = set(warnings)
+        """Log the problems that are new since the last call."""
+        problems = self._by_subject()
+        for subject in problems.keys() - self._logged:
+            event(_log, logging.WARNING, sentence(problems[subject]))
+        self._logged = set(problems)
 
-    def _warnings(self) -> dict[str, str]:
+    def _by_subject(self) -> dict[str, Problem]:
         member = self._member
-        warnings = {
-            other: f"the clock of {name_of(other)} is {abs(skew_ms) // 1000} s "
-            f"{'ahead of' if skew_ms > 0 else 'behind'} this member's: check NTP on both"
-            for other, skew_ms in member.clocks.skews_ms(member.replica.now_s).items()
-        }
+        problems = {}
+        for other, skew_ms in member.clocks.skews_ms(member.replica.now_s).items():
+            direction = "ahead of" if skew_ms > 0 else "behind"
+            cause = f"the clock of {name_of(other)} is {abs(skew_ms) // 1000} s {direction} this member's"
+            problems[other] = Problem("clock_skew", Severity.WARNING, cause, "check NTP on both")
         if member.rejoin.strict:
-            awaited = ", ".join(map(name_of, member.rejoin.missing()))
-            warnings[""] = "this member does not vote, because its journal may be an earlier copy: " + (
-                f"start {awaited}. Only if it is certainly the latest state, remove "
-                f"{self._directory / origin.ORIGIN} and restart"
-                if awaited
-                else "it is fetching what it lacks"
-            )
-        return warnings
+            cause = "this member does not vote, because its journal may be an earlier copy"
+            remedy = "it is fetching what it lacks"
+            if awaited := ", ".join(map(name_of, member.rejoin.missing())):
+                mark = self._directory / origin.ORIGIN
+                remedy = f"start {awaited}. Only if it is certainly the latest state, remove {mark} and restart"
+            problems[""] = Problem("journal_unverified", Severity.WARNING, cause, remedy)
+        return problems

@@ -182,6 +182,10 @@ class Output(_End):
             self._report("")
         return True
 
+    def has_failed(self) -> bool:
+        """Return whether writes fail. It is normal for a pipe to have no reader for a while."""
+        return bool(self.problem) and _NO_READER not in self.problem
+
     def _advance(self, deadline_s: float) -> None:
         while self._written < len(self._data) and (left_s := deadline_s - time.monotonic()) > 0:
             try:

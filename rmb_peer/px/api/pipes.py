@@ -22,6 +22,7 @@ from rmb_peer.px.core.state import CLUSTER_ID_BYTES, Era
 from rmb_peer.px.settings import Settings
 from rmb_peer.px.storage.history import History, News
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.problems import Problem, Severity
 from rmb_peer.runtime.tasks import TaskGroup
 
 READ_BYTES = 1 << 16
@@ -79,8 +80,21 @@ class Pipes:
 
     def problems(self) -> list[str]:
         """Return the current errors of the inputs and the output."""
-        ends = (*(source for source, _ in self._inputs), self._output)
-        return list(filter(None, (self._journal_problem, *(end.problem for end in ends if end is not None))))
+        return [*(failure.cause for failure in self.failures()), *self.warnings()]
+
+    def failures(self) -> list[Problem]:
+        """Return the errors that keep committed messages from the output."""
+        causes = [self._journal_problem, self._output.problem if self._output and self._output.has_failed() else ""]
+        return [
+            Problem("output_failed", Severity.ERROR, cause, "check the disk and the file's permissions")
+            for cause in causes
+            if cause
+        ]
+
+    def warnings(self) -> list[str]:
+        """Return the errors that also occur in normal operation: `nohup` makes standard input unreadable."""
+        unread = self._output.problem if self._output and not self._output.has_failed() else ""
+        return list(filter(None, (*(source.problem for source, _ in self._inputs), unread)))
 
     async def run(self) -> None:
         """Submit the input lines to the replicated log, and print committed messages to the output.

@@ -16,8 +16,10 @@ import orjson
 from rmb_peer.px.api.lines import LineSplitter, json_line
 from rmb_peer.px.api.removal import REMOVED, is_removed
 from rmb_peer.px.commands.member_change import MemberChange
+from rmb_peer.px.problems import listed_problems, sentence
 from rmb_peer.px.settings import Settings
 from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.problems import is_healthy
 from rmb_peer.runtime.unix_socket import socket_address
 
 READ_BYTES = 1 << 16
@@ -167,11 +169,13 @@ def tail(settings: Settings, first: int) -> int:
 
 
 def status(settings: Settings, *, as_json: bool) -> int:
-    """Print the member's status. Return the exit code: 1 if the member has no quorum, otherwise 0."""
+    """Print the member's status. Return the exit code: 1 if a problem is more than a warning, otherwise 0."""
     with ControlConnection(settings) as talk:
         answer = talk.ask(status=True)
+    problems = listed_problems(answer)
+    answer.setdefault("problems", [problem.to_json() for problem in problems])
     print(orjson.dumps(answer).decode() if as_json else "\n".join(describe(answer)))
-    return 0 if answer["majority"] else 1
+    return 0 if is_healthy(problems) else 1
 
 
 def confirmed_number(settings: Settings) -> int | None:
@@ -240,18 +244,10 @@ def _wait_for(talk: ControlConnection, is_done: Callable[[dict[str, Any]], bool]
 def describe(answer: dict[str, Any]) -> list[str]:
     """Format a status response as lines of human-readable text."""
     lines = [f"{answer['member']} knows {answer['number']} messages (fingerprint {answer['digest'][:8]})"]
+    problems = [printable(sentence(problem)) for problem in listed_problems(answer)]
     if is_removed(answer):
-        return [*lines, *map(printable, answer["warnings"])]
-    if answer["voters"] is None:
-        lines.append("the cluster is not bootstrapped yet: all members must be connected once")
-        lines.append("to bootstrap it without a member: px members CONFIG.json found --without NAME")
-    elif not answer["majority"]:
-        lines.append("no majority can be reached: nothing is committed until more members are back")
-        if not any("certificate" in why for why in answer["not_connected"].values()):
-            lines.append(
-                "if their disks are lost: stop the survivor with the most messages, and run `px recover` there"
-            )
-    else:
+        return lines + problems
+    if answer["voters"] and answer["majority"]:
         lines.append(f"{answer['leader'] or 'nobody'} leads; {', '.join(answer['voters'])} vote")
         if not answer["votes"]:
             lines.append(f"{answer['member']} is a non-voting member")
@@ -259,14 +255,9 @@ def describe(answer: dict[str, Any]) -> list[str]:
         lines.append(f"removed: {', '.join(answer['removed'])}")
     if answer["recovered"]:
         lines.append(f"the cluster {answer['cluster']} was recovered after number {answer['recovered']['number']}")
-    if answer["disk_full"]:
-        lines.append(f"the disk of {answer['member']} is full: it accepts nothing until space is freed")
-    lines += [f"{name} has lost its disk; a majority lets it vote again" for name in answer["lost_disks"]]
     lines += [f"{name} is {behind} batches behind" for name, behind in answer["slots_behind"].items() if behind]
-    lines += [f"{name} is not connected: {why}" for name, why in answer["not_connected"].items()]
     lines += [f"{name} answers pings within {ms} ms" for name, ms in answer["guests_ms"].items()]
-    lines += [f"rejected {n} messages from {name}; see the log" for name, n in answer.get("rejected", {}).items()]
-    return [*lines, *map(printable, answer["warnings"])]
+    return lines + problems
 
 
 PATIENCE_S = TIMEOUT_S
