@@ -6,7 +6,7 @@ import logging
 import os
 import socket
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
@@ -22,6 +22,7 @@ from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.positions import STATUS as STATUS
 from rmb_peer.bridges.positions import STATUS_EVERY_S, Positions, open_positions
 from rmb_peer.bridges.preflight import check_settings
+from rmb_peer.bridges.problems import state_problems
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.bridges.standby import Standby, Term, check_standby
 from rmb_peer.bridges.standby_check import BridgeRelayCheck
@@ -36,6 +37,7 @@ from rmb_peer.protocol.errors import BadRequest, LocalError, OtherError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.problems import Problem, Severity
 from rmb_peer.runtime.reloads import reload_problems
 from rmb_peer.runtime.service_manager import report_running, waiting_for_registry
 from rmb_peer.runtime.setting_values import listen_address
@@ -350,7 +352,8 @@ class Bridge:
         while True:
             try:
                 await self._admission.closed.sync(positions)
-                await positions.save(STATUS, json.dumps(self.status() | {"positions_error": ""}))
+                # Whoever reads this status knows that saving works.
+                await positions.save(STATUS, json.dumps(self._status(time.time, positions_error="")))
                 self._positions_error = ""
             except (*AWAY, OtherError) as error:
                 if not self._positions_error:
@@ -369,14 +372,31 @@ class Bridge:
 
     def status(self, clock: Callable[[], float] = time.time) -> dict[str, Any]:
         """Return the bridge's status, with position, lag and last error of each publication and subscription."""
-        nats, standby = self._nats, self._standby
+        return self._status(clock, self._positions_error)
+
+    def _settings_problems(self, is_waiting: bool) -> Iterator[Problem]:
+        if not is_waiting:  # a standby loads no groups, and gets no requests
+            for texts in self._groups.problems():
+                yield Problem("group_unusable", Severity.ERROR, *texts)
+            for texts in self._admission.guest_problems():  # a partner must not be able to fail `/health`
+                yield Problem("partner_call_denied", Severity.WARNING, *texts)
+            for texts in self._admission.closed.problems():
+                yield Problem("access_held_closed", Severity.ERROR, *texts)
+        for texts in reload_problems(self.reload_failure):
+            yield Problem("reload_rejected", Severity.ERROR, *texts)
+
+    def _status(self, clock: Callable[[], float], positions_error: str) -> dict[str, Any]:
+        nats = self._nats
+        standby = self._standby
         is_waiting = standby is not None and standby.epoch is None
         members = [] if standby is None else standby.candidate.members
         path_to = self._carrier.paths.in_use if self._carrier and self._carrier.paths else None
         streams = {"published": [], "subscribed": []} if self._streams is None else self._streams.status(clock())
-        doubts = self._groups.problems() + self._admission.guest_problems() + self._admission.closed.problems()
-        doubts += reload_problems(self.reload_failure)
-        return {
+        of_roles = [
+            Problem("standby_unreliable", Severity.ERROR, *texts) for texts in member_problems(members, "bridge")
+        ]
+        of_settings = list(self._settings_problems(is_waiting))
+        status = {
             "time_s": clock(),
             "pid": os.getpid(),
             "host": socket.gethostname(),
@@ -388,15 +408,17 @@ class Bridge:
             "standby_error": (is_waiting and standby is not None and standby.candidate.why_not_ready) or "",
             "handovers": 0 if standby is None else standby.candidate.handovers,
             "rules_differ": differing_rules(members) is not None,
-            "role_problems": [f"{text}; {advice}" for text, advice in member_problems(members, "bridge")],
-            "group_problems": [] if is_waiting else [*map(": ".join, doubts)],
+            "role_problems": [f"{problem.cause}; {problem.remedy}" for problem in of_roles],
+            "group_problems": [f"{problem.cause}: {problem.remedy}" for problem in of_settings],
             "name_problems": self.name_problems(),
             "twin": None if self.twin is None else self.twin.id,
             "author": self.author.hex(),
             "relay": None if is_waiting else self._carrier is not None and self._carrier.has_relay,
             "nats": "" if nats is None or not self.settings.needs_nats else nats.last_error,
-            "positions_error": self._positions_error,
+            "positions_error": positions_error,
             **streams,
             "counts": dict(self._admission.counts) | ({} if self._streams is None else self._streams.counts),
             "buckets": {"published": [], "subscribed": []} if self._buckets is None else self._buckets.status(path_to),
         }
+        problems = (*state_problems(status), *of_roles, *of_settings)
+        return status | {"problems": [problem.to_json() for problem in problems]}

@@ -2,7 +2,9 @@
 
 from typing import Any
 
+from rmb_peer.bridges.problems import listed_problems
 from rmb_peer.monitoring.prometheus import Sample, family, text_of
+from rmb_peer.runtime.problems import is_healthy, problems_gauge
 
 Status = dict[str, Any]
 """The status document that `Bridge.status` returns."""
@@ -15,18 +17,13 @@ _OBJECT_STATES = ("left_out", "replaced", "held_deletions", "source_unreadable",
 
 def problems(status: Status) -> list[str]:
     """Return everything that makes a bridge unhealthy, each reason once."""
-    buckets = status["buckets"]
-    entries = [*status["published"], *status["subscribed"], *buckets["published"], *buckets["subscribed"]]
-    relay = "no relay is connected" if status["relay"] is False else ""  # None: no relay is configured
-    stores = status["nats"], status.get("positions_error"), status.get("lease_error"), status.get("standby_error")
-    reasons = [relay, *stores, *status.get("name_problems", ()), *(one["last_error"] for one in entries)]
-    return list(dict.fromkeys(filter(None, reasons)))
+    return list(dict.fromkeys(problem.cause for problem in listed_problems(status) if not is_healthy([problem])))
 
 
 def health(status: Status, *, liveness: bool = False) -> tuple[int, dict[str, Any]]:
     """Return the HTTP status code and JSON body of a bridge's `/health` page.
 
-    Any problem gives an error status; with `liveness`, only a lost connection to NATS or the relay does.
+    Any problem but a warning gives an error status; with `liveness`, only a lost connection to NATS or the relay does.
     """
     buckets, troubles = status["buckets"], problems(status)
     is_down = bool(status["nats"] or status["relay"] is False) if liveness else bool(troubles)
@@ -36,6 +33,7 @@ def health(status: Status, *, liveness: bool = False) -> tuple[int, dict[str, An
         "healthy": not troubles,
         "role": status.get("role", "active"),
         "msg": "; ".join(troubles) or None,
+        "problems": [problem.to_json() for problem in listed_problems(status)],
         "streams": {
             "published": [
                 {"stream": one["stream"], "subject": one["subject"], **_state(one["last_error"], checked_ms)}
@@ -163,7 +161,8 @@ def metrics(status: Status) -> bytes:
         *family("blobs_wanted_bytes", "gauge", "Bytes of objects that are not downloaded yet.", wanted),
         *family("blobs_not_replicated", "gauge", "Objects that are not replicated, by state.", problem_objects),
         *family("question_refused_total", "counter", "Rejected requests, by reason.", refused),
-        *family("bridge_healthy", "gauge", "Whether every entry is verified and works.", [({}, not problems(status))]),
+        *family(*problems_gauge(listed_problems(status))),
+        *family("bridge_healthy", "gauge", "Whether it has no problem but warnings.", [({}, not problems(status))]),
         *family("bridge_active", "gauge", "Whether this process is active, and not a standby.", [({}, is_active)]),
         *family("bridge_takeovers_total", "counter", "Times that this process acquired the lease.", takeovers),
         *family("bridge_handovers_total", "counter", "Handovers for lack of a relay.", handovers),

@@ -12,6 +12,7 @@ from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.protocol.site_names import twin_label
 from rmb_peer.runtime.durations import span_text
+from rmb_peer.runtime.problems import Severity, is_healthy
 
 if TYPE_CHECKING:
     from rmb_peer.bridges.settings import BridgeSettings
@@ -64,7 +65,7 @@ def show_status(
     Raises:
         OtherError: the bridge's stored state cannot be read.
     """
-    from rmb_peer.bridges.health import problems
+    from rmb_peer.bridges.problems import listed_problems
 
     text = running_status(settings)
     if text is None:
@@ -75,14 +76,15 @@ def show_status(
     names = {twin: known[twin] for twin in known if twin in shown}
     if name and name not in known.values() and status.get("twin"):
         names.setdefault(status["twin"], name)
+    problems = listed_problems(status)
     if as_json:
-        print(json.dumps(status | {"names": names}))
+        print(json.dumps(status | {"names": names, "problems": [problem.to_json() for problem in problems]}))
     else:
         _print(status, names)
-        for kind in ("role_problems", "group_problems", "name_problems"):
-            for problem in status.get(kind, ()):
-                print(printable(f"problem: {problem}"))
-    return EXIT_TROUBLE if problems(status) else EXIT_OK
+        for problem in problems:
+            label = "warning" if problem.severity is Severity.WARNING else "problem"
+            print(printable(f"{label}: {problem.cause}: {problem.remedy}"))
+    return EXIT_OK if is_healthy(problems) else EXIT_TROUBLE
 
 
 async def _site_names(settings: "BridgeSettings", local: Mapping[str, int]) -> dict[int, str]:

@@ -1,0 +1,42 @@
+"""The problems that follow from the fields of a bridge's status."""
+
+from collections.abc import Iterator
+from typing import Any
+
+from rmb_peer.runtime.problems import Problem, Severity
+
+_SEE_LOG = "see the bridge's log"
+
+
+def listed_problems(status: dict[str, Any]) -> list[Problem]:
+    """Return the problems in a bridge's status. A release before 0.6.0 saves no list, but only the fields."""
+    if "problems" in status:
+        return [Problem.from_json(fields) for fields in status["problems"]]
+    texts = (*status.get("role_problems", ()), *status.get("group_problems", ()))
+    return [*state_problems(status), *(Problem("unclassified", Severity.ERROR, text, _SEE_LOG) for text in texts)]
+
+
+def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
+    """Yield the problems with connections, storage, site names, publications and subscriptions."""
+    if status["relay"] is False:  # None: no relay is needed
+        yield Problem("relay_disconnected", Severity.CRITICAL, "no relay is connected", _SEE_LOG)
+    if cause := status["nats"]:
+        yield Problem("nats_disconnected", Severity.CRITICAL, cause, "check the NATS server and the login")
+    if cause := status.get("positions_error"):
+        yield Problem("positions_unsaved", Severity.ERROR, cause, "check Redis or the data directory")
+    if cause := status.get("lease_error"):
+        yield Problem("lease_unavailable", Severity.CRITICAL, cause, "check the server that holds the lease")
+    if cause := status.get("standby_error"):
+        yield Problem("standby_not_ready", Severity.ERROR, cause, "check its relay settings and its network")
+    for cause in status.get("name_problems", ()):
+        yield Problem("name_conflict", Severity.ERROR, cause, "check which twin should have the name")
+    for entry in (*status["published"], *status["buckets"]["published"]):
+        if cause := entry["last_error"]:
+            yield Problem("publication_failing", Severity.ERROR, cause, f"check the publication {_name(entry)}")
+    for entry in (*status["subscribed"], *status["buckets"]["subscribed"]):
+        if cause := entry["last_error"]:
+            yield Problem("subscription_failing", Severity.ERROR, cause, f"check the subscription {_name(entry)}")
+
+
+def _name(entry: dict[str, Any]) -> str:
+    return str(entry.get("subject") or entry.get("bucket"))

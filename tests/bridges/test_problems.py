@@ -1,0 +1,164 @@
+"""Each problem of a bridge is in its status command, `/health` and `/metrics`, which agree on its health."""
+
+import asyncio
+import json
+import re
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from rmb_peer.bridges import app, standby, toml_settings
+from rmb_peer.bridges.health import health, metrics, problems
+from rmb_peer.bridges.message_server import Publication
+from rmb_peer.bridges.nats.login import NatsLogin
+from rmb_peer.bridges.runner import RunningBridge
+from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
+from rmb_peer.commands.bridge_status import EXIT_TROUBLE, running_status, show_status
+from rmb_peer.endpoint.candidate import Candidate
+from rmb_peer.store.lease_members import Member
+from tests.support.bridge_programs import running
+from tests.support.ports import CLOSED
+from tests.support.relay_process import RelayProcess
+from tests.support.waiting import until
+
+ROOT = Path(__file__).parents[2]
+
+
+def relay_disconnected(bridge, patch):
+    patch.setattr(type(bridge._carrier), "has_relay", False)
+
+
+def nats_disconnected(bridge, patch):
+    publication_failing(bridge, patch)
+
+
+def publication_failing(bridge, patch):
+    bridge.reload(replace(bridge.settings, publish=(Publication("a", "A"),)))
+
+
+def subscription_failing(bridge, patch):
+    bridge.reload(replace(bridge.settings, subscribe=(SubscriptionSettings("a", "A", bytes(32)),)))
+
+
+def positions_unsaved(bridge, patch):
+    async def fail(positions):
+        raise OSError("No space left on device")
+
+    patch.setattr(bridge._admission.closed, "sync", fail)
+
+
+def lease_unavailable(bridge, patch):
+    patch.setattr(bridge, "_standby", standby.Standby(lambda: bridge.settings, bridge.author))
+
+
+def standby_not_ready(bridge, patch):
+    lease_unavailable(bridge, patch)
+    bridge._standby.error = ""
+    patch.setattr(Candidate, "why_not_ready", "the standby reaches no relay")
+
+
+def standby_unreliable(bridge, patch):
+    lease_unavailable(bridge, patch)
+    bridge._standby.error = ""
+    patch.setattr(Candidate, "members", [Member(False, 0, {"rules": digest}) for digest in "ab"])
+
+
+def name_conflict(bridge, patch):
+    patch.setattr(bridge, "name_problems", lambda: ["the bridge still uses twin 2 as hq"])
+
+
+def group_unusable(bridge, patch):
+    patch.setattr(bridge._groups, "_used", {"shops"})
+
+
+def partner_call_denied(bridge, patch):
+    patch.setattr(bridge._admission, "guest_problems", lambda: [("hq@acme called bridge.bytes", "allow it")])
+
+
+def access_held_closed(bridge, patch):
+    bridge._admission.closed._closed.update(["rmb.version"], ["rmb.version"])
+    bridge._admission.closed._closed.update([], ["rmb.version"])
+
+
+def reload_rejected(bridge, patch):
+    RunningBridge.reload(SimpleNamespace(_bridge=bridge, _read=lambda: toml_settings.read({"least-format": 3})))
+
+
+SEVERITIES = {
+    relay_disconnected: "critical",
+    nats_disconnected: "critical",
+    lease_unavailable: "critical",
+    publication_failing: "error",
+    subscription_failing: "error",
+    positions_unsaved: "error",
+    standby_not_ready: "error",
+    standby_unreliable: "error",
+    name_conflict: "error",
+    group_unusable: "error",
+    access_held_closed: "error",
+    reload_rejected: "error",
+    partner_call_denied: "warning",
+}
+
+
+async def shown(bridge, capsys):
+    """The exit codes of `bridge status` with and without `--json`, its problems, and its text."""
+    capsys.readouterr()
+    exits = {await asyncio.to_thread(show_status, bridge.settings, as_json) for as_json in (True, False)}
+    document, _, text = capsys.readouterr().out.partition("\n")
+    return exits, json.loads(document)["problems"], text
+
+
+async def check_outputs(bridge, code, severity, capsys):
+    def with_code(listed):
+        return [problem for problem in listed if (problem["code"], problem["severity"]) == (code, severity)]
+
+    async def command_shows_it():
+        exits, listed, text = await shown(bridge, capsys)
+        is_printed = any(problem["cause"] in text and problem["remedy"] in text for problem in with_code(listed))
+        return is_printed and exits == {0 if is_healthy else EXIT_TROUBLE}
+
+    is_healthy = severity == "warning"
+    await until(lambda: with_code(health(bridge.status())[1]["problems"]))
+    status = bridge.status()
+    assert health(status)[0] == (200 if is_healthy else 500), code
+    assert f'rmb_problems{{code="{code}",severity="{severity}"}} 1' in metrics(status).decode()
+    assert f"\nbridge_healthy {is_healthy:d}" in metrics(status).decode(), code
+    if not is_healthy:
+        del status["problems"]  # as an earlier release saves it
+        assert problems(status), code
+    if code != "positions_unsaved":  # the command reads the status from the same storage
+        await until(command_shows_it)
+
+
+@pytest.mark.slow
+async def test_each_problem_is_in_every_output_until_it_ends(tmp_path, monkeypatch, capsys):
+    async def has_no_problem():
+        return not bridge.status()["problems"] and (await shown(bridge, capsys))[:2] == ({0}, [])
+
+    monkeypatch.setattr(app, "STATUS_EVERY_S", 0.05)
+    relay = await RelayProcess.start(tmp_path / "relay")
+    nats = NatsLogin((f"127.0.0.1:{CLOSED}",))
+    settings = BridgeSettings(nats=nats, relays=(relay.url,), register=True, data=tmp_path / "bridge")
+    try:
+        async with running(settings, 1) as bridge:
+            await until(lambda: asyncio.to_thread(running_status, settings))
+            await until(has_no_problem)
+            for cause, severity in SEVERITIES.items():
+                with monkeypatch.context() as patch:
+                    cause(bridge, patch)
+                    await check_outputs(bridge, cause.__name__, severity, capsys)
+                bridge.reload(settings)
+                await until(has_no_problem)
+    finally:
+        await relay.end()
+
+
+def test_every_code_is_tested_and_documented():
+    source = "".join(path.read_text() for path in (ROOT / "rmb_peer/bridges").rglob("*.py"))
+    rows = {(cause.__name__, severity) for cause, severity in SEVERITIES.items()} | {("unclassified", "error")}
+    assert set(re.findall(r'\bProblem\(\s*"(\w+)"', source)) == {code for code, _ in rows}
+    section = (ROOT / "docs/reference/problems.md").read_text().split("\n## Bridge\n")[1].split("\n## ")[0]
+    assert set(re.findall(r"\| `(\w+)` \| (\w+) \|", section)) == rows
