@@ -1,4 +1,4 @@
-# Alerts for gateways, relays, bridges and px. List this file under `rule_files` in prometheus.yml.
+# Alerts for gateways, relays and bridges. List this file under `rule_files` in prometheus.yml.
 groups:
   - name: rmb
     rules:

@@ -352,7 +352,7 @@ class Bridge:
         while True:
             try:
                 await self._admission.closed.sync(positions)
-                # Whoever reads this status knows that saving works.
+                # If this status can be read, saving works again.
                 await positions.save(STATUS, json.dumps(self._status(time.time, positions_error="")))
                 self._positions_error = ""
             except (*AWAY, OtherError) as error:
