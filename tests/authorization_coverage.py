@@ -1,4 +1,4 @@
-"""Measure the branch coverage of each module that authorizes, by its own tests alone.
+"""Measure the branch coverage of each module that authorizes or verifies, by its own tests alone.
 
     python -m tests.authorization_coverage [WORD ...]
 
@@ -13,30 +13,72 @@ from tempfile import TemporaryDirectory
 
 ROOT = Path(__file__).parents[1]
 MODULES = {
-    "rmb_peer/endpoint/gate.py": "endpoint/test_excluded.py endpoint/test_guests.py gateway/test_authorize_first.py",
-    "rmb_peer/endpoint/guests.py": "gateway/test_partner_rules.py",
+    "rmb_peer/protocol/directory/keys.py": "",
+    "rmb_peer/protocol/directory/keys_fact.py": "protocol/directory/test_keys.py",
+    "rmb_peer/protocol/directory/entry.py": (
+        "protocol/directory/test_entries.py protocol/test_single_checks.py protocol/directory/test_merging.py"
+    ),
+    "rmb_peer/protocol/directory/relay_entries.py": (
+        "relay/network/test_relay_entries.py protocol/test_single_checks.py registry/network/test_key_changes.py"
+    ),
+    "rmb_peer/protocol/signatures.py": "",
+    "rmb_peer/protocol/envelope.py": "protocol/test_forgery.py protocol/test_single_checks.py",
+    "rmb_peer/protocol/large_envelope.py": "",
+    "rmb_peer/protocol/token.py": "protocol/test_working_keys.py protocol/test_single_checks.py",
+    "rmb_peer/protocol/twin_record.py": "protocol/test_working_keys.py protocol/test_single_checks.py",
+    "rmb_peer/protocol/name_record.py": "",
+    "rmb_peer/protocol/working_keys.py": "protocol/test_single_checks.py",
+    "rmb_peer/protocol/sealed/proofs.py": "protocol/sealed/test_forms.py protocol/test_single_checks.py",
+    "rmb_peer/protocol/sealed/prekeys.py": "protocol/sealed/test_forms.py protocol/test_single_checks.py",
+    "rmb_peer/protocol/sealed/epochs.py": (
+        "protocol/sealed/test_forms.py protocol/sealed/test_outer_fields.py protocol/test_single_checks.py"
+    ),
+    "rmb_peer/registry/network/key_changes.py": "",
+    "rmb_peer/apps/command_filter.py": "",
+    "rmb_peer/gossip/signatures.py": "gossip/test_quotas.py gossip/test_excluded_authors.py",
+    "rmb_peer/endpoint/gate.py": (
+        "endpoint/test_excluded.py endpoint/test_guests.py gateway/test_authorize_first.py endpoint/test_gate_steps.py"
+    ),
+    "rmb_peer/endpoint/guests.py": "gateway/test_partner_rules.py endpoint/test_gate_steps.py",
     "rmb_peer/endpoint/outsiders.py": "",
-    "rmb_peer/gateway/access.py": "gateway/test_partner_rules.py gateway/test_network_groups.py",
-    "rmb_peer/connections/switch.py": "connections/test_guards.py",
-    "rmb_peer/bridges/admission.py": "",
+    "rmb_peer/gateway/access.py": (
+        "gateway/test_partner_rules.py gateway/test_network_groups.py endpoint/test_gate_steps.py "
+        "gateway/test_access_decisions.py"
+    ),
     "rmb_peer/gossip/core/tickets.py": "",
     "rmb_peer/http/proxy/access.py": "",
     "rmb_peer/monitoring/status_page/access.py": "",
     "relay/signin/admission.py": "",
     "relay/signin/membership.py": "",
     "relay/signin/token.py": "",
-    "relay/registry/access.py": "",
-    "relay/federation/address_policy.py": "",
+    "relay/federation/address_policy.py": "relay/directory/test_border_rules.py",
+    "relay/federation/identity.py": "",
     "relay/federation/inbound/admission.py": "",
-    "relay/directory/border.py": "",
     "relay/network/partners/imports.py": "",
+    "rmb_peer/apps/entrance.py": "",
+    "rmb_peer/apps/listening.py": "apps/test_entrance.py",
+    "rmb_peer/apps/logins.py": "apps/test_entrance.py",
+    "rmb_peer/apps/rights.py": "apps/test_entrance.py",
+    "rmb_peer/apps/session.py": "apps/test_entrance.py",
+    "rmb_peer/gateway/live_rules.py": (
+        "gateway/test_less_access.py gateway/test_network_groups.py gateway/test_tables.py "
+        "gateway/test_cached_decisions.py gateway/test_partner_rules.py endpoint/test_gate_steps.py"
+    ),
+    "rmb_peer/endpoint/receiver.py": (
+        "endpoint/test_endpoint.py endpoint/test_batches.py gateway/test_forgery.py endpoint/test_excluded.py "
+        "gateway/test_authorize_first.py"
+    ),
+    "rmb_peer/connections/switch.py": "connections/test_guards.py connections/test_switch_input.py",
+    "rmb_peer/bridges/admission.py": "",
+    "relay/registry/access.py": "",
+    "relay/directory/border.py": "relay/directory/test_border_rules.py",
 }
-"""Each module, with the files that test it besides the one that has its name."""
+"""Each module, with the files that test it besides the one that has its name. Those with slow tests come last."""
 
 
 def own_tests(module: str) -> list[Path]:
     path = ROOT / "tests" / module.removeprefix("rmb_peer/")
-    return [path.with_name(f"test_{path.name}"), *(ROOT / "tests" / name for name in MODULES[module].split())]
+    return [*path.parent.glob(f"test_{path.name}"), *(ROOT / "tests" / name for name in MODULES[module].split())]
 
 
 def measure(module: str) -> bool:
@@ -51,17 +93,22 @@ def measure(module: str) -> bool:
                 return False
     row = next(line for line in done.stdout.splitlines() if line.startswith(module))
     percent, *missed = row.split()[5:]
-    print(f"{module:44}{percent:>4}", *missed, flush=True)
+    print(f"{module:48}{percent:>4}", *missed, flush=True)
     return True
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+def chosen_modules(description: str) -> list[str]:
+    """Return the modules that the command line selects."""
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("words", nargs="*", default=[""])
     words = parser.parse_args().words
     if not (chosen := [module for module in MODULES if any(word in module for word in words)]):
         parser.error(f"choose among {', '.join(MODULES)}")
-    passed = [measure(module) for module in chosen]
+    return chosen
+
+
+def main() -> int:
+    passed = [measure(module) for module in chosen_modules(__doc__)]
     return 0 if all(passed) else 1
 
 

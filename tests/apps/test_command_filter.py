@@ -52,3 +52,14 @@ def test_other_forms_are_rejected(data, step):
 def test_no_credentials_stay_in_hello():
     assert read_greeting(b"HELLO 3 AUTH a b SETNAME n auth c d".split()) == ([b"c", b"d"], b"HELLO 3 SETNAME n".split())
     assert read_greeting(b"HELLO 3 AUTH\0 default x".split()) is None
+
+
+def test_no_command_passes_before_the_login():
+    commands = CommandFilter()
+    commands.feed(pack_command((b"GET", b"key")))
+    assert commands.take() == [b"GET", b"key"]
+
+
+@pytest.mark.parametrize("command", [b"GET key", b"AUTH a b c", b"HELLO 3 AUTH a", b"HELLO 3 AUTH\0 default x y"])
+def test_other_commands_and_options_are_no_greeting(command):
+    assert read_greeting(command.split()) is None

@@ -5,7 +5,7 @@ from contextlib import nullcontext
 
 import pytest
 
-from rmb_peer.http.proxy.access import check_client, check_origin, without_token
+from rmb_peer.http.proxy.access import check_client, check_origin, is_browser, without_token
 from rmb_peer.http.proxy.errors import ProxyError
 from rmb_peer.http.proxy.routes import Route
 
@@ -75,3 +75,21 @@ def test_other_pages_cannot_cause_requests(method, headers, is_allowed):
 def test_the_error_names_the_header_of_a_reverse_proxy(name):
     with pytest.raises(ProxyError, match=f"header {name}.*--token-file"):
         check_client({"Host": "localhost", name: "x"}, None)
+
+
+@pytest.mark.parametrize(
+    ("method", "headers"),
+    [
+        ("POST", BROWSER | {"Upgrade-Insecure-Requests": "1"}),
+        ("GET", BROWSER | {"Upgrade-Insecure-Requests": "1", "Sec-Fetch-Dest": "iframe"}),
+        ("GET", BROWSER | {"Upgrade-Insecure-Requests": "1", "Sec-Fetch-Site": "cross-site"}),
+        ("GET", {"Sec-Fetch-Site": "same-origin", "Origin": "http://other.test"}),
+    ],
+)
+def test_one_sign_of_another_page_is_enough(method, headers):
+    with pytest.raises(ProxyError):
+        check_origin(method, headers, Route.parse("proxy.test:7000", "/7/x/"))
+
+
+def test_a_browser_is_recognized_without_its_user_agent():
+    assert is_browser({"Sec-Fetch-Site": "none"})

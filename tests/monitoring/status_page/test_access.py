@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from multidict import CIMultiDict
 
-from rmb_peer.monitoring.status_page.access import Access, read_token
+from rmb_peer.monitoring.status_page.access import Access, is_from_the_page, may_be_rebound, read_token
 from rmb_peer.protocol.errors import BadRequest
 
 TOKEN = "0123456789abcdefg"
@@ -117,3 +117,19 @@ def test_a_new_token_in_the_file_replaces_the_old_one(tmp_path):
     assert welcome() == [TOKEN[::-1]]
     file.write_text("short")
     assert welcome() == []
+
+
+def test_a_mapped_address_of_another_machine_is_not_local() -> None:
+    assert Access().answer("::ffff:192.0.2.1", {"Host": "localhost"}) == "closed"
+
+
+@pytest.mark.parametrize("browser", [{"Accept-Language": "en"}, {"User-Agent": "Mozilla/5.0"}])
+def test_a_browser_with_a_foreign_host_name_may_be_rebound(browser: dict[str, str]) -> None:
+    assert may_be_rebound("127.0.0.1", browser | {"Host": "rebound.example.org"})
+    assert not may_be_rebound("127.0.0.1", browser | {"Host": "localhost"})
+
+
+def test_an_action_needs_the_header_and_the_origin_of_the_page() -> None:
+    assert is_from_the_page({"RMB-Page": "1"})
+    assert not is_from_the_page({})
+    assert not is_from_the_page({"RMB-Page": "1", "Sec-Fetch-Site": "cross-site"})

@@ -25,6 +25,7 @@ FORGED = [
     sign_fact(SECOND, ONCE._replace(generation=9000), HIGH),
     sign_fact(OTHER, ONCE.replaced(NETWORK.account, SECOND, OTHER.account, 9000), HIGH),
     sign_fact(NETWORK, TWICE, HIGH),
+    sign_fact(NETWORK, ONCE.replaced(NETWORK.account, RECOVERY, NETWORK.account, 9000), HIGH),
     *(Entry.make(NETWORK, KEYS_PLACE, HIGH, text) for text in ("{", "[]", '{"type":"keys","generation":1}')),
 ]
 PINNED = NetworkKeys(NETWORK.account, RECOVERY.account)
@@ -37,6 +38,23 @@ def test_any_order_ends_at_the_latest_genuine_key(seed):
     for entry in random.Random(seed).sample(entries, len(entries)):
         keys = keys.after([entry])
     assert keys == LATEST
+
+
+@pytest.mark.parametrize("entry", FORGED)
+def test_a_forged_entry_alone_changes_no_key(entry):
+    assert PINNED.after([entry]) == PINNED
+    with pytest.raises(InvalidSignature):
+        LATEST.verify(entry)
+
+
+def test_only_the_network_key_can_name_the_first_recovery_key():
+    unpinned = NetworkKeys(NETWORK.account)
+    unendorsed = Keys.first(OTHER, OTHER).replaced(NETWORK.account, OTHER, OTHER.account, 9000)
+    assert unpinned.after([sign_fact(OTHER, unendorsed, HIGH)]) == unpinned
+
+
+def test_other_entries_do_not_hide_a_replacement():
+    assert PINNED.after([sign_fact(NETWORK, Removal(7, (OTHER.account,)), LOW), GENUINE[2]]) == LATEST
 
 
 def test_the_latest_entry_is_enough_without_a_pin():

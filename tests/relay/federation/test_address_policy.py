@@ -137,3 +137,15 @@ def test_any_name(text: str, places: AddressPolicy) -> None:
     except (BadRequest, AddressForbidden):
         return
     assert url in (f"https://{name}/", f"http://{name}/")
+
+
+def test_a_local_name_must_resolve_to_this_machine() -> None:
+    with pytest.raises(AddressForbidden):
+        HOME.check_address("a.localhost", ip_address("10.0.0.8"))
+
+
+def test_one_port_of_a_host_can_be_denied() -> None:
+    policy = AddressPolicy(frozenset(), deny=["b.example.org:8443"])
+    assert policy.url("b.example.org")
+    with pytest.raises(AddressForbidden):
+        policy.url("b.example.org:8443")

@@ -178,3 +178,13 @@ def test_who_may_take_a_free_id(recovery):
     assert policy.vouches_for(7, [b"owner"])
     assert [policy.vouches_for(twin, [b"other"]) for twin in (7, 8, 9)] == [False, recovery == "all", False]
     assert [policy.reserves(twin) for twin in (8, 9)] == [True, recovery == "off"]
+
+
+def test_a_change_to_a_list_ends_tickets_and_invitations() -> None:
+    rule = AdmissionRule(Admission("ticket"), gives_ids=True)
+    invited = Admitted(hash_of(TICKET), invited=True)
+    assert rule.still(7, invited) and rule.takes_ticket(7) and rule.has_place(7)
+    rule.now = Admission("list")
+    assert not rule.still(7, invited)
+    assert not rule.takes_ticket(7)
+    assert not rule.has_place(7)

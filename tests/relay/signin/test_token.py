@@ -7,8 +7,11 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
+from aiohttp.test_utils import make_mocked_request
 
 from relay.http.server import NO_UPGRADE
+from relay.signin.admission import TICKET_CHARS_MAX
+from relay.signin.token import SignInRefused, sign_in_by_header, ticket_of
 from rmb_peer.protocol.twin import Twin
 from tests.support.hosted_registry import signer
 from tests.support.relay import Directory, LogLines, TestBed, raw_http, relay, upgrade_request
@@ -225,3 +228,19 @@ async def test_a_very_long_token_is_refused(bed: TestBed) -> None:
     """Every entrance has a size limit."""
     status, _, body = await ask(bed, make(claims={**CLAIMS, "sid": "s" * 4000}))
     assert (status, body) == (401, "invalid jwt: jwt: token is longer than 4096 characters")
+
+
+async def test_a_token_for_another_relay_is_rejected(bed: TestBed) -> None:
+    status, _, body = await ask(bed, make(claims=CLAIMS | {"aud": "other.example.org"}))
+    assert status == 401 and "another relay" in body
+
+
+async def test_a_token_in_a_header_must_name_its_relay(bed: TestBed) -> None:
+    with pytest.raises(SignInRefused, match="must name the relay"):
+        await sign_in_by_header(make(), bed.directory, NOW, ["relay.example.org"])
+
+
+async def test_an_overlong_ticket_is_ignored() -> None:
+    ticket = "x" * TICKET_CHARS_MAX
+    assert ticket_of(make_mocked_request("GET", f"/?token&ticket={ticket}")) == ticket
+    assert ticket_of(make_mocked_request("GET", f"/?token&ticket={ticket}x")) is None

@@ -5,7 +5,7 @@ import pytest
 from relay.network.partners import imports
 from relay.network.partners.extract import Extract
 from rmb_peer.protocol.directory.facts import Relay
-from rmb_peer.protocol.directory.partner_facts import Export, Guest, Partner, PartnerRelay
+from rmb_peer.protocol.directory.partner_facts import VOID, Export, Guest, Partner, PartnerRelay
 from rmb_peer.protocol.directory.state import Directory
 from tests.support.directory import NETWORK, entry, key_of
 
@@ -61,3 +61,53 @@ def test_a_former_name_is_kept_until_another_site_has_it():
 def test_the_former_names_that_a_partner_states_replace_those_seen_here(former):
     export = EXPORT._replace(name="oporto", former=former)
     assert [one.former for one in imported(GUEST, exports={7: (LATER, export)}).additions] == [former]
+
+
+def test_a_relay_cannot_take_the_name_of_an_own_one():
+    result = imported(Relay(key_of(4), RELAY.url), relays=[(LATER, Relay(RELAY.key, RELAY.url))])
+    assert result.problems and not result.additions
+
+
+def test_a_replayed_relay_does_not_move_back():
+    page = [(BEGAN, Relay(RELAY.key, "wss://former.example.org"))]
+    assert imported(RELAY._replace(stated=LATER), relays=page) == imports.Import()
+
+
+@pytest.mark.parametrize("limit", ["PARTNER_RELAYS_MAX", "PARTNER_RELAYS_KEPT_MAX"])
+def test_the_relays_of_a_partner_are_limited(monkeypatch, limit):
+    monkeypatch.setattr(imports, limit, 1)
+    result = imported(RELAY, relays=[(LATER, Relay(key_of(4), "wss://second.example.org"))])
+    assert result.problems and not result.additions
+
+
+def test_the_places_of_a_partner_are_limited(monkeypatch):
+    monkeypatch.setattr(imports, "SHARED_MAX", 1)
+    former = GUEST._replace(twin_id=8, is_shared=False)
+    assert imported(former, exports={7: (LATER, EXPORT)}) == imports.Import(over_limit=[7])
+
+
+def test_neither_sharing_again_nor_a_replayed_withdrawal_evades_the_limit(monkeypatch):
+    monkeypatch.setattr(imports, "SHARED_MAX", 1)
+    other = Guest(PARTNER.key, 8, key_of(8), "faro", (1, 12))
+    replayed = Export(NETWORK.account, 8, key_of(8), "faro", is_shared=False)
+    result = imported(other, GUEST._replace(is_shared=False), exports={7: (LATER, EXPORT), 8: (LATER, replayed)})
+    assert result.is_full and 7 not in result.accounts
+
+
+def test_a_site_that_takes_a_slot_withdraws_its_holder():
+    holder = Guest(PARTNER.key, 8, key_of(8), "faro", (1, 1), slot=0)
+    page = {7: (LATER, EXPORT._replace(slot=0))}
+    assert [guest.twin_id for guest in imported(holder, exports=page).withdrawals] == [8]
+    assert imported(holder._replace(stated=(1, 12)), exports=page) == imports.Import()
+
+
+def test_a_name_that_a_stolen_key_gave_is_no_former_name():
+    page = {7: (LATER, EXPORT._replace(name="oporto"))}
+    (restated,) = imported(GUEST._replace(stated=VOID), exports=page).additions
+    assert not restated.former
+
+
+def test_a_site_that_is_shared_again_does_not_regain_its_name():
+    page = {7: (LATER, EXPORT._replace(name="oporto"))}
+    (restated,) = imported(GUEST._replace(is_shared=False), exports=page).additions
+    assert not restated.former
