@@ -396,7 +396,7 @@ class Bridge:
             Problem("standby_unreliable", Severity.ERROR, *texts) for texts in member_problems(members, "bridge")
         ]
         of_settings = list(self._settings_problems(is_waiting))
-        status = {
+        status: dict[str, Any] = {
             "time_s": clock(),
             "pid": os.getpid(),
             "host": socket.gethostname(),
