@@ -44,7 +44,7 @@ class ProblemsGauge:
             await asyncio.wait([self._scanning], timeout=WAIT_S)
         facts, store_problem, queues = self._stored
         problems = gateway_problems(self._status.live() | facts, store_problem, queues)
-        return prometheus.text_of(prometheus.family(*problems_gauge(problems)))
+        return "".join(f"{line}\n" for line in prometheus.family(*problems_gauge(problems))).encode()
 
     def _scan(self) -> None:
         began_s = time.monotonic()
