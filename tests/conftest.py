@@ -13,6 +13,7 @@ import pytest_asyncio
 from hypothesis import HealthCheck, settings
 
 from rmb_peer.runtime.server import collect_seldom
+from tests.support.databases import databases_of
 from tests.support.forks import Forks
 from tests.support.lean_processes import keep_bytecode, trust_nobody
 from tests.support.run_order import ORDINARY, TESTS, is_left_out, rank, read_a_share
@@ -105,6 +106,14 @@ async def store_of_worker(tmp_path_factory: pytest.TempPathFactory) -> AsyncIter
     """
     async with valkey(tmp_path_factory.mktemp("store"), port=0) as (server, _):
         yield server.url
+
+
+@pytest.fixture(autouse=True)
+def _databases_of_nodes(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Give the gateways of `tests.support.gateways` their databases, in each module that imports them."""
+    has_nodes = hasattr(request.module, "running_node") or hasattr(request.module, "two_nodes")
+    with databases_of(request.getfixturevalue("store_of_worker")) if has_nodes else nullcontext():
+        yield
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -13,6 +13,10 @@ from tests.support.gateways import two_nodes
 from tests.support.scripted_relay import scripted_relay
 
 
+def remove_durable_support(node):
+    node.endpoint._requests = [(prefix, route) for prefix, route in node.endpoint._requests if prefix != wire.COMMAND]
+
+
 def reply_in_format_1(node, caller, request, kind):
     envelope = Envelope(uid=request.envelope.uid, expiration=300)
     if kind == "error":
@@ -41,9 +45,9 @@ def reply_in_format_1(node, caller, request, kind):
 )
 async def test_only_what_a_relay_cannot_cause_shows_a_lack_of_support(store_of_worker, most_format, reply, fails):
     async with (
+        durable_pair(store_of_worker) as pair,  # first, because it empties the server
         scripted_relay() as relay,
         two_nodes(relay.url, most_format=most_format) as (a, b),
-        durable_pair(store_of_worker) as pair,
     ):
         probes = []
 
@@ -54,6 +58,7 @@ async def test_only_what_a_relay_cannot_cause_shows_a_lack_of_support(store_of_w
                 reply_in_format_1(b, a, request, reply)
 
         assert b.twin.id == TWIN
+        remove_durable_support(b)
         await a.endpoint.ask(TWIN, "rmb.version", timeout_s=60)  # exchanges the prekeys
         if reply != "unknown":
             b.endpoint.on_request(wire.COMMAND, on_probe)

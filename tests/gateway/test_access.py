@@ -8,6 +8,7 @@ import pytest
 from rmb_peer.gateway.access import Access, topic_members
 from rmb_peer.gateway.config import config_of, read_config_file
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.queues import keys
 from rmb_peer.registry.memory import MemoryRegistry
 from tests.support.direct_peer import direct_peer
 from tests.support.gateways import running_node
@@ -99,10 +100,9 @@ def test_a_wrong_rule_keeps_the_gateway_from_starting(settings: dict[str, Any], 
 async def test_who_may_not_ask_hears_it() -> None:
     """Nothing reaches the service, nor a built-in command; the refusal is counted. Our own twin may ask everything."""
     registry = MemoryRegistry()
-    access = Access.read((), ["*:vm.*,rmb.*"], ())
     async with (
         scripted_relay() as relay,
-        running_node(registry, [relay.url], access=access) as node,
+        running_node(registry, [relay.url], deny=("*:vm.*,rmb.*",)) as node,
         direct_peer(registry, relay.url, encrypted=True) as peer,
     ):
         for command in ("vm.delete", "rmb.version"):
@@ -120,18 +120,17 @@ async def test_who_may_not_ask_hears_it() -> None:
 async def test_only_known_commands() -> None:
     """One that no service announced is answered with 404, one of a new service or in a rule is taken."""
     registry = MemoryRegistry()
-    access = Access.read(["*:*", "*:named.*"], (), ())
     async with (
         scripted_relay() as relay,
-        running_node(registry, [relay.url], access=access, known_commands_only=True) as node,
+        running_node(registry, [relay.url], allow=("*:*", "*:named.*"), known_commands_only=True) as node,
         direct_peer(registry, relay.url, encrypted=True) as peer,
     ):
         for payload in (b"1", bytes(400_000)):
             await peer.send(peer.request(node.twin.id, "new", payload))
             answer = await peer.receive()
             assert (answer.error.code, answer.error.message) == (404, "unknown command 'new'")
-        assert not node.memory.lists.get("msgbus.new")
-        node.memory.commands.add("new")
+        assert not node.database.entries("msgbus.new")
+        node.database.redis.sadd(keys.COMMANDS, "new")
         for command in ("new", "named.x"):
             await peer.send(peer.request(node.twin.id, command, b"1"))
             await node.popped(f"msgbus.{command}")

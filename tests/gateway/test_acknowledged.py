@@ -11,12 +11,11 @@ from rmb_peer.endpoint import retries
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.link.outcomes import IS_SAFE, OutcomeCode
 from rmb_peer.protocol.link.outcomes import LinkOutcome as LinkOutcome
-from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, DeliveryResult
 from rmb_peer.registry.memory import MemoryRegistry
+from tests.support.databases import new_database
 from tests.support.gateways import Node, new_identity, running_node, two_nodes
 from tests.support.linked_relay import LinkedRelay, linked_relay
-from tests.support.memory_queues import MemoryQueues
 
 pytestmark = pytest.mark.slow
 
@@ -28,29 +27,30 @@ async def test_an_entry_is_forgotten_when_the_relay_has_acknowledged_it() -> Non
         a.request(b.twin.id)
         await relay.until(lambda: relay.held)
         await a.writer.flush()
-        assert len(a.memory.outbox) == 1
+        assert len(a.database.outbox) == 1
         assert a.outbound.in_flight == 1
         assert not a.pool.idle
         relay.held[0].end(IS_SAFE)
         await a.until_idle()
-        assert not a.memory.outbox
+        assert not a.database.outbox
 
 
 async def test_it_is_at_the_peer_when_the_peer_has_it_in_a_list() -> None:
     """The sender's entry goes when the receiver's list has grown, not when the receiver's socket was read."""
-    registry, queues = MemoryRegistry(), GatedQueues()
+    registry = MemoryRegistry()
     async with (
         linked_relay() as relay,
         running_node(registry, [relay.url]) as a,
-        running_node(registry, [relay.url], queues=queues) as b,
+        running_node(registry, [relay.url]) as b,
     ):
+        pause = b.pause_before("deliver")
         a.request(b.twin.id)
-        await b.until(lambda: b.inbound._delivering)
+        await b.until(pause.reached.is_set)
         await a.writer.flush()
-        assert len(a.memory.outbox) == 1
-        queues.gate.set()
+        assert len(a.database.outbox) == 1
+        pause.over.set()
         await a.until_idle()
-        assert not a.memory.outbox
+        assert not a.database.outbox
         await b.popped("msgbus.test.echo")
 
 
@@ -68,8 +68,8 @@ async def test_a_refused_request_reads_like_the_relays_own_error() -> None:
         assert answer["err"] == {"code": 0, "message": "destination offline"}
         assert began_s <= answer["now"] <= time.time()
         await a.until_idle()
-        assert not a.memory.outbox
-        assert not a.memory.dead
+        assert not a.database.outbox
+        assert not a.database.dead
 
 
 async def test_one_refused_destination_of_several() -> None:
@@ -87,7 +87,7 @@ async def test_one_refused_destination_of_several() -> None:
         answers = [await a.popped("my-ret") for _ in range(2)]
         assert sorted(answer["src"] for answer in answers) == ["0", str(c.twin.id)]
         await a.until_idle()
-        assert not a.memory.outbox
+        assert not a.database.outbox
 
 
 async def test_a_refused_response_becomes_a_dead_letter() -> None:
@@ -96,11 +96,11 @@ async def test_a_refused_response_becomes_a_dead_letter() -> None:
         relay.ends = lambda envelope: REFUSAL if envelope.WhichOneof("message") == "response" else IS_SAFE
         a.request(b.twin.id)
         b.respond(await b.popped("msgbus.test.echo"))
-        await b.until(lambda: b.memory.dead)
+        await b.until(lambda: b.database.dead)
         await b.until_idle()
-        (letter,) = b.memory.dead
+        (letter,) = b.database.dead
         assert (letter.kind, letter.reason) == ("response", "destination offline")
-        assert not b.memory.outbox
+        assert not b.database.outbox
 
 
 async def test_an_answer_that_is_refused_for_the_moment_goes_out_again(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -121,12 +121,12 @@ async def test_an_answer_that_is_refused_for_the_moment_goes_out_again(monkeypat
         a.request(b.twin.id)
         b.respond(await b.popped("msgbus.test.echo"))
         await b.until(lambda: len(refused) > 3)
-        assert (b.outbound.in_flight, b.endpoint.postponed, len(b.memory.outbox)) == (0, 1, 1)
+        assert (b.outbound.in_flight, b.endpoint.postponed, len(b.database.outbox)) == (0, 1, 1)
         is_open = True
         assert (await a.popped("my-ret"))["dat"] == "Im9rIg=="
         await b.until(lambda: not b.endpoint.postponed)
         await b.until_idle()
-        assert not b.outbound.in_flight and not b.memory.outbox and not b.memory.dead
+        assert not b.outbound.in_flight and not b.database.outbox and not b.database.dead
         assert b.journal.counts["postponed"] == 1
 
 
@@ -155,8 +155,8 @@ async def test_order_is_kept_over_reconnects() -> None:
         assert popped == [data(number) for number in range(count)]
         await a.until_idle()
         await b.until_idle()
-        assert b.memory.pop_oldest("msgbus.test.echo") is None
-        assert not a.memory.outbox
+        assert b.database.pop_oldest("msgbus.test.echo") is None
+        assert not a.database.outbox
 
 
 async def break_connection(relay: LinkedRelay, twin: int) -> None:
@@ -209,73 +209,61 @@ async def test_another_relay_takes_over(how: str) -> None:
             preferred.connections[a.twin.id].transport.resume_reading()
         await b.popped("msgbus.test.echo")
         await a.until_idle()
-        assert not a.memory.outbox
+        assert not a.database.outbox
 
 
-class GatedQueues(MemoryQueues):
-    """A store that takes nothing until it is told to."""
+def hang_after_delivery(node: Node) -> asyncio.Event:
+    """Keep a gateway from learning that Redis has a message, as if it were killed then. The event marks that moment."""
+    delivered = asyncio.Event()
+    deliver = node.queues.deliver
 
-    def __init__(self) -> None:
-        super().__init__(now=time.monotonic, random_bytes=lambda count: bytes(count))
-        self.gate = asyncio.Event()
-
-    async def deliver(self, deliveries: Sequence[Delivery]) -> list[DeliveryResult]:
+    async def hanging(deliveries: Sequence[Delivery]) -> list[DeliveryResult]:
+        outcomes = await deliver(deliveries)
         if deliveries:
-            await self.gate.wait()
-        return await super().deliver(deliveries)
-
-
-class DyingQueues(MemoryQueues):
-    """A store whose gateway never hears that something was delivered, because it is killed in that instant."""
-
-    def __init__(self) -> None:
-        super().__init__(now=time.monotonic, random_bytes=lambda count: bytes(count))
-        self.delivered = asyncio.Event()
-        self.alive = False
-
-    async def deliver(self, deliveries: Sequence[Delivery]) -> list[DeliveryResult]:
-        outcomes = await super().deliver(deliveries)
-        if deliveries and not self.alive:
-            self.delivered.set()
+            delivered.set()
             await asyncio.Event().wait()
         return outcomes
+
+    node.queues.deliver = hanging
+    return delivered
 
 
 async def test_killed_between_delivery_and_settling() -> None:
     """The relay delivers again to the gateway's next life, which recognises it: in the list once, and acknowledged."""
-    registry, queues, identity = MemoryRegistry(), DyingQueues(), new_identity()
+    registry = MemoryRegistry()
+    database = new_database()
+    identity = new_identity()
     async with linked_relay() as relay, running_node(registry, [relay.url]) as a:
-        async with running_node(registry, [relay.url], queues=queues, identity=identity) as b:
+        async with running_node(registry, [relay.url], database=database, identity=identity) as b:
+            delivered = hang_after_delivery(b)
             a.request(b.twin.id)
-            await queues.delivered.wait()
+            await delivered.wait()
             relay.connections[b.twin.id].transport.abort()
-        assert len(queues.lists["msgbus.test.echo"]) == 1
-        queues.alive = True
-        async with running_node(registry, [relay.url], queues=queues, identity=identity) as b:
+        assert len(database.entries("msgbus.test.echo")) == 1
+        async with running_node(registry, [relay.url], database=database, identity=identity) as b:
             await b.until(lambda: b.endpoint.counts["repeated"] == 1)
             await relay.until(lambda: b.twin.id in relay.sessions)
             await b.until(lambda: relay.sessions[b.twin.id].settles == 1)
-            assert len(queues.lists["msgbus.test.echo"]) == 1
+            assert len(database.entries("msgbus.test.echo")) == 1
 
 
 async def test_killed_before_the_relay_acknowledged() -> None:
     """The sender's next life sends it again, under the same uid; the receiver recognises it."""
     registry, identity = MemoryRegistry(), new_identity()
-    queues = MemoryQueues(now=time.monotonic, random_bytes=lambda count: bytes(count))
+    database = new_database()
     async with linked_relay() as relay, running_node(registry, [relay.url]) as b:
         relay.ends = hold_and_forward(relay)
-        async with running_node(registry, [relay.url], queues=queues, identity=identity) as a:
+        async with running_node(registry, [relay.url], database=database, identity=identity) as a:
             a.request(b.twin.id)
             await b.popped("msgbus.test.echo")
             relay.connections[a.twin.id].transport.abort()
-        assert len(queues.outbox) == 1
+        assert len(database.outbox) == 1
         relay.ends = lambda envelope: IS_SAFE
-        queues = next_life(queues)
-        async with running_node(registry, [relay.url], queues=queues, identity=identity) as a:
+        async with running_node(registry, [relay.url], database=database, identity=identity) as a:
             await b.until(lambda: b.endpoint.counts["repeated"] == 1)
             await a.until_idle()
-            assert not queues.outbox
-        assert b.memory.pop_oldest("msgbus.test.echo") is None
+            assert not database.outbox
+        assert b.database.pop_oldest("msgbus.test.echo") is None
         assert len({envelope.uid for envelope in relay.received}) == 1
 
 
@@ -287,14 +275,6 @@ def hold_and_forward(relay: LinkedRelay) -> Any:
         forwarding.add(asyncio.create_task(relay.deliver(envelope.destination.twin, envelope)))
 
     return end
-
-
-def next_life(queues: MemoryQueues) -> MemoryQueues:
-    """The same store, seen by a gateway that starts: what is in the outbox is found there."""
-    started = MemoryQueues(now=time.monotonic, random_bytes=lambda count: bytes(count))
-    for taken in queues.outbox.values():
-        started.push(keys.LOCAL_REQUESTS, taken.raw)
-    return started
 
 
 async def test_one_message_over_two_relays_is_delivered_once() -> None:
@@ -315,7 +295,7 @@ async def test_one_message_over_two_relays_is_delivered_once() -> None:
             await relay.deliver(b.twin.id, first.received[0])
         await b.until(lambda: first.sessions[b.twin.id].settles == second.sessions[b.twin.id].settles == 1)
         await b.popped("msgbus.test.echo")
-        assert b.memory.pop_oldest("msgbus.test.echo") is None
+        assert b.database.pop_oldest("msgbus.test.echo") is None
         assert b.endpoint.counts["repeated"] == 1
 
 
@@ -327,4 +307,4 @@ async def test_what_cannot_be_believed_is_settled_too() -> None:
         for envelope in (forged, Envelope(uid="x"), Envelope(plain=b"\xff")):
             await relay.deliver(b.twin.id, envelope)
         await b.until(lambda: relay.sessions[b.twin.id].settles == 3)
-        assert not b.memory.lists.get("msgbus.test.echo")
+        assert not b.database.entries("msgbus.test.echo")

@@ -10,7 +10,6 @@ import pytest
 from rmb_peer.endpoint import outsiders, receiver
 from rmb_peer.endpoint.large import DecodedPayload
 from rmb_peer.endpoint.sender import Draft
-from rmb_peer.gateway.access import Access
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.large_envelope import LARGE_BYTES
 from rmb_peer.protocol.sealed import messages
@@ -22,7 +21,7 @@ from tests.support.waiting import PATIENCE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.only("rmb.2")]
 ECHO = "msgbus.test.echo"
-DENY_ALL = Access.read(["900:*"], [], [])
+ONLY_ANOTHER = ("900:*",)
 SIZES = [10_000, 4 * LARGE_BYTES]
 
 
@@ -59,9 +58,9 @@ async def error_code(sender, to, size, command):
 
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("command", ["vm.list", "rmb.version", "rmb.prekey"])
-@pytest.mark.parametrize("access", [DENY_ALL, Access.read(["*:status"], [], [])], ids=["all", "some"])
-async def test_a_denied_request_is_not_decompressed(node, decompressed, size, command, access):
-    async with node(access=access) as home, node() as stranger:
+@pytest.mark.parametrize("allow", [ONLY_ANOTHER, ("*:status",)], ids=["all", "some"])
+async def test_a_denied_request_is_not_decompressed(node, decompressed, size, command, allow):
+    async with node(allow=allow) as home, node() as stranger:
         assert await error_code(stranger, home, size, command) == 403
     assert decompressed == []
 
@@ -69,7 +68,7 @@ async def test_a_denied_request_is_not_decompressed(node, decompressed, size, co
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("prefix", ["", "rmb-stream:"])
 async def test_only_the_called_twins_response_is_decompressed(node, decompressed, size, prefix):
-    async with node(access=DENY_ALL) as home, node() as service, node() as stranger:
+    async with node(allow=ONLY_ANOTHER) as home, node() as service, node() as stranger:
         home.request(service.twin.id)
         uid = (await service.popped(ECHO))["ref"]
         send_compressed(stranger, home, size, prefix + uid, response={})
@@ -102,7 +101,7 @@ async def test_a_sender_has_a_share_of_the_compressed_requests_that_wait(node, m
 
 
 async def test_a_denied_twin_gets_a_format_pin_only_when_it_is_called(node):
-    async with node(access=DENY_ALL) as home, node() as stranger:
+    async with node(allow=ONLY_ANOTHER) as home, node() as stranger:
         pins = home.endpoint._keyring.pins
         stranger.request(home.twin.id)
         assert (await stranger.popped("my-ret"))["err"]["code"] == 403
@@ -115,7 +114,7 @@ async def test_a_denied_twin_gets_a_format_pin_only_when_it_is_called(node):
 async def test_a_flood_is_dropped_and_counted_but_awaited_responses_are_not(node, monkeypatch):
     monkeypatch.setattr(outsiders, "BURST", 50)
     monkeypatch.setattr(outsiders, "PER_S", 1e-9)
-    async with node(access=DENY_ALL) as home, node() as stranger:
+    async with node(allow=ONLY_ANOTHER) as home, node() as stranger:
         for _ in range(20):
             home.request(stranger.twin.id)
         requests = [await stranger.popped(ECHO) for _ in range(20)]
@@ -144,7 +143,7 @@ async def test_a_format_1_error_does_not_end_a_request_if_format_1_is_disabled(n
 
 async def test_a_twin_that_owes_a_report_has_a_budget_for_decompression(node, decompressed):
     size = outsiders.BURST * outsiders.MESSAGE_BYTES // 2
-    async with node(access=DENY_ALL) as home, node() as debtor:
+    async with node(allow=ONLY_ANOTHER) as home, node() as debtor:
         home.endpoint.gate.owes_report = lambda twin: True
         for _ in range(5):
             send_compressed(debtor, home, size, request={"command": "rmb.durable"})
@@ -155,7 +154,7 @@ async def test_a_twin_that_owes_a_report_has_a_budget_for_decompression(node, de
 async def test_a_flood_of_responses_to_nothing_is_dropped_unverified(node, relay, monkeypatch):
     monkeypatch.setattr(outsiders, "BURST", 5)
     monkeypatch.setattr(outsiders, "PER_S", 1e-9)
-    async with node(access=DENY_ALL) as home, node() as stranger:
+    async with node(allow=ONLY_ANOTHER) as home, node() as stranger:
         for _ in range(20):
             stray = Envelope(uid="u", timestamp=int(time.time()), expiration=60, response={})
             stray.source.twin, stray.destination.twin = stranger.twin.id, home.twin.id

@@ -14,6 +14,7 @@ from rmb_peer.gateway.inbound import EXPIRED_AT_RELAY
 from rmb_peer.gateway.pending import TEXT_CHARS_MAX
 from rmb_peer.protocol.envelope import Envelope, relay_error
 from rmb_peer.protocol.ids import request_uid
+from rmb_peer.queues import keys
 from rmb_peer.queues.base import DamagedRecord, Delivery, OverdueRequest, PendingRequest, RequestEnding, TakenItem
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.messages import local_error
@@ -130,7 +131,7 @@ async def test_an_error_of_a_relay_ends_a_single_destination() -> None:
         relay.received.clear()
         await error_of_a_relay(a, relay, b.twin.id, a.twin.id)
         assert await Deadlines(a.queues, lambda: time.time() + 3600).sweep() == 1
-        assert len(a.memory.lists["my-ret"]) == 2
+        assert len(a.database.entries("my-ret")) == 2
 
 
 async def test_a_copy_that_expired_at_a_relay_is_left_to_the_deadline() -> None:
@@ -142,7 +143,7 @@ async def test_a_copy_that_expired_at_a_relay_is_left_to_the_deadline() -> None:
         expired = relay_error(relay.received[0].uid, EXPIRED_AT_RELAY, int(time.time()), None)
         await relay.deliver(a.twin.id, expired)
         await a.until(lambda: a.endpoint.counts["one of several copies has expired at a relay: the deadline names it"])
-        assert not a.memory.lists.get("my-ret")
+        assert not a.database.entries("my-ret")
 
 
 async def test_an_answer_after_the_error_is_dropped() -> None:
@@ -156,7 +157,7 @@ async def test_an_answer_after_the_error_is_dropped() -> None:
         b.respond(request)
         await a.until(lambda: a.endpoint.counts["late"])
         assert await a.popped("my-ret") == {}
-        assert not a.memory.lists["my-ret"]
+        assert not a.database.entries("my-ret")
 
 
 @pytest.mark.slow
@@ -175,7 +176,7 @@ async def test_what_concerns_a_copy_counts_only_while_nothing_else_has_come(
             b.respond(request, **changes)
         await a.until(lambda: a.endpoint.counts.total() == 2)
         assert ((await a.popped("my-ret"))["err"] is not None) == error_first
-        assert not a.memory.lists["my-ret"]
+        assert not a.database.entries("my-ret")
 
 
 async def test_an_error_of_a_relay_after_the_answer_is_dropped() -> None:
@@ -188,7 +189,7 @@ async def test_an_error_of_a_relay_after_the_answer_is_dropped() -> None:
         error = relay_error(request["ref"], "exceeded rate limits, dropping message", int(time.time()), None)
         await relay.deliver(a.twin.id, error)
         await a.until(lambda: a.endpoint.counts.total() == 2)
-        assert not a.memory.lists["my-ret"]
+        assert not a.database.entries("my-ret")
 
 
 # --- what a new run finds ---------------------------------------------------------------------------------------------
@@ -200,7 +201,7 @@ async def found_by(
     """An entry as a run left it that was killed after taking, or after remembering it."""
     raw = request_json(*destinations, now=began_s, exp=exp, ref="r")
     item = TakenItem("7-0", "request", raw, found_since_s=began_s, remembered=remembered)
-    a.memory.outbox["7-0"] = item
+    await a.put_in_outbox(item)
     uid = request_uid(await a.queues.uid_key(), "7-0")
     waiting = PendingRequest(uid, "r", "my-ret", exp, destinations, began_s + exp + GRACE_S, "7-0")
     if remembered:
@@ -222,7 +223,7 @@ async def test_only_who_is_silent_is_asked_again() -> None:
         await a.outbound.handle([item])
         await a.until_idle()
         assert [envelope.destination.twin for envelope in relay.received] == [b.twin.id]
-        assert not a.memory.outbox
+        assert not a.database.outbox
 
 
 async def test_what_has_ended_is_not_sent_again() -> None:
@@ -235,7 +236,7 @@ async def test_what_has_ended_is_not_sent_again() -> None:
         await a.outbound.handle([item])
         await a.until_idle()
         assert not relay.received
-        assert not a.memory.outbox
+        assert not a.database.outbox
         assert await Deadlines(a.queues, lambda: time.time() + 3600).sweep() == 0
 
 
@@ -262,46 +263,39 @@ async def test_an_expired_request_is_told_of_once(remembered: bool) -> None:
         await a.writer.flush()
         codes = [(await a.popped("my-ret"))["err"]["code"] for _ in range(2)]
         assert codes == ([504, 504] if remembered else [102, 102])
-        assert not a.memory.lists["my-ret"]
-        assert not a.memory.outbox
+        assert not a.database.entries("my-ret")
+        assert not a.database.outbox
         assert await Deadlines(a.queues, lambda: time.time() + 3600).sweep() == 0
 
 
 async def test_what_is_refused_is_told_before_the_rest_is_remembered() -> None:
     """A new run takes what precedes the last remembered entry for remembered: a refusal must be written by then."""
-
-    class Store(MemoryQueues):
-        left: tuple[str, ...] = ()
-
-        async def remember(self, waiting: Sequence[PendingRequest]) -> None:
-            self.left = tuple(self.outbox)
-            await super().remember(waiting)
-
-    registry, store = MemoryRegistry(), Store(now=time.monotonic, random_bytes=os.urandom)
-    async with (
-        scripted_relay() as relay,
-        running_node(registry, [relay.url], queues=store, wait_connected=False) as a,
-    ):
+    async with scripted_relay() as relay, running_node(MemoryRegistry(), [relay.url], wait_connected=False) as a:
         expired = TakenItem("7-0", "request", request_json(a.twin.id, exp=0, ret="told"))
         good = TakenItem("8-0", "request", request_json(a.twin.id))
-        store.outbox |= {"7-0": expired, "8-0": good}
+        await a.put_in_outbox(expired, good)
+        outboxes = []
+        remember = a.queues.remember
+
+        async def noting(waiting: Sequence[PendingRequest]) -> None:
+            outboxes.append(list(a.database.outbox))
+            await remember(waiting)
+
+        a.queues.remember = noting
         await a.outbound.handle([expired, good])
-        assert store.left == ("8-0",)
+        assert outboxes == [["8-0"]]
         assert (await a.popped("told"))["err"]["code"] == 102
 
 
 async def test_an_answer_to_a_damaged_record_is_kept() -> None:
     """Nobody knows who waits for it any more; the answer is a dead letter, and the gateway goes on."""
-
-    class Store(MemoryQueues):
-        async def recall(self, uids: Any) -> Any:
-            return [DamagedRecord(b"?") for _ in uids]
-
-    registry, store = MemoryRegistry(), Store(now=time.monotonic, random_bytes=os.urandom)
-    async with scripted_relay() as relay, running_node(registry, [relay.url], queues=store) as a:
-        a.request(a.twin.id, cmd="rmb.version", ref="r" * (TEXT_CHARS_MAX + 1))  # too long for `Remembered`
-        await a.until(lambda: a.memory.dead)
-        (letter,) = a.memory.dead
+    async with scripted_relay() as relay, running_node(MemoryRegistry(), [relay.url]) as a:
+        a.request(a.twin.id, ref="r" * (TEXT_CHARS_MAX + 1))  # too long for the cache of pending requests
+        request = await a.popped("msgbus.test.echo")
+        assert a.database.redis.set(keys.BACKLOG_PREFIX + request["ref"], b"?", xx=True)
+        a.respond(request)
+        await a.until(lambda: a.database.dead)
+        (letter,) = a.database.dead
         assert letter.kind == "received"
         assert Envelope.FromString(letter.raw).uid == letter.uid
         assert "damaged" in letter.reason

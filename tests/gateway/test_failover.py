@@ -38,10 +38,10 @@ async def answer_all(a: Node, b: Node) -> None:
     """Every request reaches the service once, and its answer the asker."""
     for number in range(REQUESTS):
         b.respond(await b.popped(f"msgbus.test.{number}"))
-        assert b.memory.pop_oldest(f"msgbus.test.{number}") is None
+        assert b.database.pop_oldest(f"msgbus.test.{number}") is None
     refs = [(await a.popped("my-ret"))["ref"] for _ in range(REQUESTS)]
     assert sorted(refs) == sorted(str(number) for number in range(REQUESTS))
-    assert a.memory.pop_oldest("my-ret") is None
+    assert a.database.pop_oldest("my-ret") is None
 
 
 @pytest.mark.parametrize("kind", ["aborted", "1001", "away"])
@@ -80,8 +80,8 @@ async def test_a_relay_that_falls_silent() -> None:
         await a.until(lambda: not any(lane.offered for lane in a.pool._lanes))
         await b.until(lambda: b.endpoint.idle)
         for number in range(REQUESTS):
-            assert b.memory.pop_oldest(f"msgbus.test.{number}") is None
-        assert a.memory.pop_oldest("my-ret") is None
+            assert b.database.pop_oldest(f"msgbus.test.{number}") is None
+        assert a.database.pop_oldest("my-ret") is None
 
 
 async def test_a_request_offered_over_both_relays_is_delivered_once() -> None:
@@ -106,9 +106,9 @@ async def test_a_request_offered_over_both_relays_is_delivered_once() -> None:
         await first.until(lambda: True)
         await b.until(lambda: first.sessions[b.twin.id].settles == 1)
         await a.until(lambda: not any(lane.offered for lane in a.pool._lanes))
-        assert b.memory.pop_oldest("msgbus.test.echo") is None
+        assert b.database.pop_oldest("msgbus.test.echo") is None
         assert b.endpoint.counts["repeated"] == 1
         b.respond(request)
         assert (await a.popped("my-ret"))["err"] is None
         await asyncio.sleep(0)
-        assert a.memory.pop_oldest("my-ret") is None
+        assert a.database.pop_oldest("my-ret") is None

@@ -6,7 +6,6 @@ from functools import partial
 import pytest
 
 from rmb_peer.endpoint.sealing import negotiation, own_prekeys
-from rmb_peer.gateway.access import Access
 from rmb_peer.protocol.challenge import challenge, challenge_text
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.registry.memory import MemoryRegistry
@@ -52,7 +51,7 @@ def unencrypted(sender, receiver, **fields):
 async def signed_replies(caller, gateway, request):
     """Send a request, then a harmless one, and return the replies that came before the harmless one's."""
     await caller.send(request)
-    await gateway.until(lambda: gateway.endpoint.counts or gateway.memory.lists.get(ECHO))
+    await gateway.until(lambda: gateway.endpoint.counts or gateway.database.entries(ECHO))
     caller.session = None
     last = caller.request(gateway.twin.id, "rmb.nothing", b"")
     await caller.send(last)
@@ -71,8 +70,8 @@ async def test_plaintext_requests_of_format_2_twins_are_rejected(node, relay, ow
         await round_trip(a, b)
         forged = unencrypted(b if own_twin else a, b, request={"command": "test.echo"}, source=source)
         await relay.deliver(b.twin.id, forged)
-        await b.until(lambda: b.endpoint.counts["UnexpectedPlaintext"] or b.memory.lists.get(ECHO))
-        assert b.memory.pop_oldest(ECHO) is None
+        await b.until(lambda: b.endpoint.counts["UnexpectedPlaintext"] or b.database.entries(ECHO))
+        assert b.database.pop_oldest(ECHO) is None
         assert "possibly forged" in caplog.text
 
 
@@ -97,8 +96,7 @@ async def test_a_legacy_twin_may_send_plaintext(node, relay):
 @pytest.mark.parametrize("valid_signature", [False, True])
 @pytest.mark.parametrize("field", ["uid", "session", "command"])
 async def test_no_signed_reply_spells_a_request(node, peer, field, valid_signature, least_format):
-    access = Access.read(["*:test.*"], [], [])
-    async with node(least_format=least_format, access=access) as a, peer() as caller:
+    async with node(least_format=least_format, allow=("*:test.*",)) as a, peer() as caller:
         shaped = f"u{int(time.time())}60{a.twin.id}42vm.stop"
         caller.session = "42vm.stop" if field == "session" else None
         uid = {"uid": shaped} if field == "uid" else {}
@@ -108,7 +106,7 @@ async def test_no_signed_reply_spells_a_request(node, peer, field, valid_signatu
         replies = await signed_replies(caller, a, request)
         await a.until_idle()
         assert not any(b"42vm.stop" in challenge_text(reply) for reply in replies)
-        assert a.memory.pop_oldest(ECHO) is None
+        assert a.database.pop_oldest(ECHO) is None
         assert len(replies) + a.endpoint.counts["error withheld"] == 1
 
 
@@ -158,8 +156,8 @@ async def test_an_echoed_ciphertext_cannot_become_an_encrypted_request(node, pee
         forged.request.command, forged.cipher = "test.echo", recorded
         assert challenge(forged) == signed
         await relay.deliver(b.twin.id, forged)
-        await b.until(lambda: b.endpoint.counts["Displaced"] or b.memory.lists.get(ECHO))
-        assert b.memory.pop_oldest(ECHO) is None
+        await b.until(lambda: b.endpoint.counts["Displaced"] or b.database.entries(ECHO))
+        assert b.database.pop_oldest(ECHO) is None
 
 
 async def test_a_relay_cannot_lift_a_pin_by_replay_and_silence(node, relay, monkeypatch, caplog):

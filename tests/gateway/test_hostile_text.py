@@ -15,7 +15,6 @@ from random import Random
 import pytest
 
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer
-from rmb_peer.gateway.access import Access
 from rmb_peer.http.messages import SCHEMA
 from rmb_peer.protocol.boundaries import check_boundaries
 from rmb_peer.protocol.challenge import challenge, challenge_text
@@ -109,7 +108,7 @@ def signed_by(node, relay):
 async def test_hostile_text_in_every_field_and_error_path(seed, encrypted):
     rng = Random(seed)
     handlers = ["fail.bare", "fail.quote", "fail.schema", "fail.untyped", "fail.typed"]
-    async with gateway(access=Access.read(["*:fail.*,test.*,rmb.*"], [], [])) as (node, relay, registry):
+    async with gateway(allow=("*:fail.*,test.*,rmb.*",)) as (node, relay, registry):
         for _ in range(6):
             session = rng.choice([None, None, "tf-1", hostile(rng, node.twin.id)])
             async with direct_peer(registry, relay.url, session=session, encrypted=encrypted) as caller:
@@ -131,7 +130,7 @@ async def test_hostile_text_in_every_field_and_error_path(seed, encrypted):
             await last.send(last.request(node.twin.id, "rmb.version", b""))
             await last.receive()
         await node.until(lambda: node.endpoint.idle)
-        while (entry := node.memory.pop_oldest(ECHO)) is not None:
+        while (entry := node.database.pop_oldest(ECHO)) is not None:
             request = json.loads(entry)
             error = {"code": 255, "message": payload(request).decode()}
             node.respond(request, payload(request), **rng.choice([{}, {"shm": None}, {"err": error}]))
@@ -160,7 +159,7 @@ async def test_a_response_that_cannot_be_signed_becomes_an_error_and_a_dead_lett
         reply = await caller.receive()
         assert (reply.error.code, reply.plain) == (400, b"")
         assert "encryption key" in reply.error.message
-        await node.until(lambda: node.memory.dead)
+        await node.until(lambda: node.database.dead)
 
 
 @pytest.mark.parametrize(

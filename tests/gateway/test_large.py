@@ -78,8 +78,8 @@ async def test_the_largest_payload_crosses_intact() -> None:
         assert payload(response) == content
         await a.until_idle()
         await b.until_idle()
-        assert not a.memory.outbox
-        assert not b.memory.outbox
+        assert not a.database.outbox
+        assert not b.database.outbox
 
 
 @pytest.mark.parametrize("as_written", [base64.encodebytes, base64.urlsafe_b64encode], ids=["lines", "urls"])
@@ -90,7 +90,7 @@ async def test_other_forms_of_base64_are_taken(as_written: Callable[[bytes], byt
     raw = request_json(1, dat=as_written(content).decode())
     async with scripted_relay() as relay, two_nodes(relay.url) as (a, b):
         raw = raw.replace(b'"dst": [1]', b'"dst": [%d]' % b.twin.id)
-        a.memory.push(keys.LOCAL_REQUESTS, raw if escaped else raw.replace(b"\\n", b"\n"))
+        a.database.push(keys.LOCAL_REQUESTS, raw if escaped else raw.replace(b"\\n", b"\n"))
         assert payload(await b.popped("msgbus.test.echo")) == content
 
 
@@ -118,7 +118,7 @@ async def test_others_go_past(monkeypatch: pytest.MonkeyPatch) -> None:
         a.request(b.twin.id, dat=text(b"behind"))
         a.request(c.twin.id, dat=text(b"past"))
         assert payload(await c.popped("msgbus.test.echo")) == b"past"
-        assert b.memory.pop_oldest("msgbus.test.echo") is None
+        assert b.database.pop_oldest("msgbus.test.echo") is None
         gate.let_go()
         assert len(payload(await b.popped("msgbus.test.echo"))) == LARGE
         assert payload(await b.popped("msgbus.test.echo")) == b"behind"
@@ -153,12 +153,12 @@ async def test_what_is_in_a_thread_is_still_in_the_outbox(monkeypatch: pytest.Mo
     async with scripted_relay() as relay, two_nodes(relay.url) as (a, b):
         a.request(b.twin.id, dat=text(bytes(LARGE)))
         await a.until(lambda: gate.entered)
-        assert [taken.kind for taken in a.memory.outbox.values()] == ["request"]
+        assert [kind.lower() for (kind,) in a.database.outbox.values()] == [b"q"]  # one request
         assert not relay.received
         gate.let_go()
         assert len(payload(await b.popped("msgbus.test.echo"))) == LARGE
         await a.until_idle()
-        assert not a.memory.outbox
+        assert not a.database.outbox
 
 
 async def test_what_is_in_a_thread_is_still_the_relays(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -169,7 +169,7 @@ async def test_what_is_in_a_thread_is_still_the_relays(monkeypatch: pytest.Monke
         a.request(b.twin.id, dat=text(bytes(LARGE)))
         await b.until(lambda: gate.entered)
         assert not b.endpoint.idle
-        assert b.memory.pop_oldest("msgbus.test.echo") is None
+        assert b.database.pop_oldest("msgbus.test.echo") is None
         gate.let_go()
         assert len(payload(await b.popped("msgbus.test.echo"))) == LARGE
         await b.until(lambda: b.endpoint.idle)
@@ -184,7 +184,7 @@ async def test_a_large_mistake_is_told(dat: str, code: int) -> None:
         a.request(b.twin.id, dat=dat)
         answer = await a.popped("my-ret")
         assert answer["err"]["code"] == code
-        await a.until(lambda: not a.memory.outbox and a.memory.dead)
+        await a.until(lambda: not a.database.outbox and a.database.dead)
 
 
 async def test_an_answer_that_is_no_base64_is_told_to_the_requester() -> None:

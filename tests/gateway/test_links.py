@@ -2,9 +2,6 @@
 
 import asyncio
 import base64
-import os
-import time
-from collections.abc import Sequence
 from http import HTTPStatus
 
 import pytest
@@ -12,12 +9,10 @@ import pytest
 from rmb_peer.gateway import outbound
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.queues import keys
-from rmb_peer.queues.base import Delivery, DeliveryResult
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.transport import close_reasons, relay_link, rmb1
 from tests.support.direct_peer import direct_peer
 from tests.support.gateways import request_json, running_node, two_nodes
-from tests.support.memory_queues import MemoryQueues
 from tests.support.scripted_relay import scripted_relay
 from tests.support.slow_line import SlowLine
 from tests.support.steady_clock import steady_clock
@@ -39,7 +34,7 @@ async def test_what_a_dead_connection_swallowed_is_sent_again() -> None:
             await b.popped(f"msgbus.test.{number}")
         await a.until_idle()
         assert [envelope.request.command for envelope in relay.received] == [f"test.{n}" for n in range(20)]
-        assert not a.memory.outbox
+        assert not a.database.outbox
 
 
 async def test_messages_wait_for_a_relay_that_is_away() -> None:
@@ -53,7 +48,7 @@ async def test_messages_wait_for_a_relay_that_is_away() -> None:
         for number in range(50):
             await b.popped(f"msgbus.test.{number}")
         await a.until_idle()
-        assert not a.memory.outbox
+        assert not a.database.outbox
 
 
 async def test_a_second_relay_takes_over() -> None:
@@ -106,8 +101,9 @@ async def test_a_refusing_relay_is_tried_again() -> None:
     async with scripted_relay() as relay:
         relay.refuse = (HTTPStatus.UNAUTHORIZED, "invalid jwt: jwt has expired")
         async with running_node(registry, [relay.url], wait_connected=False) as a:
-            await asyncio.sleep(0)  # let the first attempt begin
             a.request(a.twin.id)
+            await a.until(lambda: "jwt has expired" in str(a.pool.status()[0].last_error))
+            assert relay.accepted == 0
             relay.refuse = None
             await a.popped("msgbus.test.echo")
 
@@ -150,7 +146,7 @@ async def test_the_window_bounds_what_is_under_way() -> None:
     async with scripted_relay() as relay, two_nodes(relay.url, most_format=1) as (a, b):
         relay.connections[a.twin.id].transport.pause_reading()
         for _ in range(3 * rmb1.WINDOW_PARCELS):
-            a.memory.push(keys.LOCAL_REQUESTS, request_json(b.twin.id))
+            a.database.push(keys.LOCAL_REQUESTS, request_json(b.twin.id))
         link = a.pool._lanes[0].link
         await a.until(lambda: not link.has_room)
         assert link.unconfirmed == rmb1.WINDOW_PARCELS
@@ -173,31 +169,19 @@ async def test_a_request_to_many_does_not_fill_the_memory(monkeypatch: pytest.Mo
         for _ in range(50):
             await b.popped("msgbus.test.echo")
         await a.until_idle()
-        assert not a.memory.outbox
-
-
-class GatedQueues(MemoryQueues):
-    """A store that takes nothing until it is told to."""
-
-    def __init__(self) -> None:
-        super().__init__(now=time.monotonic, random_bytes=os.urandom)
-        self.gate = asyncio.Event()
-
-    async def deliver(self, deliveries: Sequence[Delivery]) -> list[DeliveryResult]:
-        if deliveries:
-            await self.gate.wait()
-        return await super().deliver(deliveries)
+        assert not a.database.outbox
 
 
 @pytest.mark.only("rmb.1")
 async def test_a_ping_is_answered_when_the_messages_before_it_are_safe() -> None:
     """The relay hears "read" only of what a crash can no longer lose; what is refused counts as dealt with."""
-    registry, queues = MemoryRegistry(), GatedQueues()
+    registry = MemoryRegistry()
     async with (
         scripted_relay() as relay,
-        running_node(registry, [relay.url], queues=queues) as b,
+        running_node(registry, [relay.url]) as b,
         direct_peer(registry, relay.url) as peer,
     ):
+        pause = b.pause_before("deliver")
         socket = relay.connections[b.twin.id]
         async with asyncio.timeout(PATIENCE_S):
             await (await socket.ping(b"idle"))
@@ -207,9 +191,9 @@ async def test_a_ping_is_answered_when_the_messages_before_it_are_safe() -> None
         await relay.deliver(b.twin.id, peer.request(b.twin.id, "test.echo", b"1"))
         pong = await socket.ping(b"after a message")
         await relay.deliver(b.twin.id, peer.request(b.twin.id, "test.echo", b"2"))
-        await b.until(lambda: b.inbound._delivering)
+        await b.until(pause.reached.is_set)
         assert not pong.done()  # type: ignore[attr-defined]
-        queues.gate.set()
+        pause.over.set()
         async with asyncio.timeout(PATIENCE_S):
             await pong
 

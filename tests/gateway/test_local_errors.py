@@ -42,7 +42,7 @@ async def test_unknown_destination() -> None:
         assert answer == error(103, "unknown twin id '4711'")
         assert list(answer) == ["ver", "ref", "dat", "src", "shm", "now", "err"]
         await a.until_idle()
-        assert not a.memory.outbox
+        assert not a.database.outbox
 
 
 async def test_the_error_text_is_compact() -> None:
@@ -51,7 +51,7 @@ async def test_the_error_text_is_compact() -> None:
         a.request(4711, b.twin.id, ref=None)
         await b.popped("msgbus.test.echo")
         await a.until_idle()
-        assert a.memory.pop_oldest("my-ret") == (
+        assert a.database.pop_oldest("my-ret") == (
             b'{"ver":1,"ref":null,"dat":"","src":"","shm":null,"now":0,'
             b'"err":{"code":103,"message":"unknown twin id \'4711\'"}}'
         )
@@ -79,7 +79,7 @@ async def test_expired_while_relays_are_down() -> None:
         a.request(a.twin.id, exp=3)
         assert await a.popped("my-ret") == error(500, "other: response has expired before sending!")
         await a.until_idle()
-        assert not a.memory.outbox
+        assert not a.database.outbox
 
 
 SILENT_IN_THE_REFERENCE = {
@@ -103,15 +103,15 @@ SILENT_IN_THE_REFERENCE = {
 async def test_the_caller_hears_what_the_reference_swallows(changes: dict[str, Any], code: int, text: str) -> None:
     """An error on `ret`, and the item with the reason in the dead-letter stream."""
     async with scripted_relay() as relay, two_nodes(relay.url) as (a, b):
-        a.memory.push(keys.LOCAL_REQUESTS, request_json(b.twin.id, **changes))
+        a.database.push(keys.LOCAL_REQUESTS, request_json(b.twin.id, **changes))
         answer = await a.popped("my-ret")
         assert (answer["ref"], answer["src"], answer["now"]) == ("my-ref", "", 0)
         assert answer["err"]["code"] == code
         assert answer["err"]["message"].startswith(text)
         await a.until_idle()
-        (letter,) = a.memory.dead
+        (letter,) = a.database.dead
         assert letter.reason.startswith(text)
-        assert not a.memory.outbox
+        assert not a.database.outbox
         assert not relay.received
 
 
@@ -122,14 +122,14 @@ async def test_the_caller_hears_what_the_reference_swallows(changes: dict[str, A
 async def test_noise_becomes_a_dead_letter(raw: bytes) -> None:
     """What cannot be answered is kept with its reason, and the next request is served."""
     async with scripted_relay() as relay, two_nodes(relay.url) as (a, b):
-        a.memory.push(keys.LOCAL_REQUESTS, raw)
+        a.database.push(keys.LOCAL_REQUESTS, raw)
         a.request(b.twin.id)
         await b.popped("msgbus.test.echo")
         await a.until_idle()
-        (letter,) = a.memory.dead
+        (letter,) = a.database.dead
         assert (letter.kind, letter.raw) == ("request", raw)
         assert letter.reason
-        assert not a.memory.outbox
+        assert not a.database.outbox
 
 
 @pytest.mark.parametrize("ret", ["msgbus.system.local", "msgbus.system.reply", "rmb:outbox"])
@@ -140,9 +140,9 @@ async def test_ret_must_not_name_our_own_queues(ret: str) -> None:
         a.request(b.twin.id)
         await b.popped("msgbus.test.echo")
         await a.until_idle()
-        (letter,) = a.memory.dead
+        (letter,) = a.database.dead
         assert "`ret` must not name a queue of the gateway" in letter.reason
-        assert not a.memory.lists.get(ret)
+        assert a.database.redis.type(ret) != b"list"
 
 
 async def test_one_bad_destination_does_not_hold_up_the_others() -> None:
@@ -191,8 +191,8 @@ async def test_requester_hears_of_an_unusable_answer(changes: dict[str, Any]) ->
         assert answer["err"]["code"] == 500
         assert answer["err"]["message"].startswith("other: the service's answer was unusable: malformed response")
         await b.until_idle()
-        assert [letter.kind for letter in b.memory.dead] == ["response"]
-        assert not b.memory.outbox
+        assert [letter.kind for letter in b.database.dead] == ["response"]
+        assert not b.database.outbox
 
 
 @pytest.mark.parametrize("as_written", [str, lambda answer: json.dumps(answer)[:-1] + ",}"], ids=["python", "comma"])
@@ -201,7 +201,7 @@ async def test_requester_hears_of_an_answer_that_is_no_json(as_written: Callable
     async with scripted_relay() as relay, two_nodes(relay.url) as (a, b):
         a.request(b.twin.id)
         written = as_written(json.loads(response_json(await b.popped("msgbus.test.echo"))))
-        b.memory.push(keys.LOCAL_REPLIES, written.encode())
+        b.database.push(keys.LOCAL_REPLIES, written.encode())
         answer = await a.popped("my-ret")
         assert answer["err"]["code"] == 500
         assert answer["err"]["message"].startswith("other: the service's answer was unusable: not JSON")
@@ -214,13 +214,13 @@ async def test_requester_hears_of_an_unusable_answer_although_the_gateway_was_ki
         request = await b.popped("msgbus.test.echo")
         relay.connections[b.twin.id].transport.pause_reading()
         b.respond(request, dat="a b")
-        await b.until(lambda: b.memory.dead)
+        await b.until(lambda: b.database.dead)
         await b.until(lambda: b.pool._lanes[0].link.unconfirmed)
         await b.writer.flush()
-        assert len(b.memory.outbox) == 1
+        assert len(b.database.outbox) == 1
         relay.connections[b.twin.id].transport.resume_reading()
         await b.until_idle()
-        assert not b.memory.outbox
+        assert not b.database.outbox
 
 
 @pytest.mark.slow
@@ -263,8 +263,8 @@ async def test_requester_hears_of_an_answer_over_the_limit(changes: dict[str, An
         assert answer["err"]["code"] == 413
         assert answer["err"]["message"].startswith("the service's answer was too large: message of 100")
         await b.until_idle()
-        assert [letter.kind for letter in b.memory.dead] == ["response"]
-        assert not b.memory.outbox
+        assert [letter.kind for letter in b.database.dead] == ["response"]
+        assert not b.database.outbox
 
 
 async def test_nobody_is_told_twice_of_an_expired_request() -> None:
@@ -273,24 +273,26 @@ async def test_nobody_is_told_twice_of_an_expired_request() -> None:
     async with scripted_relay() as relay, running_node(registry, [relay.url], wait_connected=False) as a:
         began_s = int(time.time()) - 100
         found = TakenItem("7-0", "request", request_json(1, 2, now=began_s, exp=50), found_since_s=began_s)
-        a.memory.outbox["7-0"] = found
+        await a.put_in_outbox(found)
         a.writer.send_error(Delivery("my-ret", local_error("my-ref", 103, "told"), ("told:7-0:1",), 60))
         await a.writer.flush()
         await a.outbound.handle([found])
         await a.writer.flush()
         assert [(await a.popped("my-ret"))["err"]["code"] for _ in range(2)] == [103, 102]
-        assert not a.memory.lists["my-ret"]
-        assert not a.memory.outbox
+        assert not a.database.entries("my-ret")
+        assert not a.database.outbox
 
 
 @pytest.mark.parametrize("dst", ["nonsense", "-1", "4294967296", "", 5, None, "0"])
 async def test_an_answer_to_nobody_becomes_a_dead_letter(dst: Any) -> None:
     """An answer whose `dst` leads nowhere is kept with the reason."""
     async with scripted_relay() as relay, two_nodes(relay.url) as (_, b):
-        b.memory.push(keys.LOCAL_REPLIES, json.dumps({"ver": 1, "ref": "u", "dat": "", "dst": dst, "now": 0}).encode())
-        await b.until(lambda: b.memory.dead)
+        b.database.push(
+            keys.LOCAL_REPLIES, json.dumps({"ver": 1, "ref": "u", "dat": "", "dst": dst, "now": 0}).encode()
+        )
+        await b.until(lambda: b.database.dead)
         await b.until_idle()
-        assert not b.memory.outbox
+        assert not b.database.outbox
 
 
 async def test_an_answer_older_than_its_lifetime_becomes_a_dead_letter() -> None:
@@ -299,6 +301,6 @@ async def test_an_answer_older_than_its_lifetime_becomes_a_dead_letter() -> None
         a.request(b.twin.id)
         b.respond(await b.popped("msgbus.test.echo"), now=int(time.time()) - 1801)
         await b.until_idle()
-        (letter,) = b.memory.dead
+        (letter,) = b.database.dead
         assert letter.reason.startswith("response has expired")
         assert len(relay.received) == 1

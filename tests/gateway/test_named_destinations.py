@@ -1,24 +1,20 @@
 """Site names in `dst`: order, errors, restarts, and `src_name`."""
 
 import asyncio
-import json
-import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any
 
 import pytest
 
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues import keys
-from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.sdk import Answer, Call, Client, UnknownTwin
 from rmb_peer.sdk.direct import DirectClient
-from rmb_peer.store.library import open_redis
+from tests.support.databases import new_database
 from tests.support.gateways import Node, new_identity, request_json, running_node
 from tests.support.scripted_relay import scripted_relay
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.slow
 
@@ -52,14 +48,6 @@ async def sites() -> AsyncIterator[tuple[SlowNames, str, Node, Node]]:
         yield registry, relay.url, ghent, lisbon
 
 
-@pytest.fixture
-async def redis(store_of_worker: str) -> AsyncIterator[Any]:
-    client = open_redis(store_of_worker)
-    await client.flushall()
-    yield client
-    await client.aclose()
-
-
 async def test_the_first_request_and_its_response_carry_names() -> None:
     async with sites() as (_, _, ghent, lisbon):
         ghent.request(dst="lisbon")
@@ -69,7 +57,7 @@ async def test_the_first_request_and_its_response_carry_names() -> None:
         response = await ghent.popped("my-ret")
         assert (response["src"], response["src_name"], response["err"]) == (str(lisbon.twin.id), "lisbon", None)
         await ghent.until_idle()
-        assert not ghent.memory.outbox
+        assert not ghent.database.outbox
 
 
 async def test_a_slow_name_keeps_its_order_and_delays_no_other_destination() -> None:
@@ -83,7 +71,7 @@ async def test_a_slow_name_keeps_its_order_and_delays_no_other_destination() -> 
             ghent.request("lisbon", tag=str(number))
         assert [(await lisbon.popped("msgbus.test.echo"))["tag"] for _ in range(80)] == list(map(str, range(80)))
         await ghent.until_idle()
-        assert not ghent.memory.outbox
+        assert not ghent.database.outbox
 
 
 async def test_an_unknown_name_is_an_error_for_that_destination_only() -> None:
@@ -98,48 +86,47 @@ async def test_an_unknown_name_is_an_error_for_that_destination_only() -> None:
         assert "site names in lower case" in (await ghent.popped("my-ret"))["err"]["message"]
 
 
-async def test_a_restart_during_a_lookup_loses_and_repeats_nothing(store_of_worker: str, redis: Any) -> None:
+async def test_a_restart_during_a_lookup_loses_and_repeats_nothing() -> None:
     """A later request is recorded and sent while earlier ones wait, which recovery must not take for their end."""
+    database = new_database()
     identity = new_identity()
     async with sites() as (registry, url, ghent, lisbon):
         registry.open.clear()
-        await redis.lpush(
+        database.push(
             keys.LOCAL_REQUESTS,
             request_json("lisbon", "ghent", "nobody", tag="1"),
             request_json("lisbon", tag="2"),
             request_json(ghent.twin.id, tag="3"),
         )
         for run in range(2):
-            queues = RedisQueues(open_redis(store_of_worker), random_bytes=os.urandom)
-            async with running_node(registry, [url], identity=identity, queues=queues), asyncio.timeout(PATIENCE_S):
+            async with (
+                running_node(registry, [url], identity=identity, database=database) as office,
+                asyncio.timeout(PATIENCE_S),
+            ):
                 if run == 0:
                     assert {(await ghent.popped("msgbus.test.echo"))["tag"] for _ in range(2)} == {"1", "3"}
-                    assert json.loads((await redis.brpop("my-ret"))[1])["err"]["code"] == 103
+                    assert (await office.popped("my-ret"))["err"]["code"] == 103
                     await registry.asked.wait()
                 else:
                     registry.open.set()
                     requests = [await lisbon.popped("msgbus.test.echo") for _ in range(2)]
                     assert [request["tag"] for request in requests] == ["1", "2"]
                     lisbon.respond(requests[0])
-                    assert json.loads((await redis.brpop("my-ret"))[1])["src_name"] == "lisbon"
-                    while await redis.xlen(keys.OUTBOX):
-                        await asyncio.sleep(0.005)
-            await queues.close()
+                    assert (await office.popped("my-ret"))["src_name"] == "lisbon"
+                    await until(lambda: not database.outbox)
         await ghent.until_idle()
-        assert ghent.memory.pop_oldest("msgbus.test.echo") is None
-        assert lisbon.memory.pop_oldest("msgbus.test.echo") is None
-        assert not await redis.llen("my-ret")
+        assert ghent.database.pop_oldest("msgbus.test.echo") is None
+        assert lisbon.database.pop_oldest("msgbus.test.echo") is None
+        assert not database.entries("my-ret")
 
 
-@pytest.mark.usefixtures("redis")
 @pytest.mark.parametrize("direct", [False, True])
-async def test_the_sdk_attributes_each_outcome_to_its_name(store_of_worker: str, direct: bool) -> None:
-    queues = RedisQueues(open_redis(store_of_worker), random_bytes=os.urandom)
-    async with sites() as (registry, url, ghent, lisbon), running_node(registry, [url], queues=queues):
+async def test_the_sdk_attributes_each_outcome_to_its_name(direct: bool) -> None:
+    database = new_database()
+    async with sites() as (registry, url, ghent, lisbon), running_node(registry, [url], database=database):
         client = DirectClient(new_identity(), [url], registry=registry, register=True) if direct else None
-        async with client or Client(store_of_worker) as caller:
+        async with client or Client(database.url) as caller:
             outcomes = await caller.call_many([Call(["lisbon", ghent.twin.id, "nobody"], "rmb.version")])
-    await queues.close()
     assert {(type(outcome), outcome.twin, outcome.name) for outcome in outcomes} == {
         (Answer, lisbon.twin.id, "lisbon"),
         (Answer, ghent.twin.id, "ghent"),
@@ -152,7 +139,7 @@ async def test_a_request_that_ends_during_its_lookup_is_not_sent() -> None:
         registry.open.clear()
         ghent.request("lisbon", tag="cancelled")
         await registry.asked.wait()
-        await ghent.memory.forget([one.uid for one in await ghent.memory.overdue(float("inf"), 10)])
+        await ghent.queues.forget([one.uid for one in await ghent.queues.overdue(float("inf"), 10)])
         ghent.request("lisbon", tag="wanted")
         registry.open.set()
         assert (await lisbon.popped("msgbus.test.echo"))["tag"] == "wanted"
@@ -162,7 +149,7 @@ async def test_a_group_gives_one_outcome_for_each_member() -> None:
     async with sites() as (registry, url, ghent, lisbon):
         absent = [str(twin) for twin in range(9000, 9300)]
         groups = [f"shops=lisbon,{lisbon.twin.id},{ghent.twin.id},nobody,{','.join(absent)}", "none="]
-        async with running_node(registry, [url], groups=groups) as office:
+        async with running_node(registry, [url], group=tuple(groups)) as office:
             office.request(dst="@shops", cmd="rmb.version")
             entries = [await office.popped("my-ret") for _ in range(303)]
             assert {(one["dst"], one["expected"]) for one in entries} == {("@shops", 303)}
@@ -173,32 +160,32 @@ async def test_a_group_gives_one_outcome_for_each_member() -> None:
                 entry = await office.popped("my-ret")
                 assert (entry["dst"], entry["expected"], entry["err"]["code"]) == (group, 1, code)
             await office.until_idle()
-            assert not office.memory.outbox
+            assert not office.database.outbox
 
 
-async def test_a_restart_keeps_the_members_of_a_request(store_of_worker: str, redis: Any) -> None:
+async def test_a_restart_keeps_the_members_of_a_request() -> None:
     """The records of the first members are gone by then, and the group has other members."""
+    database = new_database()
     identity, absent = new_identity(), ",".join(map(str, range(9000, 9020)))
     async with sites() as (registry, url, ghent, lisbon):
         registry.open.clear()
-        await redis.lpush(keys.LOCAL_REQUESTS, request_json("@shops"))
+        database.push(keys.LOCAL_REQUESTS, request_json("@shops"))
         for run, group in enumerate((f"shops={absent},lisbon", "shops=ghent")):
-            queues = RedisQueues(open_redis(store_of_worker), random_bytes=os.urandom)
-            office = running_node(registry, [url], identity=identity, queues=queues, groups=[group])
-            async with office, asyncio.timeout(PATIENCE_S):
+            async with (
+                running_node(registry, [url], identity=identity, database=database, group=(group,)) as office,
+                asyncio.timeout(PATIENCE_S),
+            ):
                 if run == 0:
                     for _ in range(20):
-                        await redis.brpop("my-ret")
+                        await office.popped("my-ret")
                 else:
                     registry.open.set()
                     lisbon.respond(await lisbon.popped("msgbus.test.echo"))
-                    entry = json.loads((await redis.brpop("my-ret"))[1])
+                    entry = await office.popped("my-ret")
                     assert (entry["member"], entry["expected"], entry["err"]) == ("lisbon", 21, None)
-                    while await redis.xlen(keys.OUTBOX):
-                        await asyncio.sleep(0.005)
-            await queues.close()
-        assert ghent.memory.pop_oldest("msgbus.test.echo") is None
-        assert not await redis.llen("my-ret")
+                    await until(lambda: not database.outbox)
+        assert ghent.database.pop_oldest("msgbus.test.echo") is None
+        assert not database.entries("my-ret")
 
 
 async def test_a_timeout_names_its_destination_as_it_was_written() -> None:
@@ -231,7 +218,7 @@ async def test_errors_have_no_dst_for_the_long_form_with_twin_ids() -> None:
 async def test_a_request_to_a_member_does_not_overtake_the_first_to_its_group() -> None:
     async with (
         sites() as (registry, url, ghent, _),
-        running_node(registry, [url], groups=["shops=lisbon,ghent"]) as office,
+        running_node(registry, [url], group=("shops=lisbon,ghent",)) as office,
     ):
         for tag, site in zip("1234", ("@shops", ghent.twin.id) * 2, strict=True):
             office.request(site, tag=tag)
@@ -241,7 +228,7 @@ async def test_a_request_to_a_member_does_not_overtake_the_first_to_its_group() 
 async def test_requests_by_id_and_group_do_not_overtake_a_slow_name() -> None:
     async with (
         sites() as (registry, url, ghent, lisbon),
-        running_node(registry, [url], groups=[f"shops={lisbon.twin.id}"]) as office,
+        running_node(registry, [url], group=(f"shops={lisbon.twin.id}",)) as office,
     ):
         registry.open.clear()
         forms = [["lisbon"], [lisbon.twin.id], ["@shops"], [ghent.twin.id, lisbon.twin.id]] * 2
@@ -251,4 +238,4 @@ async def test_requests_by_id_and_group_do_not_overtake_a_slow_name() -> None:
         registry.open.set()
         assert [(await lisbon.popped("msgbus.test.echo"))["tag"] for _ in forms] == list("01234567")
         await office.until_idle()
-        assert not office.memory.outbox
+        assert not office.database.outbox

@@ -19,7 +19,6 @@ from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, DeliveryResult
-from rmb_peer.queues.quotas import SenderQuotas, WaitingLimits
 from rmb_peer.registry.memory import MemoryRegistry
 from tests.support.direct_peer import DirectPeer, direct_peer
 from tests.support.gateways import Node, new_identity, running_node
@@ -40,16 +39,18 @@ class Scene:
         """Prove it by a request that does: everything before it has been handled by then."""
         await self.peer.send(self.peer.request(self.node.twin.id, "test.marker", b"1"))
         await self.node.popped("msgbus.test.marker")
-        assert not any(name.startswith("msgbus.") and items for name, items in self.node.memory.lists.items())
+        assert not self.node.database.redis.keys("msgbus.*")
 
 
 @asynccontextmanager
-async def scene(*, encrypted: bool = True, workers: int = 0) -> AsyncIterator[Scene]:
+async def scene(*, encrypted: bool = True, workers: int = 0, **settings: Any) -> AsyncIterator[Scene]:
     registry, identity = MemoryRegistry(), new_identity()
     async with (
         scripted_relay() as relay,
         running(Workers(workers, identity)) as helpers,
-        running_node(registry, [relay.url], identity=identity, workers=helpers if workers else None) as node,
+        running_node(
+            registry, [relay.url], identity=identity, workers=helpers if workers else None, **settings
+        ) as node,
         direct_peer(registry, relay.url, encrypted=encrypted) as peer,
     ):
         yield Scene(relay, node, peer, registry)
@@ -216,7 +217,7 @@ async def test_unsigned_requests_and_responses_of_twin_0_are_refused() -> None:
                 forged.request.command = "test.echo"
             await s.relay.deliver(s.node.twin.id, forged)
         await s.nothing_reached_a_service()
-        assert not s.node.memory.lists.get("my-ret")
+        assert not s.node.database.entries("my-ret")
 
 
 async def test_an_unsigned_error_for_a_waiting_uid_is_delivered() -> None:
@@ -284,9 +285,10 @@ async def test_an_answer_from_a_twin_that_was_not_asked_is_dropped() -> None:
 async def test_a_late_answer_is_dropped() -> None:
     """A response for a uid that nobody waits for goes nowhere (spec rmb 5.6)."""
     async with scene() as s:
-        request = s.peer.request(s.node.twin.id, "test.echo", b"1", uid="never asked")
+        request = Envelope(uid="never-asked", source={"twin": s.node.twin.id})
         await s.peer.send(s.peer.response(request, b"1"))
         await s.nothing_reached_a_service()
+        assert s.node.endpoint.counts["received reply of an expired message"] == 1
 
 
 async def test_a_rotated_key_is_looked_up_before_giving_up() -> None:
@@ -347,21 +349,19 @@ async def test_a_repeated_built_in_request_is_answered_once() -> None:
 async def test_a_full_service_list_is_answered() -> None:
     """Nothing is trimmed silently: the requester hears 429, and the list keeps what it has."""
     async with scene() as s:
-        for _ in range(keys.LIST_ENTRIES_MAX):
-            s.node.memory.push("msgbus.busy", b"x")
+        s.node.database.push("msgbus.busy", *[b"x"] * keys.LIST_ENTRIES_MAX)
         await s.peer.send(s.peer.request(s.node.twin.id, "busy", b"1"))
         answer = await s.peer.receive()
         assert answer.error.code == 429
         assert answer.error.message.startswith("queue of command 'busy' is full (10000 requests wait)")
-        assert len(s.node.memory.lists["msgbus.busy"]) == keys.LIST_ENTRIES_MAX
-        await s.node.until(lambda: s.node.memory.dead)
-        assert s.node.memory.dead[0].reason == "the list 'msgbus.busy' could not accept the request: full"
+        assert len(s.node.database.entries("msgbus.busy")) == keys.LIST_ENTRIES_MAX
+        await s.node.until(lambda: s.node.database.dead)
+        assert s.node.database.dead[0].reason == "the list 'msgbus.busy' could not accept the request: full"
 
 
 async def test_a_twin_that_has_its_share_is_refused() -> None:
     """With 429, and without a dead letter, of which strangers could make as many as they like. Others are served."""
-    async with scene() as s:
-        s.node.memory.waiting = SenderQuotas(WaitingLimits(bytes_max=40_000))
+    async with scene(waiting_bytes_max=40_000) as s:
         for _ in range(2):
             await s.peer.send(s.peer.request(s.node.twin.id, "nobody", b"1"))
         await s.peer.send(s.peer.request(s.node.twin.id, "nobody-else", b"1"))
@@ -371,7 +371,8 @@ async def test_a_twin_that_has_its_share_is_refused() -> None:
             answer.error.message == f"too much data from twin {s.peer.twin.id} is queued for services: try again later"
         )
         assert s.node.endpoint.counts["NoRoom"] == 1
-        assert not s.node.memory.dead
+        await s.node.writer.flush()
+        assert not s.node.database.dead
         s.node.request(s.node.twin.id)
         await s.node.popped("msgbus.test.echo")
 
@@ -381,11 +382,10 @@ async def test_a_full_ret_list_keeps_the_answer_as_a_dead_letter() -> None:
     async with scene() as s:
         s.node.request(s.peer.twin.id)
         request = await s.peer.receive()
-        for _ in range(keys.LIST_ENTRIES_MAX):
-            s.node.memory.push("my-ret", b"x")
+        s.node.database.push("my-ret", *[b"x"] * keys.LIST_ENTRIES_MAX)
         await s.peer.send(s.peer.response(request, b"1"))
-        await s.node.until(lambda: s.node.memory.dead)
-        assert s.node.memory.dead[0].reason == "the list 'my-ret' could not accept the response: full"
+        await s.node.until(lambda: s.node.database.dead)
+        assert s.node.database.dead[0].reason == "the list 'my-ret' could not accept the response: full"
 
 
 @pytest.mark.slow

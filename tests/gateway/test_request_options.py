@@ -61,7 +61,7 @@ async def test_what_does_not_shrink_arrives_too(node, relay, data):
 
 @pytest.mark.parametrize(
     ("caller", "called"),
-    [({"compression": False}, {}), ({}, {"compression": False}), ({}, {"least_format": 1, "most_format": 1})],
+    [({"compression": "off"}, {}), ({}, {"compression": "off"}), ({}, {"least_format": 1, "most_format": 1})],
 )
 async def test_nothing_is_compressed_unless_both_sides_allow_it(node, relay, caller, called):
     async with node(least_format=1, **caller) as a, node(**called) as b:
@@ -70,7 +70,7 @@ async def test_nothing_is_compressed_unless_both_sides_allow_it(node, relay, cal
 
 
 async def test_each_of_several_receivers_gets_what_it_can_read(node, relay):
-    async with node() as a, node() as b, node(compression=False) as c, node() as d:
+    async with node() as a, node() as b, node(compression="off") as c, node() as d:
         a.request(b.twin.id, c.twin.id, d.twin.id, dat=dat(TEXT), compress=True)
         assert [payload(await other.popped(ECHO)) for other in (b, c, d)] == [TEXT] * 3
         sizes = {seen.destination.twin: len(seen.cipher) for seen in relay.received if seen.cipher}

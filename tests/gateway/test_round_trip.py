@@ -35,8 +35,8 @@ async def test_encrypted_to_encrypted(key_types: tuple[KeyType, KeyType], most_f
         assert payload(response) == b"pong"
         await a.until_idle()
         await b.until_idle()
-        assert not a.memory.outbox
-        assert not b.memory.outbox
+        assert not a.database.outbox
+        assert not b.database.outbox
         assert [envelope.WhichOneof("payload") for envelope in relay.received] == ["cipher", answer_in]
         assert b"pong" not in relay.received[1].SerializeToString()
 

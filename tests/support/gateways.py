@@ -1,4 +1,4 @@
-"""Gateways in this process: real parts, a store in memory or in a real Valkey, a registry in memory."""
+"""Gateways in this process: the real message path and access rules, on a real Valkey, with any registry."""
 
 import asyncio
 import base64
@@ -7,36 +7,42 @@ import os
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
-from rmb_peer.endpoint.sender import LocalTwin
+from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.endpoint.workers.pool import Workers
-from rmb_peer.gateway.access import Access
+from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.deadlines import Deadlines
 from rmb_peer.gateway.inbound import Inbound
 from rmb_peer.gateway.known_commands import KnownCommands
+from rmb_peer.gateway.live_rules import LiveRules
+from rmb_peer.gateway.local_twin import local_twin
+from rmb_peer.gateway.message_path import MessagePath
+from rmb_peer.gateway.name_refresher import site_names
 from rmb_peer.gateway.outbound import Outbound
 from rmb_peer.gateway.outbox_writer import OutboxWriter
-from rmb_peer.gateway.pending import PendingRequests
-from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, Envelope, seal_and_sign
-from rmb_peer.protocol.groups import Groups
+from rmb_peer.gateway.site_store import SiteStore
+from rmb_peer.protocol.envelope import Envelope, seal_and_sign
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.signatures import KeyType
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues import keys
-from rmb_peer.queues.base import JournalLimits, LocalQueues
+from rmb_peer.queues.base import JournalLimits, TakenItem
+from rmb_peer.queues.instance_guard import InstanceGuard
 from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.quotas import WaitingLimits
+from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.cached import CachedRegistry
-from rmb_peer.registry.group_members import GroupMembers
-from rmb_peer.registry.live_groups import LiveGroups
 from rmb_peer.registry.memory import MemoryRegistry
-from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.reloads import Reloads
 from rmb_peer.runtime.tasks import Stopped, until_stopped
+from rmb_peer.store.library import open_redis
 from rmb_peer.transport.relay_pool import RelayPool
-from tests.support.memory_queues import MemoryQueues
+from tests.support.databases import Database, new_database
 from tests.support.waiting import PATIENCE_S, until
 
 
@@ -46,12 +52,21 @@ def new_identity(key_type: KeyType = "ed25519") -> Identity:
 
 
 @dataclass
+class Pause:
+    """Holds up the calls of one method, until the test sets `over`."""
+
+    reached: asyncio.Event = field(default_factory=asyncio.Event)
+    over: asyncio.Event = field(default_factory=asyncio.Event)
+
+
+@dataclass
 class Node:
     """A running gateway and its store."""
 
     twin: Twin
     identity: Identity
-    queues: Any
+    database: Database
+    queues: RedisQueues
     endpoint: Endpoint
     outbound: Outbound
     inbound: Inbound
@@ -63,25 +78,17 @@ class Node:
     def pool(self) -> RelayPool:
         return self.endpoint.pool
 
-    @property
-    def memory(self) -> MemoryQueues:
-        assert isinstance(self.queues, MemoryQueues)
-        return self.queues
-
     def request(self, *destinations: int | str, ret: str = "my-ret", **changes: Any) -> None:
         """Push a request as a client would; `changes` replace or (with `...`) remove fields."""
-        self.memory.push(keys.LOCAL_REQUESTS, request_json(*destinations, ret=ret, **changes))
+        self.database.push(keys.LOCAL_REQUESTS, request_json(*destinations, ret=ret, **changes))
 
     def respond(self, request: dict[str, Any], payload: bytes = b'"ok"', **changes: Any) -> None:
         """Push the answer to a popped request as a service would."""
-        self.memory.push(keys.LOCAL_REPLIES, response_json(request, payload, **changes))
+        self.database.push(keys.LOCAL_REPLIES, response_json(request, payload, **changes))
 
     async def popped(self, list_name: str) -> dict[str, Any]:
         """The oldest entry of a list, waiting for it."""
-        async with asyncio.timeout(PATIENCE_S):
-            while (raw := self.memory.pop_oldest(list_name)) is None:
-                await asyncio.sleep(0.002)  # polls what another task fills
-        value = json.loads(raw)
+        value = json.loads(await until(lambda: self.database.pop_oldest(list_name)))
         assert isinstance(value, dict)
         return value
 
@@ -89,10 +96,29 @@ class Node:
 
     async def until_idle(self) -> None:
         """Wait until what was pushed has been taken, and nothing is under way in this gateway."""
-        lists = self.memory.lists
-        await self.until(lambda: not lists.get(keys.LOCAL_REQUESTS) and not lists.get(keys.LOCAL_REPLIES))
+        await self.until(lambda: not self.database.has_input_after(self.outbound.last_handled))
         await self.until(lambda: self.endpoint.idle and not self.outbound.in_flight)
         await self.writer.flush()
+
+    def pause_before(self, method: str) -> Pause:
+        """Make a method of `queues` wait before it writes a batch, as if Redis were slow."""
+        pause = Pause()
+        write = getattr(self.queues, method)
+
+        async def paused(batch: Sequence[Any]) -> Any:
+            if batch:
+                pause.reached.set()
+                await pause.over.wait()
+            return await write(batch)
+
+        setattr(self.queues, method, paused)
+        return pause
+
+    async def put_in_outbox(self, *requests: TakenItem) -> None:
+        """Store entries that the gateway does not find by itself. The test passes them to `outbound.handle`."""
+        await until(lambda: self.queues._taker._is_quiet)
+        for request in requests:
+            self.database.redis.xadd(keys.OUTBOX, {"q": request.raw}, request.entry)
 
     def signed(self, envelope: Envelope, receiver: Twin) -> Envelope:
         """An envelope in this gateway's name, for tests that act as its sender."""
@@ -143,50 +169,69 @@ def _json(fields: dict[str, Any], changes: dict[str, Any]) -> bytes:
 
 
 @asynccontextmanager
+async def _site_store(config: GatewayConfig) -> AsyncIterator[SiteStore]:
+    """Like `open_store`, but without the search for other gateways: a test may run two on one database."""
+    redis = open_redis(config.redis)
+    queues = RedisQueues(redis, random_bytes=os.urandom, waiting_limits=WaitingLimits(config.waiting_bytes_max))
+    try:
+        yield SiteStore(config.redis, queues, InstanceGuard(redis, "node"), None)
+    finally:
+        await queues.close()
+
+
+@asynccontextmanager
 async def running_node(
     registry: Registry,
     relay_urls: Sequence[str],
     *,
     relay_names: Sequence[str] = ("localhost",),
     identity: Identity | None = None,
-    queues: LocalQueues | None = None,
-    message_bytes_max: int = MESSAGE_BYTES_MAX,
+    database: Database | None = None,
     wait_connected: bool = True,
     workers: Workers | None = None,
-    access: Access | None = None,
-    known_commands_only: bool = False,
-    sealed_only: bool = False,
-    groups: Sequence[str] = (),
-    **formats: int,
+    **settings: Any,
 ) -> AsyncIterator[Node]:
-    """A gateway that registers itself and runs until the block ends."""
+    """A gateway that registers itself and runs until the block ends. `settings` are those of `GatewayConfig`."""
     identity = identity or new_identity()
-    queues = queues or MemoryQueues(now=time.monotonic, random_bytes=os.urandom)
+    database = database or new_database()
+    config = GatewayConfig(redis=database.url, **settings)
     twin = await registry.put(identity.signer, frozenset(relay_names), identity.public_key)
     cache = CachedRegistry(registry, absent_s=0.05, refresh_s=0.0)
-    uid_key = await queues.uid_key()
-    writer, remembered = OutboxWriter(queues), PendingRequests(queues)
+    names = site_names(config, cache)
+    rules = LiveRules(Reloads(config), lambda: names)
     journal = Journal(JournalLimits(10**6, 3600))
-    who, relays = (
-        LocalTwin(twin.id, identity, sealed_only=sealed_only, **formats),
-        Relays(relay_urls, message_bytes_max=message_bytes_max),
-    )
-    async with until_stopped() as tasks:
-        names = SiteNames(cache, {})
-        endpoint = Endpoint(who, relays, cache, tasks, crypto=workers, journal=journal, names=names)
-        members = GroupMembers(lambda: Groups(groups), LiveGroups(), names)
-        outbound = Outbound(endpoint, queues, remembered, writer, uid_key, journal, names, tasks, groups=members)
-        known = KnownCommands(queues, (access or Access()).names) if known_commands_only else None
-        inbound = Inbound(endpoint, queues, remembered, writer, tasks, journal, known, names=names)
-        if access is not None:
-            endpoint.gate.enforce(access.policy(twin.id))
-        deadlines = Deadlines(queues, time.time, journal)
-        for part in (outbound, inbound, endpoint, writer, deadlines):
+    who = local_twin(config, identity, twin)
+    relays = Relays(relay_urls, message_bytes_max=config.message_bytes_max)
+    async with _site_store(config) as store, until_stopped() as tasks:
+        queues = store.queues
+        endpoint = Endpoint(who, relays, cache, tasks, crypto=workers, journal=journal, names=names, policy=NOBODY)
+        rules.enforce_at(endpoint.gate, twin.id)
+        path = MessagePath(
+            config,
+            endpoint,
+            store,
+            tasks,
+            registry=cache,
+            names=names,
+            journal=journal,
+            uid_key=await queues.uid_key(),
+            permits=rules.permits,
+            known=KnownCommands(queues, rules.access.names) if config.known_commands_only else None,
+            groups=rules.destinations(names),
+        )
+        await path.cancel_command.load()
+        rules.restrict(endpoint.gate, twin.id)
+        tasks.create_task(path.streams.run())
+        await path.streams.resume()
+        deadlines = Deadlines(queues, time.time, journal, guests=endpoint.guests, explain=path.causes.explain)
+        tasks.create_task(path.cancellations.before(path.outbound.run))
+        for part in (path.durable, path.inbound, path.cancellations, endpoint, path.writer, deadlines):
             tasks.create_task(part.run())
+        tasks.create_task(rules.refresher.run(names, on_current=partial(rules.restrict, endpoint.gate, twin.id)))
         if wait_connected:
             async with asyncio.timeout(PATIENCE_S):
                 await endpoint.pool.anyone_connected.wait()
-        yield Node(twin, identity, queues, endpoint, outbound, inbound, writer, cache, journal)
+        yield Node(twin, identity, database, queues, endpoint, path.outbound, path.inbound, path.writer, cache, journal)
         raise Stopped  # like a real gateway, it does not wait for lookups
 
 

@@ -9,7 +9,6 @@ import pytest
 
 from rmb_peer.endpoint.sealing import negotiation, own_prekeys
 from rmb_peer.endpoint.workers.pool import open_workers
-from rmb_peer.gateway.access import Access
 from rmb_peer.protocol.envelope import Envelope, relay_error
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.runtime.tasks import end_tasks
@@ -60,7 +59,7 @@ def formats(relay):
         ({"most_format": 1}, {}, [1] * 4),
         ({}, {"most_format": 1}, [1] * 4),
         ({"least_format": 2}, {}, [2] * 8),
-        ({"least_format": 2, "access": Access.read(["99:x"], [], [])}, {"least_format": 2}, [2] * 8),
+        ({"least_format": 2, "allow": ("99:x",)}, {"least_format": 2}, [2] * 8),
     ],
 )
 async def test_formats_of_two_round_trips(node, relay, asker, asked, expected):
@@ -85,7 +84,7 @@ async def test_least_format_2_and_an_old_gateway_tell_both_senders(node):
         for a, b, words in ((new, old, "supports only format 1"), (old, new, "accepts only sealed format 2")):
             a.request(b.twin.id)
             error = (await a.popped("my-ret"))["err"]
-            assert (error["code"], words in error["message"], b.memory.pop_oldest(ECHO)) == (106, True, None)
+            assert (error["code"], words in error["message"], b.database.pop_oldest(ECHO)) == (106, True, None)
 
 
 async def test_a_silent_make_holds_up_nobody_else(node, relay, monkeypatch):
@@ -122,7 +121,7 @@ async def test_when_both_have_lost_their_keys_the_sender_hears_of_it(node, relay
         gone = await met_and_gone(first, node, relay)
         first.request(gone.twin.id)
         await first.until_idle()
-    async with node(identity=first.identity, queues=first.queues) as a, node(identity=gone.identity) as b:
+    async with node(identity=first.identity, database=first.database) as a, node(identity=gone.identity) as b:
         error = (await a.popped("my-ret"))["err"]
         assert (error["code"], "send it again" in error["message"]) == (106, True)
         await round_trip(a, b)
@@ -174,7 +173,7 @@ async def test_a_replay_is_delivered_once_whatever_is_changed(node, relay):
                 b.twin.id, Envelope.FromString(request.SerializeToString() + change.SerializeToString())
             )
         await b.until(lambda: (b.endpoint.counts["repeated"], b.endpoint.counts["CannotDecrypt"]) == (1, 2))
-        assert b.memory.pop_oldest(ECHO) is None
+        assert b.database.pop_oldest(ECHO) is None
 
 
 @pytest.mark.parametrize("size", [3000, 400_000])

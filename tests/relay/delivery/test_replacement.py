@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import os
 import time
 from contextlib import AsyncExitStack
 
@@ -13,9 +12,9 @@ from websockets.exceptions import ConnectionClosed
 from relay.connections.websocket import SUPERSEDED
 from rmb_peer.protocol.envelope import parse_envelope
 from rmb_peer.registry.memory import MemoryRegistry
+from tests.support.databases import new_database
 from tests.support.gateways import Node, new_identity, running_node
 from tests.support.link_client import link_client
-from tests.support.memory_queues import MemoryQueues
 from tests.support.relay import DOMAIN, TestBed, request
 from tests.support.waiting import PATIENCE_S, until
 
@@ -75,12 +74,16 @@ class Turns:
         self._bed = bed
         self._registry = registry
         self._identity = new_identity("ed25519")
-        self.queues = MemoryQueues(now=time.monotonic, random_bytes=os.urandom)
+        self.database = new_database()
 
     async def start(self, stack: AsyncExitStack) -> Node:
         node = await stack.enter_async_context(
             running_node(
-                self._registry, [self._bed.app.url], relay_names=(DOMAIN,), identity=self._identity, queues=self.queues
+                self._registry,
+                [self._bed.app.url],
+                relay_names=(DOMAIN,),
+                identity=self._identity,
+                database=self.database,
             )
         )
         self._bed.directory.twins[node.twin.id] = node.twin
@@ -117,4 +120,4 @@ async def test_two_gateways_take_turns(bed: TestBed) -> None:
         assert bed.app.metrics.sessions() == 2
         await older[0].aclose()
         await until(lambda: bed.app.metrics.sessions() == 1)
-        assert turns.queues.pop_oldest("msgbus.test.turn") is None
+        assert turns.database.pop_oldest("msgbus.test.turn") is None

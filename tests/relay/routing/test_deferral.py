@@ -257,13 +257,13 @@ async def test_waiting_copies_stay_in_the_outbox_and_leave_the_limit_in_flight(t
             node.request(1, 2)
         uids = await quick.receive_uids(80)
         await until(lambda: node.outbound.in_flight == 0)
-        assert len(node.memory.outbox) >= 40
+        assert len(node.database.outbox) >= 40
         assert node.journal.counts["postponed"] >= 40
         assert node.journal.last_error is None
         await work_off(slow, 80)
         await node.until_idle()
         assert slow.got == uids
-        assert not node.memory.outbox
+        assert not node.database.outbox
 
 
 def test_a_light_sender_passes_a_burst_and_progress_extends_the_wait() -> None:
