@@ -127,10 +127,10 @@ class Fetcher:
         pace: Callable[[], Awaitable[None]],
         take: Callable[[int, Sequence[Message]], Awaitable[None]],
         *,
-        give_up: Callable[[int, Sequence[str]], Awaitable[int]] | None = None,
-        bytes_max: int = 0,
-        departures: Departures | None = None,
-        abandon: Abandon | None = None,
+        give_up: Callable[[int, Sequence[str]], Awaitable[int]] | None,
+        bytes_max: int,
+        departures: Departures,
+        abandon: Abandon | None,
     ) -> None:
         """Create the fetcher; `run` starts it.
 
@@ -181,8 +181,8 @@ class Fetcher:
 
     def review(self, twin: int) -> None:
         """End the pause of a twin that may have left."""
-        debtor, departures = self._debtors.get(twin), self._departures
-        if debtor is not None and self._give_up is not None and departures and departures.may_have_left(twin):
+        debtor = self._debtors.get(twin)
+        if debtor is not None and self._give_up is not None and self._departures.may_have_left(twin):
             debtor.restarted.set()
             debtor.delivered.set()
 
@@ -229,7 +229,7 @@ class Fetcher:
 
     async def _abandon_if_gone(self, debtor: _Debtor) -> bool:
         """Fail every request that is awaited from a twin if that has left, and return whether it has."""
-        if not (self._departures and self._abandon and (final := await self._departures.final_error(debtor.twin))):
+        if not (self._abandon and (final := await self._departures.final_error(debtor.twin))):
             return False
         async for uids in self._awaited_uids(debtor.twin):
             await self._abandon(debtor.twin, uids, *final)

@@ -53,7 +53,7 @@ class MessagePath:
         uid_key: bytes,
         permits: Callable[[int, str], bool],
         known: KnownCommands | None,
-        groups: GroupMembers | None = None,
+        groups: GroupMembers,
     ) -> None:
         """Create the parts, and register their handlers with `endpoint`.
 
@@ -78,8 +78,7 @@ class MessagePath:
             known,
             is_cancelled=lambda twin, uid: marks.has_request(twin, uid, time.time()),
         )
-        if groups is not None:
-            durable.items.use_groups(groups, tasks)
+        durable.items.use_groups(groups, tasks)
         self.outbound = outbound = Outbound(
             endpoint,
             queues,

@@ -48,7 +48,7 @@ class WaitingRequests:
         lists: ServiceLists,
         journal: Journal,
         *,
-        keep_overdue: bool = False,
+        keep_overdue: bool,
         wall_clock: Callable[[], float] = time.time,
     ) -> None:
         self._store, self._lists, self._journal, self._wall_clock = store, lists, journal, wall_clock

@@ -6,7 +6,6 @@ that keeps up costs one search per lifetime.
 
 import asyncio
 import math
-import time
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -35,9 +34,9 @@ class OverdueSearch(ListSearch[bytes]):
         store: RetryingStore,
         on_removed: Callable[[str, str, str, str, int], None],
         on_needed: Callable[[str], None],
-        wall_clock: Callable[[], float] = time.time,
+        wall_clock: Callable[[], float],
         *,
-        keep_overdue: bool = False,
+        keep_overdue: bool,
     ) -> None:
         """`on_removed` gets the cause, command, source, uid and size of each removed request.
 

@@ -7,6 +7,7 @@ from functools import partial
 import pytest
 
 from rmb_peer.durable import keys, wire
+from rmb_peer.durable.departures import Departures
 from rmb_peer.durable.fetching import Fetcher, waiting_reports
 from rmb_peer.durable.transfer import Shared
 from rmb_peer.protocol.pb.durable_pb2 import Batch, Message, Position
@@ -66,7 +67,15 @@ async def test_fetches_continue_after_a_loss_and_stop_when_they_are_useless(pair
     await pair.redis.zadd(keys.AWAITED_DEADLINES, {f"{TWIN} u": time.time() + 60, "3 u": time.time() + 60})
     fetched, request = [], pair.request
     pair.request = lambda twin, *rest: fetched.append(twin) or request(twin, *rest)
-    fetcher = Fetcher(Shared(pair.queue, pair, pair, timing), partial(asyncio.sleep, 0), pair.receiver.take_reports)
+    fetcher = Fetcher(
+        Shared(pair.queue, pair, pair, timing),
+        partial(asyncio.sleep, 0),
+        pair.receiver.take_reports,
+        give_up=None,
+        bytes_max=0,
+        departures=Departures(lambda twin: False, None),
+        abandon=None,
+    )
     running = asyncio.create_task(fetcher.run())
     try:
         await pair.until(lambda: fetched.count(TWIN) == 2)

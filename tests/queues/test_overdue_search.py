@@ -45,8 +45,10 @@ async def site(store_of_worker):
     await site.redis.aclose()
 
 
-async def restart(site, **settings):
-    site.waiting = WaitingRequests(site.store, site.lists, site.journal, wall_clock=lambda: site.now_s, **settings)
+async def restart(site, keep_overdue=False):
+    site.waiting = WaitingRequests(
+        site.store, site.lists, site.journal, wall_clock=lambda: site.now_s, keep_overdue=keep_overdue
+    )
     site.search = site.waiting.search
     await site.waiting.load()
 
