@@ -44,6 +44,7 @@ async def round_trip(a, b, **changes):
 async def met_and_gone(a, node, relay, **formats):
     async with node(**formats) as b:
         await round_trip(b, a)
+        await a.until_idle()  # otherwise the relay may deliver the response again, to the next run of `b`
     await relay.until(lambda: b.twin.id not in relay.connections)
     return b
 
