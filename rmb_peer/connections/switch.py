@@ -87,7 +87,7 @@ class Switch:
         token: lets a program send and get openings. A socket outlives a login, so applications do not get it.
     """
 
-    def __init__(self, endpoint: Endpoint, openings: Sequence[Openings] = ()) -> None:
+    def __init__(self, endpoint: Endpoint, openings: Sequence[Openings]) -> None:
         self.token = os.urandom(TOKEN_BYTES)
         self._trusted: set[Hashable] = set()
         self._openings = openings

@@ -61,13 +61,13 @@ class Gate:
         is_expected: Callable[[str], bool],
         *,
         policy: Policy,
-        exclusions: Exclusions | None = None,
-        guests: Guests | None = None,
+        exclusions: Exclusions,
+        guests: Guests,
     ) -> None:
         """`counts` gets the dropped messages. `is_expected` returns whether a uid has a handler of its own."""
-        self.exclusions = exclusions or Exclusions()
+        self.exclusions = exclusions
         self.in_network = False
-        self.guests = guests or Guests()
+        self.guests = guests
         self.outsiders = outsiders
         outsiders.guests, outsiders.share = self.guests.ids, self.guests.share
         self._is_expected = is_expected

@@ -40,7 +40,9 @@ class Local:
     """A gateway's switch, and one end of a connection in a program beside it."""
 
     def __init__(self, endpoint, side, other):
-        self.switch, self.end, self.frames = switch.Switch(endpoint), End(side, ID, other.who.twin_id, "u", "db"), []
+        self.switch = switch.Switch(endpoint, ())
+        self.end = End(side, ID, other.who.twin_id, "u", "db")
+        self.frames = []
         endpoint.on_answer(self._take)
 
     def _take(self, arrival):

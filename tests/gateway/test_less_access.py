@@ -20,6 +20,7 @@ from rmb_peer.gateway.live_rules import LiveRules
 from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.protocol.directory.facts import Membership
 from rmb_peer.protocol.errors import BadRequest, NotAllowed
+from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.reloads import Reloads
@@ -40,7 +41,14 @@ class Gateway:
     async def start(self, **settings):
         self.reloads, names = Reloads(config(**settings), "gateway"), SiteNames(MemoryRegistry(), {"lisbon": 9})
         outsiders = Outsiders(lambda block: None, lambda: 0.0)
-        self.gate = Gate(outsiders, Counter(), lambda uid: False, policy=ALL_OWN_SITES, guests=Guests(self.view, OWN))
+        self.gate = Gate(
+            outsiders,
+            Counter(),
+            lambda uid: False,
+            policy=ALL_OWN_SITES,
+            exclusions=Exclusions(),
+            guests=Guests(self.view, OWN),
+        )
         self.view.listeners.clear()
         self.rules = LiveRules(self.reloads, lambda: names)
         self.rules.groups.attach(self.view)

@@ -88,7 +88,7 @@ async def test_duplicates_are_acknowledged_with_the_original_and_no_callback_is_
 
 async def test_the_last_frame_of_a_connection_outlasts_the_other_end_and_is_then_freed(minutes):
     async with running_node(MemoryRegistry(), [f"ws://127.0.0.1:{server_port()}"], wait_connected=False) as node:
-        table = switch.Switch(node.endpoint)
+        table = switch.Switch(node.endpoint, ())
         entry = SimpleNamespace(end=switch.End(switch.Side.SERVICE, bytes(16), 7), send=lambda *_: None)
         table._reset(entry, 502, "stopped")
         minutes(2 * switch.SILENCE_S // 60)

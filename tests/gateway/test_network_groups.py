@@ -11,6 +11,7 @@ from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.commands.bridge_file import BridgeFile
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.endpoint.gate import Gate
+from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.outsiders import BURST, Outsiders
 from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.gateway import live_rules
@@ -20,6 +21,7 @@ from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.protocol.directory.facts import Membership, Removal
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.groups import LIVE_SETS_MAX
+from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.network_view import NetworkView
 from rmb_peer.registry.site_names import SiteNames
@@ -44,7 +46,14 @@ class Site(Feed):
         super().__init__()
         names = SiteNames(MemoryRegistry(), {})
         self.blocks, self.reloads = [], Reloads(config(**settings), "gateway")
-        self.gate = Gate(Outsiders(self.blocks.append, lambda: 0.0), Counter(), lambda uid: False, policy=NOBODY)
+        self.gate = Gate(
+            Outsiders(self.blocks.append, lambda: 0.0),
+            Counter(),
+            lambda uid: False,
+            policy=NOBODY,
+            exclusions=Exclusions(),
+            guests=Guests(),
+        )
         self.rules = LiveRules(self.reloads, lambda: names)
         self.rules.groups.attach(self.view)
         self.rules.enforce_at(self.gate, OWN)

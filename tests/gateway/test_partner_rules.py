@@ -15,6 +15,7 @@ from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.gateway.live_rules import LiveRules
 from rmb_peer.protocol.directory.facts import Membership
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.reloads import Reloads
@@ -30,7 +31,14 @@ class Site:
         self.view, self.reloads = PartnerView(OWN), Reloads(config(**settings), "gateway")
         names = SiteNames(MemoryRegistry(), {"alias": WAREHOUSE})
         outsiders = Outsiders(lambda block: None, lambda: 0.0)
-        self.gate = Gate(outsiders, Counter(), lambda uid: False, policy=NOBODY, guests=Guests(self.view, OWN))
+        self.gate = Gate(
+            outsiders,
+            Counter(),
+            lambda uid: False,
+            policy=NOBODY,
+            exclusions=Exclusions(),
+            guests=Guests(self.view, OWN),
+        )
         self.rules = LiveRules(self.reloads, lambda: names)
         self.rules.groups.attach(self.view)
         self.rules.enforce_at(self.gate, OWN)
@@ -150,7 +158,12 @@ class Bridge:
         self.settings = BridgeFile(file).named.outline()[0]
         self.view, self.admission, live = PartnerView(OWN), Admission(lambda: self.settings), self.settings.rules.live
         self.gate = Gate(
-            Outsiders(print, lambda: 0.0), Counter(), lambda uid: False, policy=NOBODY, guests=Guests(self.view, OWN)
+            Outsiders(print, lambda: 0.0),
+            Counter(),
+            lambda uid: False,
+            policy=NOBODY,
+            exclusions=Exclusions(),
+            guests=Guests(self.view, OWN),
         )
         self.gate.enforce(self.admission.policy(OWN, lambda request: None, self.gate.outsiders.is_awaited))
         self.admission.use_guests(self.gate.guests)

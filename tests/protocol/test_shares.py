@@ -17,6 +17,7 @@ from rmb_peer.gossip.quota import Quota
 from rmb_peer.queues.cancel_search import mark_of
 from rmb_peer.queues.dead_letters import DeadLetterLimits
 from rmb_peer.registry.cached import NOT_CACHED
+from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.registry.lookup_queue import LookupQueue
 from tests.support.guests import INITECH, OWN, PartnerView, guest
 
@@ -70,7 +71,12 @@ def guests():
 def test_a_partner_has_one_flood_budget(guests):
     blocks = []
     outsiders = Gate(
-        Outsiders(blocks.append, lambda: 0), Counter(), bool, policy=ALL_OWN_SITES, guests=guests
+        Outsiders(blocks.append, lambda: 0),
+        Counter(),
+        bool,
+        policy=ALL_OWN_SITES,
+        exclusions=Exclusions(),
+        guests=guests,
     ).outsiders
     assert all(outsiders.charge(2, 0) for _ in range(BURST))
     assert [outsiders.charge(twin, 0) for twin in (3, 4, 5)] == [False, True, True]

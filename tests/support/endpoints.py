@@ -8,11 +8,13 @@ from contextlib import asynccontextmanager
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint, Handler, Relays
 from rmb_peer.endpoint.gate import Gate
+from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.outsiders import Outsiders
 from rmb_peer.endpoint.policy import ALL_OWN_SITES, Policy
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.runtime.tasks import Stopped, until_stopped
 from tests.support.gateways import new_identity
@@ -76,4 +78,11 @@ class Collector:
 
 def lone_gate(policy: Policy = ALL_OWN_SITES) -> Gate:
     """A gate without an endpoint or a network."""
-    return Gate(Outsiders(lambda block: None, lambda: 0.0), Counter(), lambda uid: False, policy=policy)
+    return Gate(
+        Outsiders(lambda block: None, lambda: 0.0),
+        Counter(),
+        lambda uid: False,
+        policy=policy,
+        exclusions=Exclusions(),
+        guests=Guests(),
+    )
