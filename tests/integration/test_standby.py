@@ -119,7 +119,7 @@ WRITES: dict[str, tuple[str, list[tuple[str | bytes, ...]]]] = {
     "dequeue": (f"BLMOVE.*{keys.TAKING_REQUESTS}", []),
     "pending request": (keys.REMEMBERED, [_request()]),
     "delivery": ("EVALSHA.*msgbus.work", [_request(cmd="work")]),
-    "status": (rf"\nSET\r\n\S+\r\n{keys.STATUS_LIVE}", []),
+    "status": (f"EVAL.*{keys.STATUS_LIVE}", []),
     "journal": (f"XADD.*{keys.JOURNAL}", [_request()]),
     "prekeys": (rf"SET\r\n\S+\r\n{keys.PREKEYS}", [("DEL", keys.PREKEYS)]),
     "topics": (f"EVAL.*{keys.TAKING_PUBLICATIONS}", [_push(keys.PUBLICATIONS, b'{"ver":1,"top":"t","dat":""}')]),
