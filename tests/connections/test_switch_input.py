@@ -23,7 +23,7 @@ END = End(Side.SERVICE, bytes(HEAD_BYTES - 1), 77)
 async def switch():
     async with scripted_relay() as relay, running_endpoint(MemoryRegistry(), relay.url) as endpoint:
         endpoint.gate.enforce(replace(NOBODY, is_outsider=lambda twin: True))
-        yield Switch(endpoint)
+        yield Switch(endpoint, ())
 
 
 def from_program(switch, kind, body):
