@@ -119,10 +119,6 @@ class Gate:
         error = exclusion.error()
         return error.code, str(error)
 
-    def problems(self) -> list[tuple[str, str]]:
-        """Return a text and advice for each recent rejection that this site's operator should know of."""
-        return self.guests.problems() + self.session_problems()
-
     def shuts_out(self, twin: int) -> bool:
         """Return whether a message in the name of `twin` must be dropped without a reply, and count it if so."""
         if self.exclusions.check(twin) is not None:
