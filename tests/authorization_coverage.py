@@ -55,7 +55,7 @@ MODULES = {
     "relay/federation/identity.py": "",
     "relay/federation/inbound/admission.py": "",
     "relay/network/partners/imports.py": "",
-    "rmb_peer/apps/entrance.py": "",
+    "rmb_peer/apps/entrance.py": "apps/test_session.py",
     "rmb_peer/apps/listening.py": "apps/test_entrance.py",
     "rmb_peer/apps/logins.py": "apps/test_entrance.py",
     "rmb_peer/apps/rights.py": "apps/test_entrance.py",
@@ -69,7 +69,9 @@ MODULES = {
         "gateway/test_authorize_first.py"
     ),
     "rmb_peer/connections/switch.py": "connections/test_guards.py connections/test_switch_input.py",
-    "rmb_peer/bridges/admission.py": "",
+    "rmb_peer/bridges/admission.py": (
+        "bridges/test_admission_rules.py gateway/test_partner_rules.py gateway/test_less_access.py"
+    ),
     "relay/registry/access.py": "",
     "relay/directory/border.py": "relay/directory/test_border_rules.py",
 }

@@ -137,8 +137,7 @@ class AddSwitches(ast.NodeTransformer):
 class Trials:
     """A pytest plugin that runs the collected tests in forks."""
 
-    def __init__(self, modules, switches, directory):
-        self._modules = modules
+    def __init__(self, switches, directory):
         self._switches = switches
         self._notes = Path(directory, "notes.json")
 
@@ -161,7 +160,7 @@ class Trials:
     def pytest_runtestloop(self, session):
         if session.testsfailed:
             raise session.Failed("the tests could not be collected")
-        for module in self._modules:
+        for module in dict.fromkeys(weakening.module for weakening in self._switches.weakenings):
             paths = own_tests(module)
             items = [item for item in session.items if item.path in paths]
             if items and self._in_fork([(item, FIRST_RUN_S_MAX) for item in items], None) == PASSED:
@@ -231,7 +230,7 @@ def main() -> int:
         patch("builtins.__switch__", switches, create=True),
         patch.object(SourceFileLoader, "get_code", lambda self, name: codes.get(self.path) or get_code(self, name)),
     ):
-        return pytest.main([*OPTIONS, f"--basetemp={directory}/t", *paths], [Trials(modules, switches, directory)])
+        return pytest.main([*OPTIONS, f"--basetemp={directory}/t", *paths], [Trials(switches, directory)])
 
 
 if __name__ == "__main__":

@@ -3,16 +3,19 @@
 import time
 from contextlib import AsyncExitStack
 from ipaddress import ip_network
+from unittest.mock import AsyncMock
 
 import aiohttp
 import pytest
+from aiohttp.test_utils import make_mocked_request
 
 from relay.app import RelayApp
 from relay.limits.settings import LimitSettings
+from relay.registry.access import NotAMember, RegistryAccess
 from relay.registry.store import RegistryStore
 from relay.settings.config import RelayConfig
 from relay.signin import membership
-from relay.signin.admission import hash_of
+from relay.signin.admission import hash_of, not_admitted
 from relay.signin.invitations import InvitationRecord, Invitations
 from rmb_peer.bridges import toml_settings
 from rmb_peer.cli import main
@@ -202,3 +205,30 @@ async def test_only_a_member_can_take_a_name(host):
     await host.register(2)  # a provisional id
     with pytest.raises(RegistryUnavailable, match="401"):
         await host.client(2).put_name(signer("2"), "porto")
+
+
+async def test_a_wrong_ticket_reads_no_name(host):
+    await host.start(admission="ticket", registry_read="members")
+    with pytest.raises(RegistryUnavailable, match="not known"):
+        await host.client(ticket="wrong").get_by_name("lisbon")
+
+
+async def test_the_key_of_a_deleted_twin_reads_nothing_even_with_a_ticket(host):
+    await host.start(admission="ticket", registry_read="members")
+    await host.invite("good")
+    member = await host.register(1, "good")
+    await host.store.delete((await host.register(2, "good")).id)
+    assert await host.client(3, "good").get(member.id) == member
+    with pytest.raises((RegistryRefused, RegistryUnavailable), match="deleted"):
+        await host.client(2, "good").listed(0, 10)
+
+
+async def test_a_newcomer_may_read_only_names():
+    only_newcomers = AsyncMock()
+    only_newcomers.admit.return_value = not_admitted("not a member")
+    access = RegistryAccess(only_newcomers, None, (), (), time.time)
+    assert not await access.is_public()
+    ticket = {"RMB-Ticket": "unused invitation"}
+    await access.check_reader(make_mocked_request("GET", "/", ticket, match_info={"name": "lisbon"}))
+    with pytest.raises(NotAMember):
+        await access.check_reader(make_mocked_request("GET", "/", ticket))

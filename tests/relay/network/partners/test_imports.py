@@ -111,3 +111,8 @@ def test_a_site_that_is_shared_again_does_not_regain_its_name():
     page = {7: (LATER, EXPORT._replace(name="oporto"))}
     (restated,) = imported(GUEST._replace(is_shared=False), exports=page).additions
     assert not restated.former
+
+
+def test_the_version_of_a_guests_record_never_falls():
+    (restated,) = imported(GUEST._replace(record=5), exports={7: (LATER, EXPORT)}).additions
+    assert restated.record == 5

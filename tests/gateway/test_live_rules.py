@@ -1,0 +1,47 @@
+"""A change of groups or tables reaches what is already open, and closed topics are closed from the start."""
+
+from dataclasses import replace
+from unittest.mock import Mock
+
+from rmb_peer.gossip.core.tickets import Ticket
+from rmb_peer.protocol.directory.facts import Membership
+from rmb_peer.runtime.tunnel_reports import Outline, Report
+from tests.gateway.test_partner_rules import OWN, SHOP, Site
+
+
+def test_leaving_a_group_reviews_connections_and_topics():
+    site = Site(allow=["@shops:*"])
+    verdicts = []
+    site.gate.watch(lambda twin: None, lambda: verdicts.append(site.gate.policy.may_continue(SHOP, "db")))
+    site.rules.topics = Mock()
+    site.view.tell(Membership(SHOP, "shops", False))
+    assert verdicts == [False]
+    site.rules.topics.review.assert_called_once_with({SHOP})
+
+
+def test_a_reload_closes_a_running_topic():
+    site = Site()
+    site.rules.topics = Mock()
+    site.reloads.reload(lambda: replace(site.reloads.config, topic_members=("news=8",)))
+    site.rules.topics.close_by.assert_called_with(site.rules.closed_topics)
+
+
+def test_a_ticket_closes_its_topic_from_the_start(tmp_path):
+    file = tmp_path / "tickets"
+    file.touch(0o600)
+    file.write_text(Ticket("news", bytes(32)).to_text())
+    assert Site(topic_ticket_file=str(file)).rules.closed_topics.ticket_ids
+
+
+def test_a_caller_that_is_removed_from_a_served_table_may_not_finish():
+    site = Site(own_sites="deny")
+    site.rules.tunnels.on_report("any", Report("1", "other", "", {"serve db": ""}, False, ()).encode())
+
+    def may_continue_with(*callers):
+        tables = Outline(("serve db",), (("db", callers),))
+        site.reloads.reload(lambda: replace(site.reloads.config, tables=tables))
+        site.rules.restrict(site.gate, OWN)
+        return site.gate.policy.may_continue(SHOP, "db")
+
+    assert may_continue_with("7", "8")
+    assert not may_continue_with("8")
