@@ -11,6 +11,7 @@ ERRORS = {
     "removed": "error (103|403)",
     "unshared": "error (103|403)",
     "forged": "error (103|403)|may be lost or processed",  # a response to a removed site is dropped
+    "response dropped": "may be lost or processed",
     "new name": "error 103",
     "missing": "error 103, no site is named",
     "name flushed": "error 103, no site is named",  # until the site has returned its entry
@@ -214,4 +215,7 @@ def _way(sender: str, destination: str) -> tuple[str, str]:
 
 def _is_explained(attempt: Attempt) -> bool:
     tables = [ERRORS] if attempt.probe.durable else [ERRORS, CALL_ERRORS]
-    return any(re.search(table[reason], attempt.error) for table in tables for reason in attempt.reasons & table.keys())
+    reasons = set(attempt.reasons)
+    if attempt.arrived and "unshared" in reasons:  # nothing is sent to a site that is no longer shared
+        reasons.add("response dropped")
+    return any(re.search(table[reason], attempt.error) for table in tables for reason in reasons & table.keys())
