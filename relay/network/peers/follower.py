@@ -72,6 +72,7 @@ class PeerFollower:
         self._check_at_s = self._introduce_at_s = self._complain_at_s = 0.0
         self._rejected_in_step = 0
         self._logged = ""
+        self._own_feed: str | None = None
 
     async def run(self) -> None:
         """Follow until cancelled."""
@@ -132,7 +133,7 @@ class PeerFollower:
         position = {"after": state.after, "wait": max(0, wait_s)} if state.feed else {}
         page = await read_page(self._peer, "/changes", limit=PAGE, copy=1, directory=EVERY_CHANNEL, **position)
         feed, following = position_in(page, self._peer)
-        if state.feed not in ("", feed):
+        if await self._has_lost_data() or state.feed not in ("", feed):
             event(_LOG, logging.INFO, "a relay was restored: comparing with it", relay=self._peer.relay.name)
             self._state = replace(state, feed="", after=0, compared_to=None, compared_s=0.0)
             self._repair, self._check_at_s = None, 0.0
@@ -147,6 +148,12 @@ class PeerFollower:
         is_current = state.compared_s and not self._is_behind and not self._gaps
         self._state = replace(state, error="", contact_s=now_s, current_s=now_s if is_current else state.current_s)
         return None
+
+    async def _has_lost_data(self) -> bool:
+        """Return whether this relay's Redis has begun a new feed since the last call. What was copied may be gone."""
+        before = self._own_feed
+        self._own_feed = (await self._records.changes(None, 1)).feed
+        return before not in (None, self._own_feed)
 
     async def _repairs(self) -> AsyncIterator[bool]:
         """Do the repairs that are due, and yield true after each page."""

@@ -502,3 +502,20 @@ async def test_two_processes_on_a_cluster(host, tmp_path, monkeypatch):
         await exchange((a, porto), (started[1], faro))
         assert (await started[0].command("promote", "--force"))[0] == 0
         await until(lambda: [relay.live.is_primary for relay in (a, *started)], equals=[False, True, True])
+
+
+@slow
+async def test_a_running_relay_whose_redis_is_emptied_copies_the_records_again(pair):
+    a, b = (machine.relay for machine in pair)
+    porto = await settle((a, b), "porto", 7)
+    await settle((a, b), "faro", 8)
+
+    async def has_read_all():
+        return (state := await peer_state(a, b)) and state.compared_s and state.after == await position()
+
+    async def position():
+        return (await records(b).changes(None, 1)).next
+
+    await until(has_read_all)
+    await a.redis.flushall()
+    await until(lambda: version_at(a, porto))
