@@ -16,22 +16,22 @@ MODULES = {
     "rmb_peer/protocol/directory/keys.py": "",
     "rmb_peer/protocol/directory/keys_fact.py": "protocol/directory/test_keys.py",
     "rmb_peer/protocol/directory/entry.py": (
-        "protocol/directory/test_entries.py protocol/test_single_checks.py protocol/directory/test_merging.py"
+        "protocol/directory/test_entries.py test_protocol_checks.py protocol/directory/test_merging.py"
     ),
     "rmb_peer/protocol/directory/relay_entries.py": (
-        "relay/network/test_relay_entries.py protocol/test_single_checks.py registry/network/test_key_changes.py"
+        "relay/network/test_relay_entries.py test_protocol_checks.py registry/network/test_key_changes.py"
     ),
     "rmb_peer/protocol/signatures.py": "",
-    "rmb_peer/protocol/envelope.py": "protocol/test_forgery.py protocol/test_single_checks.py",
+    "rmb_peer/protocol/envelope.py": "protocol/test_forgery.py test_protocol_checks.py",
     "rmb_peer/protocol/large_envelope.py": "",
-    "rmb_peer/protocol/token.py": "protocol/test_working_keys.py protocol/test_single_checks.py",
-    "rmb_peer/protocol/twin_record.py": "protocol/test_working_keys.py protocol/test_single_checks.py",
+    "rmb_peer/protocol/token.py": "protocol/test_working_keys.py test_protocol_checks.py",
+    "rmb_peer/protocol/twin_record.py": "protocol/test_working_keys.py test_protocol_checks.py",
     "rmb_peer/protocol/name_record.py": "",
-    "rmb_peer/protocol/working_keys.py": "protocol/test_single_checks.py",
-    "rmb_peer/protocol/sealed/proofs.py": "protocol/sealed/test_forms.py protocol/test_single_checks.py",
-    "rmb_peer/protocol/sealed/prekeys.py": "protocol/sealed/test_forms.py protocol/test_single_checks.py",
+    "rmb_peer/protocol/working_keys.py": "test_protocol_checks.py",
+    "rmb_peer/protocol/sealed/proofs.py": "protocol/sealed/test_forms.py test_protocol_checks.py",
+    "rmb_peer/protocol/sealed/prekeys.py": "protocol/sealed/test_forms.py test_protocol_checks.py",
     "rmb_peer/protocol/sealed/epochs.py": (
-        "protocol/sealed/test_forms.py protocol/sealed/test_outer_fields.py protocol/test_single_checks.py"
+        "protocol/sealed/test_forms.py protocol/sealed/test_outer_fields.py test_protocol_checks.py"
     ),
     "rmb_peer/registry/network/key_changes.py": "",
     "rmb_peer/apps/command_filter.py": "",
