@@ -288,6 +288,17 @@ def test_the_relay_has_no_circle_of_imports() -> None:
     assert not found, " imports ".join(found)
 
 
+@pytest.mark.slow
+def test_no_modules_import_each_other_in_a_circle() -> None:
+    paths = {module_name(path): path for path in FILES}
+    graph = {}
+    for module, path in paths.items():
+        nodes = imports_and_calls(ast.parse(path.read_text(encoding="utf-8")))
+        targets = (target for _, target in imports(module, nodes, path.name == "__init__.py"))
+        graph[module] = {target if target in paths else target.rpartition(".")[0] for target in targets} - {module}
+    assert set(TopologicalSorter(graph).static_order()) >= set(paths)  # a `CycleError` names the circle
+
+
 def test_every_module_says_what_it_is_for(faults: dict[str, list[str]]) -> None:
     """A module begins with a docstring; generated ones are excused."""
     assert not faults["docstrings"], "\n" + "\n".join(faults["docstrings"])

@@ -27,7 +27,8 @@ from rmb_peer.direct.twins import ADDRESSES
 from rmb_peer.endpoint.answers import Answer
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
-from rmb_peer.endpoint.relay_plan import RelayPolicy, Role, plan_relays
+from rmb_peer.endpoint.plan_selection import plan_relays
+from rmb_peer.endpoint.relay_plan import RelayPolicy, Role
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.envelope import FAIL_FAST

@@ -124,7 +124,8 @@ async def _findings(
     from rmb_peer.commands.diagnostics.messages import ask_twins, find_record, greet_by
     from rmb_peer.commands.diagnostics.relay import examine_relay
     from rmb_peer.commands.diagnostics.store import examine_owner, examine_store, gateway_runs, store_url
-    from rmb_peer.commands.shared.site_registry import site_registry, with_pins_of
+    from rmb_peer.commands.shared.registry_connection import site_registry
+    from rmb_peer.commands.shared.site_registry import with_pins_of
 
     reported = set()
     for finding in examine_store(config):

@@ -9,11 +9,12 @@ tasks.create_task(plan.run(endpoint.pool))
 from collections.abc import Sequence
 from typing import Literal, NamedTuple
 
-from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.transport.relay_pool import RelayPool
+
+keep_former_names(__name__)
 
 RELAYS_WANTED = 2
 """The number of relays up to which a site adds those of its network. With two, it survives the loss of either."""
@@ -78,12 +79,3 @@ class RelayPlan:
     def problem(self) -> str | None:
         """Return why the relays or the record are not as they should be, and what to do."""
         return None
-
-
-def plan_relays(registry: CachedRegistry, identity: Identity, policy: RelayPolicy) -> RelayPlan:
-    """Return the plan that fits the registry. Call it where the program's `RelayTrust` is applied."""
-    if (view := registry.network()) is None:
-        return RelayPlan(policy)
-    from rmb_peer.endpoint.relay_follower import RelayFollower
-
-    return RelayFollower(policy, view, registry, identity)

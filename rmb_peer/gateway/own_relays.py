@@ -1,6 +1,7 @@
 """A gateway's relays: those that it connects to, and those that its record should list."""
 
-from rmb_peer.endpoint.relay_plan import RelayPolicy, Role, plan_relays
+from rmb_peer.endpoint.plan_selection import plan_relays
+from rmb_peer.endpoint.relay_plan import RelayPolicy, Role
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.own_record import urls_of_record
 from rmb_peer.gateway.registration import DesiredRecord

@@ -24,8 +24,9 @@ from typing import NoReturn, Self
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer, UnknownCommand
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
+from rmb_peer.endpoint.plan_selection import plan_relays
 from rmb_peer.endpoint.policy import ALL_OWN_SITES
-from rmb_peer.endpoint.relay_plan import RelayPlan, client_policy, plan_relays
+from rmb_peer.endpoint.relay_plan import RelayPlan, client_policy
 from rmb_peer.endpoint.sender import Draft, LocalTwin, SharedPayload
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND, encode_outcome, read_cancel_request

@@ -13,7 +13,7 @@ from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.bridges.standby_check import BridgeRelayCheck
 from rmb_peer.bridges.transport import open_carrier
 from rmb_peer.commands import twin
-from rmb_peer.commands.shared.site_registry import site_registry
+from rmb_peer.commands.shared.registry_connection import site_registry
 from rmb_peer.endpoint import relay_follower
 from rmb_peer.gateway import status
 from rmb_peer.gateway.app import Gateway

@@ -83,7 +83,7 @@ def _identities(settings: dict[str, str]) -> Iterator[Identity]:
 
 
 async def _ask_registry(redis: Any, site: Path, owner: Owner, identity: Identity) -> tuple[str | None, str]:
-    from rmb_peer.commands.shared.site_registry import site_registry
+    from rmb_peer.commands.shared.registry_connection import site_registry
     from rmb_peer.gateway.config import load_site
     from rmb_peer.inspection.store_reader import StoreReader
 

@@ -7,46 +7,24 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 from rmb_peer.commands.shared.command_line import check_site_database, complain
+from rmb_peer.commands.shared.registry_connection import site_registry
 from rmb_peer.commands.shared.secret import read_secret
 from rmb_peer.gateway.config import GatewayConfig, load_site
 from rmb_peer.protocol.errors import BadRequest, BadSecret
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.site_names import split_sites
 from rmb_peer.registry.base import NotAdmitted, Registry, RegistryRefused, RegistryUnavailable
-from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.known_twins import KnownTwins
-from rmb_peer.registry.opening import open_registry
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.printable import printable
-from rmb_peer.runtime.site_files import named_config, nearby_config, relay_file
+from rmb_peer.runtime.site_files import named_config, nearby_config
 from rmb_peer.sdk.site_redis import redis_and_site
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.library import AWAY, open_redis
 from rmb_peer.store.url import public_url
-from rmb_peer.transport.tickets import Tickets
 
 KEY_LOOKUP_S_MAX = 10.0
 """Seconds for which the start of a gateway waits to learn whether a key is one of the site's."""
-
-
-@asynccontextmanager
-async def site_registry(
-    config: GatewayConfig, identity: Identity | None, path: Path | None = None
-) -> AsyncIterator[Registry]:
-    """Yield the registry that `config` names, opened with its tickets and TLS pins, and authenticated as `identity`.
-
-    `path` is the configuration file, beside which the gateway saves the relays of a named network.
-    """
-    tickets = Tickets(config.relay_ticket_file, config.relay)
-    credentials = Credentials(None if identity is None else identity.signer, config.relay, tickets.of)
-    with config.trust().applied():
-        registry = open_registry(*config.registry_urls, relays=config.relay, credentials=credentials)
-        if path is not None and (view := registry.network()) is not None:
-            view.relay_file = relay_file(path)
-        try:
-            yield registry
-        finally:
-            await registry.close()
 
 
 def is_foreign_key(path: Path, identity: Identity) -> bool:

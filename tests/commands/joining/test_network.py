@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from relay.entrance.own_certificate import NEW_KEY_FILE
 from rmb_peer.commands import run
 from rmb_peer.commands.joining import MNEMONIC
-from rmb_peer.commands.shared.site_registry import site_registry
+from rmb_peer.commands.shared.registry_connection import site_registry
 from rmb_peer.gateway.app import Gateway
 from rmb_peer.gateway.config import load_site
 from rmb_peer.protocol.directory.facts import Relay, Removal, Retirement
