@@ -388,7 +388,7 @@ class RelayApp:
             invitations = self.network.members.invitations
         guests = invitations if self._config.limits.admission == "ticket" else None
         readiness.is_retired, readiness.is_displaced = sign_in.is_retired, sign_in.is_displaced
-        up.run(readiness.watch(self.mailboxes.ping))
+        up.run(readiness.watch(up.client))
         self.metrics.notices = self._problem_notices
         source = relay_source(
             up.own_name, self._all_metrics, readiness, self.federation, guests, self._now_s, network=sign_in.status

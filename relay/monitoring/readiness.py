@@ -4,14 +4,18 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from relay.mailboxes.base import MailboxFailed
 from relay.monitoring.probe import PROBE_TWIN, ProbeFailed
+from relay.store.client import STORE_ERRORS, Store
+from relay.store.keys import write_check_key
 from rmb_peer.store.shortages import shortage
 from rmb_peer.store.slots import slot_of
 from rmb_peer.store.topology import Topology
 
 PROBE_EVERY_S = 3.0
 """Seconds for which `/readyz` reuses the result of a test message, so that clients cannot cause load by polling."""
+
+WRITE_S_MAX = 2.0
+"""Timeout of the write with which `Readiness.watch` checks Redis."""
 
 Answer = tuple[int, dict[str, Any]]
 """The HTTP status and JSON body of a response to the readiness check, `/readyz`."""
@@ -62,7 +66,7 @@ class Readiness:
         self._look.set()
         return self._refusal() or self._failure() or (200, self._shard_facts())
 
-    async def watch(self, ping: Callable[[], Awaitable[object]]) -> None:
+    async def watch(self, store: Store) -> None:
         """Keep `latest` true even if no client asks `/readyz`. Runs until cancelled.
 
         A test message counts in the metrics, so one is sent only if Redis or the previous one has failed.
@@ -70,7 +74,7 @@ class Readiness:
         while True:
             await self._look.wait()
             self._look.clear()
-            if self._failure() is not None or not await _responds(ping):
+            if self._failure() is not None or not await _accepts_writes(store):
                 await self.ask()
             if self._failure() is not None:
                 self._look.set()
@@ -120,10 +124,12 @@ class Readiness:
         return {"status": "degraded", "reason": reason, "unavailable_shards": shards}
 
 
-async def _responds(ping: Callable[[], Awaitable[object]]) -> bool:
+async def _accepts_writes(store: Store) -> bool:
+    """Try a write that changes nothing. A full or read-only Redis would still respond to a ping."""
     try:
-        await ping()
-    except MailboxFailed:
+        async with asyncio.timeout(WRITE_S_MAX):
+            await store.setrange(write_check_key(PROBE_TWIN), 0, "")
+    except (*STORE_ERRORS, TimeoutError):
         return False
     return shortage() is None
 

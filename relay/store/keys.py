@@ -19,6 +19,11 @@ def stored_key(twin: int) -> str:
     return f"relay.stored:{{{twin}}}"
 
 
+def write_check_key(twin: int) -> str:
+    """Return a key on a twin's shard that is never created. An empty write to it shows whether Redis accepts writes."""
+    return f"relay.write-check:{{{twin}}}"
+
+
 def shard_stored_key(name: str) -> str:
     """Return the key of the hash with the number and size of the envelopes on the cluster shard that has `name`."""
     return f"relay.shard-stored:{{{name}}}"

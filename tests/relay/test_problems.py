@@ -212,6 +212,20 @@ async def test_a_failed_probe_leaves_the_gauge_without_another_request(relay):
     await until(lambda: gauge(relay.app.admin_address), equals={})
 
 
+@pytest.mark.parametrize("setting", ["maxmemory", "min-replicas-to-write"])
+async def test_scrapes_alone_find_that_redis_rejects_writes(relay, setting):
+    async def is_counted():
+        return "not_ready" in await gauge(relay.app.admin_address)
+
+    await until(is_counted, equals=False)
+    await relay.redis.config_set(setting, "1")
+    try:
+        await until(is_counted)
+    finally:
+        await relay.redis.config_set(setting, "0")
+    await until(is_counted, equals=False)
+
+
 @pytest.mark.usefixtures("relay")  # for its short intervals
 async def test_a_stranger_gets_only_the_number_of_problems(tmp_path, monkeypatch):
     async with named_relay(tmp_path) as public:
