@@ -124,6 +124,8 @@ async def check_outputs(bridge, code, severity, capsys):
     await until(lambda: with_code(health(bridge.status())[1]["problems"]))
     status = bridge.status()
     assert health(status)[0] == (200 if is_healthy else 500), code
+    if code == "reload_rejected":
+        assert health(status, liveness=True)[0] == 200, "rhio's chart would restart a working bridge"
     assert f'rmb_problems{{code="{code}",severity="{severity}"}} 1' in metrics(status).decode()
     assert f"\nbridge_healthy {is_healthy:d}" in metrics(status).decode(), code
     if not is_healthy:
