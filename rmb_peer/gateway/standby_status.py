@@ -9,6 +9,7 @@ from rmb_peer.gateway.standby import Standby
 from rmb_peer.gateway.status import GatewayComponents, Readiness, StatusCollector
 from rmb_peer.monitoring import prometheus
 from rmb_peer.queues.journal import Journal
+from rmb_peer.runtime.problems import Problem, Severity
 from rmb_peer.store.fenced_lease import members_text
 from rmb_peer.store.handover import differing_rules, member_problems
 from rmb_peer.store.shortages import shortage
@@ -30,6 +31,7 @@ class StandbyStatus:
             clock=time.monotonic,
         )
         self._waiting.state = "standby"
+        self._waiting.problem_sources.append(self._waiting_problems)
 
     @property
     def state(self) -> str:
@@ -93,6 +95,11 @@ class StandbyStatus:
     @property
     def _role(self) -> str:
         return "active" if self._standby.active else "standby"
+
+    def _waiting_problems(self) -> Iterator[Problem]:
+        if (obstacle := self._standby.obstacle) is not None:
+            cause = f"This standby cannot take over: {obstacle}"
+            yield Problem("standby_blocked", Severity.ERROR, cause, "check its connections to Redis and the registry")
 
     async def _why_refused(self) -> str | None:
         lease = self._standby.lease

@@ -29,7 +29,7 @@ from rmb_peer.runtime.problems import Problem, Severity
 from rmb_peer.store.lease_members import members_key
 from tests.inspection.test_health import durable, outbox
 from tests.support.gateways import new_identity
-from tests.support.ports import server_port
+from tests.support.ports import CLOSED, server_port
 from tests.support.processes import ROOT, run_here
 from tests.support.programs import RelayProgram, running
 from tests.support.services import valkey
@@ -250,6 +250,19 @@ async def test_problems_that_a_gateway_cannot_report(site, code):
     assert (problem.code, problem.severity) == (code, SEVERITIES[code])
 
 
+async def test_a_waiting_standby_shows_why_it_cannot_take_over(site):
+    address = f"127.0.0.1:{server_port()}"
+    config = replace(site.config, http=address, relay=(f"ws://127.0.0.1:{CLOSED}",))
+    standby = Gateway(config, new_identity())  # only the registry could confirm this key
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(asyncio.wait_for, asyncio.create_task(standby.run()), PATIENCE_S)
+        stack.callback(standby.stop)
+        waiting = SimpleNamespace(http=await stack.enter_async_context(ClientSession(f"http://{address}")))
+        await until(lambda: standby._standby and standby._standby.obstacle)
+        assert 'rmb_problems{code="standby_blocked",severity="error"} 1' in await metrics(waiting)
+        assert any("the registry must confirm" in line for line in await page(waiting))
+
+
 async def test_a_new_problem_needs_only_its_source(site):
     site.patch(site.collector, "problem_sources", [lambda: [Problem("novel", Severity.ERROR, *TEXTS[0])]])
     await until(lambda: outputs_without(site, "novel", "error"), equals=[])
@@ -280,4 +293,8 @@ async def test_a_failed_scan_is_a_problem(site, tmp_path):
 async def test_every_code_is_tested_and_documented():
     paths = [path for name in ("gateway", "inspection", "endpoint") for path in ROOT.glob(f"rmb_peer/{name}/**/*.py")]
     arguments = re.findall(r'\bProblem\(\s*("[^,]+),', "".join(path.read_text() for path in paths))
-    assert set(re.findall(r'"(\w+)"', " ".join(arguments))) == {*CAUSES, *SEEN_FROM_OUTSIDE} == set(SEVERITIES)
+    assert (
+        set(re.findall(r'"(\w+)"', " ".join(arguments)))
+        == {*CAUSES, *SEEN_FROM_OUTSIDE, "standby_blocked"}
+        == set(SEVERITIES)
+    )
