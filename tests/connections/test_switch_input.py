@@ -5,7 +5,17 @@ from types import SimpleNamespace
 
 import pytest
 
-from rmb_peer.connections.core.frames import FRAME_BYTES_MAX, HEAD_BYTES, End, Kind, Side, is_reset, message_head
+from rmb_peer.connections.core.frames import (
+    FRAME_BYTES_MAX,
+    HEAD_BYTES,
+    ConnectionFrame,
+    End,
+    Kind,
+    Side,
+    is_reset,
+    message_head,
+    reset_frame,
+)
 from rmb_peer.connections.switch import Switch
 from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.protocol.address import Address
@@ -17,6 +27,9 @@ from tests.support.endpoints import running_endpoint
 from tests.support.scripted_relay import scripted_relay
 
 END = End(Side.SERVICE, bytes(HEAD_BYTES - 1), 77)
+RESET = reset_frame(502, "stopped")
+PARTS = ConnectionFrame(parts={}).SerializeToString()
+NO_PARTS = ConnectionFrame(ack={}).SerializeToString()
 
 
 @pytest.fixture
@@ -59,3 +72,14 @@ async def test_an_overlong_frame_or_uid_is_unusable(switch):
     from_twin(switch, bytes(FRAME_BYTES_MAX + 1))
     from_twin(switch, FRAME, uid="u" * (UID_CHARS_MAX + 1))
     assert switch.counts["frame unusable"] == 2
+
+
+@pytest.mark.parametrize(
+    ("last", "received", "sent"),
+    [(RESET, RESET, 0), (RESET, NO_PARTS, 1), (NO_PARTS, NO_PARTS, 0), (NO_PARTS, PARTS, 1)],
+)
+async def test_two_ended_sides_do_not_answer_each_other_for_ever(switch, last, received, sent):
+    from_program(switch, Kind.FORGET, last)
+    from_twin(switch, received)
+    assert switch.counts["frame of no connection"] == 1
+    assert switch.counts["frame sent"] == sent

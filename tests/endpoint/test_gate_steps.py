@@ -1,6 +1,7 @@
 """Each step of the gate rejects by itself, although a message passes several."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -115,3 +116,12 @@ def test_a_caller_cannot_fill_the_memory_with_decisions(commands):
     for command in (*commands, commands[0]):
         gate.check_request(costly(SHOP, command))
     assert len(checked) == len(commands) + 1
+
+
+@pytest.mark.parametrize(("commands", "lines"), [(["work"] * 30, 1), ([f"work{number}" for number in range(30)], 10)])
+def test_a_guest_cannot_flood_the_log(monkeypatch, caplog, commands, lines):
+    monkeypatch.setattr("rmb_peer.endpoint.guests.time", SimpleNamespace(monotonic=lambda: 1000.0))
+    guests = Site().gate.guests
+    for command in commands:
+        guests.rejection(WAREHOUSE, command)
+    assert caplog.text.count("rejected a call from a partner") == lines
