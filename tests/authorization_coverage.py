@@ -55,6 +55,9 @@ MODULES = {
     "relay/federation/identity.py": "",
     "relay/federation/inbound/admission.py": "",
     "relay/network/partners/imports.py": "",
+    "rmb_peer/px/certs.py": "",
+    "rmb_peer/remaphore/core/envelopes.py": "remaphore/test_rules.py remaphore/test_vectors.py",
+    "rmb_peer/endpoint/large.py": "endpoint/test_large_queue.py",
     "rmb_peer/apps/entrance.py": "apps/test_session.py",
     "rmb_peer/apps/listening.py": "apps/test_entrance.py",
     "rmb_peer/apps/logins.py": "apps/test_entrance.py",
@@ -74,6 +77,10 @@ MODULES = {
     ),
     "relay/registry/access.py": "",
     "relay/directory/border.py": "relay/directory/test_border_rules.py",
+    "rmb_peer/registry/network/copy.py": (
+        "registry/network/test_network_trust.py registry/network/test_key_changes.py registry/network/test_new_key.py"
+    ),
+    "relay/network/peers/copying.py": "relay/network/test_copying.py",
 }
 """Each module, with the files that test it besides the one that has its name. Those with slow tests come last."""
 

@@ -4,6 +4,7 @@ import datetime
 import stat
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from rmb_peer.px import certs
@@ -12,8 +13,8 @@ from rmb_peer.px.commands.bootstrap import add_member, make_cluster, renew
 from rmb_peer.px.settings import read_settings
 
 
-def credentials(folder, root, name: str, roots=None) -> Credentials:
-    write_pair(make_member(root, name), folder / f"{name}.pem", folder / f"{name}.key")
+def credentials(folder, root, name: str, roots=None, key=None) -> Credentials:
+    write_pair(make_member(root, name, key=key), folder / f"{name}.pem", folder / f"{name}.key")
     path = folder / f"{name}-roots.pem"
     path.write_bytes(b"".join(one.certificate.public_bytes(Encoding.PEM) for one in roots or [root]))
     return Credentials(folder / f"{name}.pem", folder / f"{name}.key", path)
@@ -88,3 +89,37 @@ def test_files_of_a_cluster(tmp_path) -> None:
     ]:
         with pytest.raises(ValueError, match=why):
             make_cluster(folder if why == "exists" else tmp_path / "new", members)
+
+
+@pytest.mark.parametrize(
+    "make_key", [ed25519.Ed25519PrivateKey.generate, lambda: rsa.generate_private_key(65537, 2048)], ids=["ed", "rsa"]
+)
+def test_the_signature_of_each_key_type_is_verified(tmp_path, make_key) -> None:
+    alpha = credentials(tmp_path, make_root("test"), "alpha", key=make_key())
+    alpha.verify("alpha", chain(alpha), alpha.sign(b"data"), b"data")
+    with pytest.raises(NotProven, match="signature is invalid"):
+        alpha.verify("alpha", chain(alpha), alpha.sign(b"data"), b"other")
+
+
+def test_a_root_of_the_same_name_is_another_root(tmp_path) -> None:
+    alpha = credentials(tmp_path, make_root("test"), "alpha")
+    credentials(tmp_path, make_root("test"), "beta")
+    changed = Credentials(tmp_path / "alpha.pem", tmp_path / "alpha.key", tmp_path / "beta-roots.pem")
+    assert alpha.has_trusted_issuer() and not changed.has_trusted_issuer()
+    assert alpha.same_as(alpha) and not alpha.same_as(changed)
+
+
+def test_no_member_is_named_like_the_files_of_the_root() -> None:
+    with pytest.raises(ValueError, match="reserved"):
+        make_member(make_root("test"), "Root")
+
+
+def test_only_force_overwrites_and_only_a_file_of_the_same_kind(tmp_path) -> None:
+    root = make_root("test")
+    files = tmp_path / "root.pem", tmp_path / "root.key"
+    write_pair(root, *files)
+    write_pair(root, *files, force=True)
+    with pytest.raises(ValueError, match="exists"):
+        write_pair(root, *files)
+    with pytest.raises((ValueError, OSError), match="private key"):
+        write_pair(root, *reversed(files), force=True)

@@ -293,3 +293,13 @@ def test_the_example_reads_back() -> None:
     assert configuration.parse(configuration.show(one).encode()) == (one, [])
     assert one.identities[0].public != other.identities[0].public
     assert configuration.show(one).split("\n")[0] == "server: nats://natsserver:4222"
+
+
+@pytest.mark.parametrize("direction", [-1, 1])
+def test_a_message_outside_the_time_window_is_rejected(direction) -> None:
+    now_ns = 10**18
+    ours = settings("alpha")
+    reply = envelopes.sign_reply(settings("bravo"), b"", b"u", now_ns)
+    assert envelopes.open_reply(ours, reply, now_ns).sender == public("bravo")
+    with pytest.raises(Refused, match="time window"):
+        envelopes.open_reply(ours, reply, now_ns + direction * 2 * ours.allow_skew_ns)

@@ -1,0 +1,53 @@
+"""What a site's copy of the directory stops trusting."""
+
+import asyncio
+
+import pytest
+
+from rmb_peer.protocol.directory.facts import COMMON, Removal, Suspension
+from rmb_peer.protocol.directory.keys_fact import Keys
+from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.registry.exclusions import Exclusion, Exclusions
+from rmb_peer.registry.network.copy import DELETED, SUSPENDED, DirectoryCopy
+from rmb_peer.registry.network_view import NetworkView
+from tests.registry.network.test_key_changes import ELSEWHERE, NEW_KEYS, RECOVERY, RELAY
+from tests.support.directory import NETWORK, entry, key_of
+
+
+@pytest.fixture
+async def copy():
+    copy = DirectoryCopy(NetworkView(NETWORK.account), None)
+    await copy.add([entry(Keys.first(NETWORK, RECOVERY)), entry(ELSEWHERE)])
+    await copy.confirm([COMMON], "feed", 1)
+    return copy
+
+
+async def test_a_held_entry_is_verified_again_under_a_new_key(copy):
+    with pytest.raises(RegistryUnavailable, match="has not signed"):
+        await copy.verified([NEW_KEYS.to_json(), entry(ELSEWHERE).to_json()], "relay")
+
+
+async def test_a_key_that_is_replaced_during_verification_no_longer_counts(copy, monkeypatch):
+    monkeypatch.setattr("rmb_peer.registry.network.copy._SLICE", 1)
+    replacing = asyncio.create_task(copy.add([NEW_KEYS]))
+    with pytest.raises(RegistryUnavailable, match="has not signed"):
+        await copy.verified([entry(Suspension(7)).to_json()], "relay")
+    await replacing
+
+
+async def test_another_recovery_key_is_left_out(copy):
+    assert await copy.verified([entry(Keys.first(NETWORK, RELAY), 99).to_json()], "relay") == []
+
+
+async def test_a_new_key_drops_the_relays_and_the_confirmation(copy):
+    assert copy.view.directory.relays and copy.view.confirmed_at_s
+    await copy.add([NEW_KEYS])
+    await copy.confirm([COMMON], "feed", 2)
+    assert not copy.view.directory.relays and copy.view.confirmed_at_s is None
+
+
+async def test_removed_and_suspended_sites_are_excluded(copy):
+    copy.exclusions = Exclusions()
+    await copy.add([entry(Removal(7, (key_of(7),))), entry(Suspension(8))])
+    assert set(copy.excluded()) == {Exclusion(7, key_of(7), DELETED), Exclusion(8, b"", SUSPENDED)}
+    assert set(copy.exclusions.current) == {7, 8}
