@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from rmb_peer.endpoint.gate import DECISIONS_MAX
+from rmb_peer.endpoint.guests import REJECTED_MAX
 from rmb_peer.endpoint.outsiders import BURST, MESSAGE_BYTES
 from rmb_peer.endpoint.policy import ALL_OWN_SITES
 from rmb_peer.endpoint.sealing.negotiation import PREKEY_COMMAND
@@ -125,3 +126,4 @@ def test_a_guest_cannot_flood_the_log(monkeypatch, caplog, commands, lines):
     for command in commands:
         guests.rejection(WAREHOUSE, command)
     assert caplog.text.count("rejected a call from a partner") == lines
+    assert len(guests.problems()) == min(lines, REJECTED_MAX)

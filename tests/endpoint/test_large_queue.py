@@ -23,14 +23,16 @@ def twin_of(who):
 async def test_a_full_queue_has_no_room(monkeypatch, limit):
     monkeypatch.setattr(large, limit, 2)
     passed = []
+    process = AsyncMock(side_effect=passed.append)
     async with asyncio.TaskGroup() as tasks:
-        queue = large.LargeQueue(tasks.create_task, AsyncMock(side_effect=passed.append), passed.append)
+        queue = large.LargeQueue(tasks.create_task, process, passed.append)
         queue.put(7, "large", 1, is_large=True)
         queue.put(7, "small", 1, is_large=False)
         queue.put(8, "other", 1, is_large=False)
         assert not queue.has_room
         await queue.room()
     assert passed == ["other", "large", "small"]
+    process.assert_awaited_once_with("large")
 
 
 async def test_a_large_message_is_encrypted_and_opens_only_as_that_of_its_signer():

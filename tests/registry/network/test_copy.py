@@ -9,7 +9,9 @@ from rmb_peer.protocol.directory.keys_fact import Keys
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.exclusions import Exclusion, Exclusions
 from rmb_peer.registry.network.copy import DELETED, SUSPENDED, DirectoryCopy
+from rmb_peer.registry.network.stored import StoredDirectory
 from rmb_peer.registry.network_view import NetworkView
+from rmb_peer.registry.pin_tables import MemoryPinTable
 from tests.registry.network.test_key_changes import ELSEWHERE, NEW_KEYS, RECOVERY, RELAY
 from tests.support.directory import NETWORK, entry, key_of
 
@@ -51,3 +53,35 @@ async def test_removed_and_suspended_sites_are_excluded(copy):
     await copy.add([entry(Removal(7, (key_of(7),))), entry(Suspension(8))])
     assert set(copy.excluded()) == {Exclusion(7, key_of(7), DELETED), Exclusion(8, b"", SUSPENDED)}
     assert set(copy.exclusions.current) == {7, 8}
+
+
+async def test_a_channel_that_was_not_read_is_not_complete():
+    copy = DirectoryCopy(NetworkView(NETWORK.account), None)
+    assert await copy.restore([COMMON]) == []
+    await copy.confirm([], "feed", 1)
+    assert not copy.view.loaded
+
+
+async def test_a_removal_is_stored_at_once(copy):
+    table = MemoryPinTable()
+    copy.store_in(StoredDirectory(table, NETWORK.account))
+    await copy.prepare()
+    await copy.add([entry(Removal(7, (key_of(7),)))])
+    restarted = DirectoryCopy(NetworkView(NETWORK.account), None)
+    restarted.store_in(StoredDirectory(table, NETWORK.account))
+    await restarted.prepare()
+    assert 7 in restarted.view.directory.removed
+
+
+async def test_stored_entries_of_a_replaced_key_are_not_restored(monkeypatch):
+    async def read(channel):
+        await copy.add([NEW_KEYS])
+        return [entry(ELSEWHERE)], None
+
+    copy = DirectoryCopy(NetworkView(NETWORK.account), None)
+    copy.store_in(StoredDirectory(MemoryPinTable(), NETWORK.account))
+    await copy.prepare()
+    monkeypatch.setattr(copy.stored, "read", read)
+    await copy.restore([COMMON])  # during the change
+    await copy.restore([COMMON])  # after it
+    assert not copy.view.directory.relays
