@@ -80,3 +80,10 @@ async def test_a_forged_or_malformed_entry_is_reported_and_not_merged(redis):
     errors = []
     assert await merge_verified(live, [None, forged.to_json(), genuine.to_json()], errors.append) == [genuine]
     assert [type(error) for error in errors] == [BadRequest, InvalidSignature]
+
+
+async def test_a_forgery_from_the_primary_does_not_delete_the_genuine_record(records):
+    await records.copy_record(record(), from_primary=True)
+    with pytest.raises(InvalidSignature):
+        await records.copy_record(replace(record(relay="b"), signature=record().signature), from_primary=True)
+    assert await records.get(7) == record().twin
