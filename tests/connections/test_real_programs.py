@@ -117,6 +117,7 @@ async def test_psql_and_pg_dump(sites, home):
         fill = f"CREATE TABLE t AS SELECT n, repeat(n::text, 10) FROM generate_series(1, {rows}) n"
         await run(POSTGRES / "psql", "-X", "-c", fill, url)
         dump = await run(POSTGRES / "pg_dump", url)
+        await until(lambda: [line["event"] for line in forward.events].count("connection closed"), equals=2)
     is_intact = "".join(f"{n}\t{str(n) * 10}\n" for n in range(1, rows + 1)) in dump
     assert is_intact
     assert "dump complete" in dump

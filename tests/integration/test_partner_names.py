@@ -150,6 +150,10 @@ async def test_a_name_that_moves_to_another_site_must_be_accepted(net):
         assert ended.code == 0, ended
         return ended.out.decode()
 
+    async def is_accepted():
+        """The gateway repeats a lookup's error for a second, which must not pass for the next conflict."""
+        return "twin accept" not in await error_of(net)
+
     async def give_name_to(new, old):
         await run(net.theirs, "rename", "warehouse", old)
         await run(net.theirs, "rename", new, "warehouse")
@@ -161,6 +165,7 @@ async def test_a_name_that_moves_to_another_site_must_be_accepted(net):
     await give_name_to("depot", "earlier")
     assert "in conflict" in next(line for line in (await twin("names")).splitlines() if WAREHOUSE in line)
     assert WAREHOUSE in await twin("accept", WAREHOUSE)
+    await until(is_accepted)
     await give_name_to("earlier", "depot")
     await twin("accept", WAREHOUSE)
     await run(net.theirs, "partner", "unshare", "globex", "depot")

@@ -26,7 +26,7 @@ class Ended:
 
 def environment(**more: str) -> dict[str, str]:
     """The environment without variables that the commands read, and with the tree under test first in PYTHONPATH."""
-    kept = {name: value for name, value in os.environ.items() if not name.startswith("RMB_")}
+    kept = {name: value for name, value in os.environ.items() if not name.startswith(("RMB_", "PYTEST_ADDOPTS"))}
     return kept | {"PYTHONPATH": str(ROOT)} | more
 
 
