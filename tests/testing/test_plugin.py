@@ -16,7 +16,7 @@ import sys
 
 import pytest
 
-from rmb_peer.sdk import Client, NoAnswer, RemoteError, Service
+from rmb_peer.sdk import Client, NoAnswer, RelayError, RemoteError, Service
 from rmb_peer.testing.services import ServiceFailed
 
 PROGRAM = """
@@ -51,7 +51,7 @@ def test_a_service_that_ended_says_so(rmb_service):
         while True:
             try:
                 ended.call("late", timeout_s=0.1)
-            except NoAnswer:
+            except (NoAnswer, RelayError):  # so short a lifetime can end at the relay
                 pass
 
 
