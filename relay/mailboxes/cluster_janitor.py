@@ -156,7 +156,7 @@ class ClusterJanitor:
     def _total(self) -> StorageUsage:
         """Return the sum over all shards, with the last known total of one that is unavailable."""
         totals = self._totals.values()
-        return StorageUsage(sum(max(0, one.count) for one in totals), sum(max(0, one.bytes) for one in totals))
+        return StorageUsage(sum(max(0, usage.count) for usage in totals), sum(max(0, usage.bytes) for usage in totals))
 
     async def _publish(self) -> None:
         """Copy the sum to `STORED`, where a single server expects it after a migration. One process does so."""

@@ -34,7 +34,7 @@ async def is_forged(lookup: TwinLookup, envelope: Envelope) -> bool:
 
 
 def _has_signed(twin: Twin, envelope: Envelope) -> bool:
-    for key in (twin.account, *(one.key for one in twin.keys), *(root.account for root in twin.roots)):
+    for key in (twin.account, *(working.key for working in twin.keys), *(root.account for root in twin.roots)):
         with suppress(InvalidSignature):
             verify_envelope(envelope, key)
             return True

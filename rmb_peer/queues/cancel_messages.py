@@ -106,7 +106,7 @@ def confirmation_json(results: Sequence[CancelResult]) -> bytes:
 def read_confirmation(raw: bytes) -> list[CancelResult]:
     """Parse an entry that the gateway pushed to a `confirm` list."""
     results = orjson.loads(raw)["results"]
-    return [CancelResult(one["uid"], one["site"], one["outcome"], one["detail"]) for one in results]
+    return [CancelResult(result["uid"], result["site"], result["outcome"], result["detail"]) for result in results]
 
 
 def _confirm_list(fields: dict[str, Any]) -> str | None:

@@ -357,10 +357,10 @@ def _request(fields: dict[str, Any], *, wants_json: bool) -> OutgoingRequest:
 def _labels(fields: dict[str, Any]) -> tuple[int | str, ...]:
     sites = tuple(lenient_json.request_fields({"dst": fields.get("dst")})["dst"])
     is_long = "ver" in fields and not short_form.is_short(fields)
-    if is_long and not has_durable_fields(fields) and all(type(one) is int for one in sites):
+    if is_long and not has_durable_fields(fields) and all(type(site) is int for site in sites):
         return ()
     valid = (
-        1 <= one <= TWIN_ID_MAX if type(one) is int else names_a_site(one) or is_marked_group(one) for one in sites
+        1 <= site <= TWIN_ID_MAX if type(site) is int else names_a_site(site) or is_marked_group(site) for site in sites
     )
     return sites if all(valid) else ()
 

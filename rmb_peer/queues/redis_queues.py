@@ -162,7 +162,10 @@ class RedisQueues(LocalQueues):
     async def readdress(self, waiting: Sequence[PendingRequest]) -> None:
         if waiting:
             await self._retrying.call_many(
-                [("SET", keys.BACKLOG_PREFIX + one.uid, backlog.encode(one), "XX", "KEEPTTL") for one in waiting]
+                [
+                    ("SET", keys.BACKLOG_PREFIX + record.uid, backlog.encode(record), "XX", "KEEPTTL")
+                    for record in waiting
+                ]
             )
 
     async def still_open(self, waiting: Sequence[PendingRequest]) -> list[frozenset[int]]:
@@ -229,15 +232,15 @@ class RedisQueues(LocalQueues):
         lives_s = [answer for answer in admitted if isinstance(answer, int)]
         if len(lives_s) == len(deliveries):
             return await self._write(deliveries, (), (), bury_failed=False, lives_s=lives_s)
-        kept = [one for one, answer in zip(deliveries, admitted, strict=True) if isinstance(answer, int)]
+        kept = [delivery for delivery, answer in zip(deliveries, admitted, strict=True) if isinstance(answer, int)]
         written = iter(await self._write(kept, (), (), bury_failed=False, lives_s=lives_s))
         return [next(written) if isinstance(answer, int) else answer for answer in admitted]
 
     async def conclude(
         self, errors: Sequence[Delivery], letters: Sequence[DeadLetter], entries: Sequence[str]
     ) -> list[DeliveryResult]:
-        if any(one.kind == "received" for one in letters) and not await self._retrying.until_done(self._has_room):
-            kept = [one for one in letters if one.kind != "received"]
+        if any(letter.kind == "received" for letter in letters) and not await self._retrying.until_done(self._has_room):
+            kept = [letter for letter in letters if letter.kind != "received"]
             self.dead_letters.not_stored("memory", len(letters) - len(kept))
             letters = kept
         outcomes = await self._write(errors, letters, entries, bury_failed=True, lives_s=[0] * len(errors))
@@ -307,8 +310,8 @@ class RedisQueues(LocalQueues):
         """
         draining = self.service_lists.draining(deliveries)
         modes = [
-            "p" if len(one.value) >= large_values.LARGE_BYTES else "l" if one.list_name in draining else "0"
-            for one in deliveries
+            "p" if len(delivery.value) >= large_values.LARGE_BYTES else "l" if delivery.list_name in draining else "0"
+            for delivery in deliveries
         ]
         arguments = deliver_arguments(deliveries, modes, lives_s, is_compact)
         large = _has_large(arguments)
@@ -318,10 +321,10 @@ class RedisQueues(LocalQueues):
             return await self._store.run(DELIVER, arguments, large)
         except exceptions.OutOfMemoryError as error:
             self._taker.reserve.note(error)
-            if not all(one.sender for one in deliveries) and not await self._taker.reserve.allows(error, 2):
+            if not all(delivery.sender for delivery in deliveries) and not await self._taker.reserve.allows(error, 2):
                 raise
         arguments = deliver_arguments(
-            deliveries, ["x" if one.sender else "0" for one in deliveries], lives_s, is_compact
+            deliveries, ["x" if delivery.sender else "0" for delivery in deliveries], lives_s, is_compact
         )
         return await self._store.run(DELIVER_DESPITE_FULL, arguments, large)
 
@@ -445,8 +448,8 @@ def _pairs(values: list[bytes]) -> dict[bytes, bytes]:
     return dict(zip(values[::2], values[1::2], strict=True))
 
 
-def _same_entry(one: PendingRequest, other: PendingRequest) -> bool:
-    return bool(one.entry) and one.entry == other.entry
+def _same_entry(record: PendingRequest, other: PendingRequest) -> bool:
+    return bool(record.entry) and record.entry == other.entry
 
 
 def _member(uid: str) -> bytes:

@@ -139,9 +139,9 @@ class ServiceLists:
                 life_s = self._quotas.add_all(name, share, sizes, now_s + ttl_s, now_s, True)
                 admitted += [_whole_seconds(life_s)] * len(alike)
             else:
-                for one in alike:
-                    fits = await store.accepts_value(len(one.value))
-                    admitted.append(self._admit(one) if fits else DeliveryResult.TOO_LARGE)
+                for delivery in alike:
+                    fits = await store.accepts_value(len(delivery.value))
+                    admitted.append(self._admit(delivery) if fits else DeliveryResult.TOO_LARGE)
                     if fits and isinstance(admitted[-1], DeliveryResult):
                         refused.append(len(admitted) - 1)
                 now_s = time.monotonic()
@@ -153,13 +153,16 @@ class ServiceLists:
                 await store.until_done(partial(self._measure_rates, working))
         if refused:
             marks = {
-                mark for one, life in zip(deliveries, admitted, strict=True) if type(life) is int for mark in one.marks
+                mark
+                for delivery, life in zip(deliveries, admitted, strict=True)
+                if type(life) is int
+                for mark in delivery.marks
             }
             seen = await store.until_done(partial(self._recheck, [deliveries[number] for number in refused]))
             for number, is_duplicate in zip(refused, seen, strict=True):
-                one = deliveries[number]
-                repeated = is_duplicate or not marks.isdisjoint(one.marks)
-                admitted[number] = DeliveryResult.REPEATED if repeated else self._admit(one)
+                delivery = deliveries[number]
+                repeated = is_duplicate or not marks.isdisjoint(delivery.marks)
+                admitted[number] = DeliveryResult.REPEATED if repeated else self._admit(delivery)
         return admitted
 
     async def _measure_rates(self, names: Sequence[str]) -> None:
@@ -186,11 +189,11 @@ class ServiceLists:
         Return the time to live for each message before that one.
         """
         lives_s = []
-        for one in deliveries:
-            life_s = self._admit(one, durable=True)
+        for delivery in deliveries:
+            life_s = self._admit(delivery, durable=True)
             if isinstance(life_s, DeliveryResult):
                 await store.until_done(partial(self._recheck, ()))
-                life_s = self._admit(one, durable=True)
+                life_s = self._admit(delivery, durable=True)
             if isinstance(life_s, DeliveryResult):
                 break
             lives_s.append(life_s)
@@ -225,14 +228,14 @@ class ServiceLists:
             names = self._quotas.to_measure(MEASURED_AT_ONCE, now_s)
         for name, length in zip(names, await self.lengths(names), strict=True):
             self._quotas.measured(name, length)
-        answered = {one.ending.uid for one in refused if one.ending}
-        return await were_delivered(self._store, [one.marks for one in refused], list(answered))
+        answered = {delivery.ending.uid for delivery in refused if delivery.ending}
+        return await were_delivered(self._store, [delivery.marks for delivery in refused], list(answered))
 
     def draining(self, deliveries: Sequence[Delivery]) -> set[str]:
         """Return the lists of these requests that may exceed `LIST_ENTRIES_MAX`, since a service works them off."""
         if self._quotas.entries < keys.LIST_ENTRIES_MAX // 2:
             return set()
-        names = {one.list_name for one in deliveries if one.sender and not one.stays}
+        names = {delivery.list_name for delivery in deliveries if delivery.sender and not delivery.stays}
         return {name for name in names if self._quotas.drains_within(name, 2 * BURST_S, time.monotonic())}
 
     def all_pushed(self, requests: Sequence[Delivery], lengths: Sequence[int]) -> None:

@@ -71,7 +71,7 @@ class UnreadResponses:
             if int(cursor) == 0 or len(seen) >= LISTS_MAX:
                 break
             await asyncio.sleep(min(EVERY_S, PAUSE_FACTOR * (time.monotonic() - began_s)))
-        unread = [one.length for one in seen.values() if self._clock() - one.oldest_since_s >= UNREAD_S]
+        unread = [queue.length for queue in seen.values() if self._clock() - queue.oldest_since_s >= UNREAD_S]
         if unread and not self._unread:
             event(_LOG, logging.WARNING, "responses are not being read; see `rmb-peer queues`", lists=len(unread))
         if self._deleted > deleted:

@@ -39,7 +39,7 @@ class WithheldLetters:
         while True:
             began_s = time.monotonic()
             last, *rows = await self._store.run(self._search, (after,))
-            found += (Letter._make(one.decode() if isinstance(one, bytes) else one for one in row) for row in rows)
+            found += (Letter._make(cell.decode() if isinstance(cell, bytes) else cell for cell in row) for row in rows)
             if after == (after := last):
                 return sorted(found)
             await pause_after(began_s)

@@ -89,7 +89,7 @@ class Deferred:
 
     def counts(self) -> dict[str, int]:
         """Return the number of waiting envelopes for each destination."""
-        return {destination: len(one.heap) + len(one.sent) for destination, one in self.backlogs.items()}
+        return {destination: len(backlog.heap) + len(backlog.sent) for destination, backlog in self.backlogs.items()}
 
     def defer(
         self, parcel: OutgoingEnvelope, why: LinkOutcome, in_flight: Iterable[OutgoingEnvelope], now_s: float

@@ -95,8 +95,8 @@ class RelayCheck:
                 self._has_passed = True
                 return None
             failures[url] = failure
-        reason = "; ".join(f"{url}: {one.reason}" for url, one in failures.items())
-        return Unreachable(reason, min(one.retry_after_s for one in failures.values()))
+        reason = "; ".join(f"{url}: {failure.reason}" for url, failure in failures.items())
+        return Unreachable(reason, min(failure.retry_after_s for failure in failures.values()))
 
     def _token(self, relay: str) -> str:
         assert self._twin is not None

@@ -83,7 +83,7 @@ class RelayQueue:
 
     def in_flight_to(self, destination: str) -> Iterator[OutgoingEnvelope]:
         """Yield the envelopes in flight to `destination` that the relay may defer."""
-        return (one for one, _ in self.offered.values() if one.destination == destination and not one.is_fail_fast)
+        return (item for item, _ in self.offered.values() if item.destination == destination and not item.is_fail_fast)
 
     def resume_for(self, parcel: OutgoingEnvelope) -> None:
         """Resume the destination of an envelope that is about to be sent, unless one in flight could then overtake."""
