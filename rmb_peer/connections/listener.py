@@ -47,7 +47,9 @@ _LOG = get_logger("gateway")
 class Listener:
     """The gateway's socket and list for the frames of local programs."""
 
-    def __init__(self, switch: Switch, redis: Redis, *, is_embedded: bool = False) -> None:
+    def __init__(
+        self, switch: Switch, redis: Redis, *, is_embedded: bool = False, on_report: Callable[[Hashable, bytes], None]
+    ) -> None:
         """`redis` is closed when `run` ends. `is_embedded`: that server never starts without a gateway."""
         self._is_embedded = is_embedded
         self._switch = switch
@@ -57,7 +59,7 @@ class Listener:
         self._strangers: dict[SocketChannel, None] = {}
         self._socket_problem: str | None = None
         self._dropped, self._dropped_s = 0, -math.inf
-        self.on_report: Callable[[Hashable, bytes], None] = lambda _program, _report: None
+        self._on_report = on_report
         """Gets each report of `rmb-peer tunnels`, and no bytes when any program's socket has closed."""
         self.is_known = asyncio.Event()
         """Set after the first attempt to tell programs of this gateway."""
@@ -120,7 +122,7 @@ class Listener:
 
     def _from_program(self, program: Hashable, send: Send, message: memoryview) -> None:
         if message[:1] == REPORT:
-            self.on_report(program, bytes(message[1:]))
+            self._on_report(program, bytes(message[1:]))
         else:
             self._switch.from_program(program, send, message)
 
@@ -145,7 +147,7 @@ class Listener:
                 await channel.closed.wait()
             if channel.was_admitted:
                 self._switch.program_ended(channel)
-                self.on_report(channel, b"")
+                self._on_report(channel, b"")
         finally:
             self._strangers.pop(channel, None)
             channel.close()

@@ -21,7 +21,7 @@ from rmb_peer.endpoint.stored_relays import relay_finder
 from rmb_peer.endpoint.workers.pool import Workers, open_workers
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.database_owner import check_owner
-from rmb_peer.gateway.deadlines import Deadlines
+from rmb_peer.gateway.features import Feature, load_features, start_features
 from rmb_peer.gateway.http import listening
 from rmb_peer.gateway.known_commands import KnownCommands
 from rmb_peer.gateway.live_rules import LiveRules
@@ -89,9 +89,8 @@ class _Parts:
     endpoint: Endpoint
     path: MessagePath
     topics: Topics
-    ordered: OrderedLists
     workers: Workers | None
-    listener: Listener
+    features: list[Feature]
     listening: asyncio.Task[None]
 
 
@@ -369,7 +368,6 @@ class Gateway:
             known=known,
             groups=(groups := rules.destinations(self.names)),
         )
-        await self._unless_stopped(path.cancel_command.load())
         endpoint.on_request(COMMANDS_COMMAND, OfferedCommands(queues.call, twin_id, rules.permits).answer)
         endpoint.on_request(PEERS_COMMAND, Peers(endpoint, cache, self.names, groups).answer)
         rules.topics = topics = Topics(
@@ -388,15 +386,20 @@ class Gateway:
             metered=config.metered,
         )
         rules.restrict(endpoint.gate, twin_id)
-        tasks.create_task(path.streams.run())
-        await self._unless_stopped(path.streams.resume())
         ordered = OrderedLists(self._order_socket, config.order_groups, twin_id, address, queues)
-        listener = Listener(path.connections, store.open(), is_embedded=store.is_embedded)
-        listener.on_report = self.tunnels.on_report
-        self.tunnels.is_trusted = path.connections.is_trusted
+        features = [
+            *path.features,
+            Feature(run=ordered.run, status=lambda: {"order": ordered.status()}, metrics=ordered.metrics),
+        ]
+        await self._unless_stopped(load_features(features))
+        listener = Listener(
+            path.connections, store.open(), is_embedded=store.is_embedded, on_report=self.tunnels.on_report
+        )
+        self.tunnels.is_trusted = path.connections.is_trusted  # assigned, because the tunnels outlive this run
         listening = tasks.create_task(listener.run())
         await self._unless_stopped(listener.is_known.wait())  # before a service gets a request for a connection
-        return _Parts(endpoint, path, topics, ordered, workers, listener, listening)
+        features.append(Feature(status=lambda: {"connections": listener.status()}, metrics=path.connections.metrics))
+        return _Parts(endpoint, path, topics, workers, features, listening)
 
     def _start(
         self, parts: _Parts, store: SiteStore, collector: StatusCollector, tasks: asyncio.TaskGroup
@@ -405,33 +408,15 @@ class Gateway:
         endpoint, path, queues, journal = parts.endpoint, parts.path, store.queues, self._journal
         prober = Prober(endpoint, time.monotonic, os.urandom)
         collector.set_running(
-            GatewayComponents(
-                endpoint,
-                path.outbound,
-                prober,
-                parts.workers,
-                parts.topics,
-                streams=path.streams,
-                ordered=parts.ordered,
-                connections=path.connections,
-                listener=parts.listener,
-                waiting=path.waiting,
-                unread=path.unread,
-            )
+            GatewayComponents(endpoint, path.outbound, prober, parts.workers, parts.topics, features=parts.features)
         )
         if parts.workers is not None:
             tasks.create_task(parts.workers.run())
-        outbound_task = tasks.create_task(path.cancellations.before(path.outbound.run))
-        topics_task, durable_task = tasks.create_task(parts.topics.run()), tasks.create_task(path.durable.run())
+        topics_task = tasks.create_task(parts.topics.run())
+        first_to_stop = start_features(parts.features, tasks)
         # Not at the reload itself: until a new name is resolved, its rule would end the streams of other sites.
         restrict_streams = partial(self._rules.restrict, endpoint.gate, endpoint.who.twin_id)
         for work in (
-            path.inbound.run(),
-            path.cancellations.run(),
-            endpoint.run(),
-            path.writer.run(),
-            parts.ordered.run(),
-            Deadlines(queues, time.time, journal, guests=endpoint.guests, explain=path.causes.explain).run(),
             self._rules.refresher.run(self.names, on_current=restrict_streams),
             self.tunnels.run(store.open(), endpoint.pool.links_changed.set),
             store.run_janitor(journal),
@@ -442,7 +427,7 @@ class Gateway:
             collector.run(lambda: self._yield_to_older(store), endpoint.pool.links_changed),
         ):
             tasks.create_task(work)
-        return [outbound_task, durable_task, parts.listening], topics_task
+        return [*first_to_stop, parts.listening], topics_task
 
     async def _drain(self, parts: _Parts, store: SiteStore, collector: StatusCollector) -> None:
         """Wait for the messages in flight, then write their outcomes and the last status."""

@@ -63,7 +63,6 @@ class CancelCommand:
 
     Attributes:
         end_stream: ends the stream with this source and uid, and returns whether there was one.
-        on_removed: gets the mark of a request that was removed before a worker took it.
         end_durable: gets the mark of a request that was found.
         earlier_durable: waits until the durable messages received so far from a twin are in their lists.
     """
@@ -80,6 +79,7 @@ class CancelCommand:
         end_stream: Callable[[Address, str], bool] = lambda _source, _uid: False,
         end_durable: Callable[[str], Awaitable[None]] | None = None,
         earlier_durable: Callable[[int], Awaitable[None]] = lambda _twin: asyncio.sleep(0),
+        on_removed: Callable[[str], None] = lambda _: None,
     ) -> None:
         """Create the handler.
 
@@ -91,8 +91,9 @@ class CancelCommand:
             earlier_requests: waits until the requests received so far are in their lists.
             marks: the cancelled requests, if another part reads them too.
             end_stream, end_durable, earlier_durable: see the class.
+            on_removed: gets the mark of a request that was removed before a worker took it.
         """
-        self.on_removed: Callable[[str], None] = lambda _: None
+        self._on_removed = on_removed
         self.end_stream = end_stream
         self.end_durable = end_durable
         self.earlier_durable = earlier_durable
@@ -202,7 +203,7 @@ class CancelCommand:
 
     def _found(self, mark: str, outcome: RemoteOutcome) -> None:
         if outcome == "removed":
-            self.on_removed(mark)
+            self._on_removed(mark)
         source, _, uid = mark.rpartition(" ")
         self._journal.note(uid, "cancelled", source=source, outcome=outcome)
         wanted = self._wanted.get(mark)

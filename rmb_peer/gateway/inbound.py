@@ -104,6 +104,9 @@ class Inbound:
         names: SiteNames | None = None,
         *,
         streams: Streams | None = None,
+        openings: IncomingOpenings | None = None,
+        takes_frame: Callable[[Arrival], bool] = lambda _: False,
+        on_queued: Callable[[Envelope, int], None] = lambda _request, _ends_s: None,
     ) -> None:
         """Register with `endpoint` for all incoming messages that no other callback takes; `run` pushes them to Redis
         lists.
@@ -119,14 +122,15 @@ class Inbound:
             letters: the per-sender quota on dead letters.
             names: provides the senders' site names for the field `src_name`.
             streams: gets the frames of streams. Without it, services are not told that a caller accepts parts.
+            openings: gets the requests that open a connection to a service on the gateway's socket.
+            takes_frame: handles a response if it is a frame of a connection, and returns whether it was.
+            on_queued: gets each request that was pushed, and the Unix time of its expiry.
         """
         self.is_cancelled: Callable[[Arrival], bool] = lambda _: False
         """Returns whether a request's caller has cancelled it already; it is then dropped."""
-        self.takes_frame: Callable[[Arrival], bool] = lambda _: False
-        """Handles a response if it is a frame of a connection, and returns whether it was."""
-        self.on_queued: Callable[[Envelope, int], None] = lambda _request, _ends_s: None
-        """Gets each request that was pushed, and the Unix time of its expiry."""
-        self.openings = IncomingOpenings(endpoint, journal)
+        self._takes_frame = takes_frame
+        self._on_queued = on_queued
+        self._openings = openings or IncomingOpenings(endpoint, journal)
         self.streams = streams
         self._name_of: Callable[[int], str | None] = (lambda twin: None) if names is None else names.peek_name
         self._endpoint = endpoint
@@ -163,7 +167,7 @@ class Inbound:
 
     def _collect(self, arrival: Arrival) -> None:
         if arrival.kind != "request" and self.streams is not None and arrival.uid.startswith(STREAM_UID_PREFIX):
-            if self.takes_frame(arrival):
+            if self._takes_frame(arrival):
                 return
             outsiders, twin = self._outsiders, arrival.source.twin
             if (outsiders.includes or twin in outsiders.guests) and self.streams.expects(arrival.envelope.uid, twin):
@@ -202,7 +206,7 @@ class Inbound:
                 continue
             if len(arrival.payload) > PAYLOAD_BYTES_MAX:
                 delivery = await self._with_large_json(delivery, arrival)
-            if is_request and self.openings.takes(arrival):
+            if is_request and self._openings.takes(arrival):
                 openings[len(deliveries)], delivery = delivery.value, delivery._replace(value=b"")
             arrivals.append(arrival)
             deliveries.append(delivery)
@@ -210,7 +214,7 @@ class Inbound:
         self._record(arrivals, deliveries, results)
         for index, entry in openings.items():
             if results[index] is _DELIVERED:
-                self.openings.hand_over(arrivals[index].envelope, entry)
+                self._openings.hand_over(arrivals[index].envelope, entry)
         for arrival in batch:
             arrival.settle()
 
@@ -359,7 +363,7 @@ class Inbound:
             if kind == "request" and result in _IN_LIST and delivery.value:
                 life_s = envelope.expiration
                 ahead_s = arrival.ttl_s - life_s  # positive if the sender's clock is ahead
-                self.on_queued(envelope, envelope.timestamp + life_s - (ahead_s if ahead_s > 0 else 0))
+                self._on_queued(envelope, envelope.timestamp + life_s - (ahead_s if ahead_s > 0 else 0))
             if result is not _DELIVERED:
                 self._not_delivered(arrival, delivery, result)
                 continue

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Callable
+from functools import partial
 
 from rmb_peer.connections.switch import Switch
 from rmb_peer.endpoint.endpoint import Endpoint
@@ -11,9 +12,12 @@ from rmb_peer.gateway.cancel_marks import CancelMarks
 from rmb_peer.gateway.cancellations import Cancellations
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.dead_letter_quota import DeadLetterQuota
+from rmb_peer.gateway.deadlines import Deadlines
 from rmb_peer.gateway.departed_sites import DepartedSites
 from rmb_peer.gateway.durable_setup import DurableMessages
+from rmb_peer.gateway.features import Feature
 from rmb_peer.gateway.inbound import Inbound
+from rmb_peer.gateway.incoming_openings import IncomingOpenings
 from rmb_peer.gateway.known_commands import KnownCommands
 from rmb_peer.gateway.outbound import Outbound
 from rmb_peer.gateway.outbox_writer import OutboxWriter
@@ -22,6 +26,7 @@ from rmb_peer.gateway.pending import PendingRequests
 from rmb_peer.gateway.site_store import SiteStore
 from rmb_peer.gateway.timeout_causes import TimeoutCauses
 from rmb_peer.gateway.waiting_requests import WaitingRequests
+from rmb_peer.monitoring.prometheus import family
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND, CANCELLED, CANCELLED_TEXT
 from rmb_peer.queues.cancel_search import CancelSearch
 from rmb_peer.queues.journal import Journal
@@ -36,8 +41,8 @@ from rmb_peer.streaming.streams import Streams
 class MessagePath:
     """The connected parts for ordinary requests, streams, connections, durable messages and cancellation.
 
-    The caller runs them. It must first await `cancel_command.load` and `streams.resume`, so that no message is sent or
-    received before the state of an earlier run is known.
+    Attributes:
+        features: what the caller loads and then starts, including the endpoint.
     """
 
     def __init__(
@@ -79,6 +84,15 @@ class MessagePath:
             is_cancelled=lambda twin, uid: marks.has_request(twin, uid, time.time()),
         )
         durable.items.use_groups(groups, tasks)
+        openings = IncomingOpenings(endpoint, journal)
+        self.connections = Switch(endpoint, (openings, OutgoingOpenings(endpoint, names, journal, tasks)))
+        waiting = WaitingRequests(
+            queues.store,
+            queues.service_lists,
+            journal,
+            keep_overdue=config.keep_overdue,
+            has_stopped=openings.has_stopped,
+        )
         self.outbound = outbound = Outbound(
             endpoint,
             queues,
@@ -91,21 +105,24 @@ class MessagePath:
             streams=streams,
             durable=durable.items,
             groups=groups,
+            on_response=waiting.responded,
         )
         letters = DeadLetterQuota(config.dead_letters, trimmer=queues.dead_letters, share=share)
         self.inbound = Inbound(
-            endpoint, queues, pending, writer, tasks, journal, known, letters, names, streams=streams
+            endpoint,
+            queues,
+            pending,
+            writer,
+            tasks,
+            journal,
+            known,
+            letters,
+            names,
+            streams=streams,
+            openings=openings,
+            takes_frame=self.connections.takes,
+            on_queued=waiting.queued,
         )
-        self.waiting = WaitingRequests(queues.store, queues.service_lists, journal, keep_overdue=config.keep_overdue)
-        self.inbound.on_queued, outbound.on_response = self.waiting.queued, self.waiting.responded
-        self.unread = UnreadResponses(queues.store, config.unread_age)
-        self.causes = TimeoutCauses(queues.store, endpoint, names.peek_name)
-        tasks.create_task(self.waiting.run())
-        tasks.create_task(self.unread.run())
-        self.connections = Switch(endpoint, (self.inbound.openings, OutgoingOpenings(endpoint, names, journal, tasks)))
-        self.waiting.has_stopped = self.inbound.openings.has_stopped
-        tasks.create_task(self.inbound.openings.run(queues.call))
-        self.inbound.takes_frame = self.connections.takes
         self.cancel_command = CancelCommand(
             CancelSearch(queues.store, queues.service_lists.removed),
             tasks,
@@ -116,16 +133,21 @@ class MessagePath:
             end_stream=lambda source, uid: streams.sent.end(source, uid, CANCELLED, CANCELLED_TEXT),
             end_durable=durable.cancelled,
             earlier_durable=durable.receiver.wait_for_earlier_batches,
+            on_removed=waiting.unanswered.removed,
         )
-        self.cancel_command.on_removed = self.waiting.unanswered.removed
         endpoint.on_request(CANCEL_COMMAND, self.cancel_command.answer)
         self.inbound.is_cancelled = self.cancel_command.drops  # each of the two needs the other
+        unread = UnreadResponses(queues.store, config.unread_age)
+        # These do not wait for the features to load: local programs may be using their lists already.
+        tasks.create_task(waiting.run())
+        tasks.create_task(unread.run())
+        tasks.create_task(openings.run(queues.call))
         returned = None
         if (view := registry.network()) is not None:
             from rmb_peer.gateway.returned_sites import ReturnedSites
 
             returned = ReturnedSites(endpoint, registry, view, queues.store, permits, marks, durable.fail_withheld)
-            durable.receiver.is_held = returned.holds
+            durable.receiver.is_held = returned.holds  # each of the two needs the other
             queues.rollbacks.listeners.append(returned.reread)
             tasks.create_task(returned.run())
         departed = DepartedSites(
@@ -140,3 +162,25 @@ class MessagePath:
         self.cancellations = Cancellations(
             address, queues.store, queues, pending, journal, lambda: outbound.last_handled, durable=durable
         )
+        tasks.create_task(streams.run())  # it closes their Redis connection, even if loading is interrupted
+        causes = TimeoutCauses(queues.store, endpoint, names.peek_name)
+        deadlines = Deadlines(queues, time.time, journal, guests=endpoint.guests, explain=causes.explain)
+        self.features = [
+            Feature(run=partial(self.cancellations.before, outbound.run), stops_first=True),
+            Feature(run=durable.run, stops_first=True),
+            Feature(run=self.inbound.run, status=lambda: {"unserved": list(waiting.unserved())}),
+            Feature(load=self.cancel_command.load, run=self.cancellations.run),
+            Feature(load=streams.resume, metrics=streams.metrics),
+            Feature(run=endpoint.run),
+            Feature(run=writer.run),
+            Feature(run=deadlines.run),
+            Feature(status=lambda: {"unread": unread.status()}, metrics=partial(_unread_metrics, unread)),
+        ]
+
+
+def _unread_metrics(unread: UnreadResponses) -> list[str]:
+    counts = unread.status()
+    return [
+        *family("rmb_gateway_unread_responses", "gauge", "Unread responses.", [({}, counts["responses"])]),
+        *family("rmb_gateway_unread_deleted_total", "counter", "Responses deleted unread.", [({}, counts["deleted"])]),
+    ]

@@ -95,6 +95,7 @@ class Outbound:
         streams: Streams | None = None,
         durable: DurableItems | None = None,
         groups: GroupMembers | None = None,
+        on_response: Callable[[OutgoingResponse], None] = lambda _: None,
     ) -> None:
         """Create the sender of local programs' messages; `run` starts it.
 
@@ -110,6 +111,7 @@ class Outbound:
             streams: takes over the responses that are parts of a stream.
             durable: takes over durable messages and the responses to them.
             groups: expands a group in `dst`.
+            on_response: gets each response of a local service.
         """
         self._endpoint = endpoint
         self._queues = queues
@@ -124,7 +126,7 @@ class Outbound:
         )
         self.streams = streams
         self.durable = durable
-        self.on_response: Callable[[OutgoingResponse], None] = lambda _: None
+        self._on_response = on_response
         self.last_handled = "0-0"
         """The id of the last outbox entry that was read and, if it is a request, recorded."""
         self._outcomes = SendOutcomes(endpoint, writer, uid_key, journal, IN_FLIGHT_ENTRIES_MAX, IN_FLIGHT_BYTES_MAX)
@@ -327,7 +329,7 @@ class Outbound:
 
     def _read_response(self, taken: TakenItem, large: LargeDat | None, again: bool) -> Outgoing | None:
         response = parse_response(taken.raw) if large is None else without_large(parse_response, large)
-        self.on_response(response)
+        self._on_response(response)
         if response.error is not None:
             large = None  # an error has no payload
         if not again and self.durable is not None and self.durable.add_response(taken, response, large):

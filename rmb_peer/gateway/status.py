@@ -16,8 +16,6 @@ import orjson
 
 from rmb_peer import __version__
 from rmb_peer.bao.core.engines import chosen_engine_name
-from rmb_peer.connections.listener import Listener
-from rmb_peer.connections.switch import Switch
 from rmb_peer.durable.backlog import Backlog, Call, read_backlog
 from rmb_peer.endpoint.answers import UnknownCommand
 from rmb_peer.endpoint.endpoint import Endpoint
@@ -26,13 +24,12 @@ from rmb_peer.endpoint.workers.pool import Workers
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.dead_letter_metrics import dead_letter_metrics
 from rmb_peer.gateway.durable_metrics import backlog_metrics
+from rmb_peer.gateway.features import Feature
 from rmb_peer.gateway.outbound import Outbound
 from rmb_peer.gateway.own_name import OwnName
 from rmb_peer.gateway.probe import Prober
-from rmb_peer.gateway.waiting_requests import WaitingRequests
 from rmb_peer.gossip.topics import Topics
 from rmb_peer.monitoring import prometheus
-from rmb_peer.order.lists import OrderedLists
 from rmb_peer.protocol import errors
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.ss58 import encode_account
@@ -41,7 +38,6 @@ from rmb_peer.queues.base import LocalQueues
 from rmb_peer.queues.dead_totals import DeadTotals, read_totals
 from rmb_peer.queues.journal import CODES, Journal
 from rmb_peer.queues.keys import KEEP_OVERDUE_FIELD
-from rmb_peer.queues.unread import UnreadResponses
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.http_response import CLOCK_S_MAX
 from rmb_peer.runtime.logs import event, get_logger
@@ -51,7 +47,6 @@ from rmb_peer.runtime.tasks import is_set_within
 from rmb_peer.runtime.ticks import until_tick_s
 from rmb_peer.store.heartbeats import SAVE_EVERY_S
 from rmb_peer.store.library import AWAY
-from rmb_peer.streaming.streams import Streams
 
 keep_former_names(__name__)
 
@@ -87,12 +82,7 @@ class GatewayComponents:
     workers: Workers | None = None
     topics: Topics | None = None
     _: KW_ONLY
-    streams: Streams | None = None
-    ordered: OrderedLists | None = None
-    connections: Switch | None = None
-    listener: Listener | None = None
-    waiting: WaitingRequests | None = None
-    unread: UnreadResponses | None = None
+    features: Sequence[Feature] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,7 +118,7 @@ class StatusCollector:
     """The collector of one gateway's status, metrics and readiness.
 
     Attributes:
-        parts, ordered, streams: the gateway's components; `None` until `set_running` is called.
+        parts: the gateway's components; `None` until `set_running` is called.
         name: the gateway's own site name, if it has one.
         exclusion: returns why the registry has excluded this site, if it has.
         problem_sources: the components' functions that yield their problems. Every output shows those.
@@ -173,8 +163,6 @@ class StatusCollector:
         """
         self._app_problems = app_problems
         self.parts: GatewayComponents | None = None
-        self.ordered: OrderedLists | None = None
-        self.streams: Streams | None = None
         self.name: OwnName | None = None
         self.exclusion: Callable[[], str | None] = lambda: None
         self.problem_sources: list[ProblemSource] = []
@@ -208,7 +196,7 @@ class StatusCollector:
 
     def set_running(self, parts: GatewayComponents) -> None:
         """Report from now on that the gateway runs with these components."""
-        self.parts, self.ordered, self.streams = parts, parts.ordered, parts.streams
+        self.parts = parts
         self.state = "running"
 
     async def run(self, check: Callable[[], Awaitable[None]], changed: SingleWaiterEvent) -> None:
@@ -325,8 +313,8 @@ class StatusCollector:
             "workers": None,
             "topics": [],
             "topic_counts": {},
-            "order": self.ordered.status() if self.ordered else None,
-            "connections": self.parts.listener.status() if self.parts and self.parts.listener else None,
+            "order": None,
+            "connections": None,
         }
         if self.parts is not None:
             pool = self.parts.endpoint.pool
@@ -344,8 +332,8 @@ class StatusCollector:
             arrivals = self.parts.endpoint.counts
             fields["refused"] = {name: arrivals[error.__name__] for name, error in REFUSALS.items()}
             fields["refused"] |= {name: arrivals[name] for name in (EXCLUDED, NOT_SHARED) if arrivals[name]}
-            fields["unserved"] = list(self.parts.waiting.unserved()) if self.parts.waiting else []
-            fields["unread"] = self.parts.unread.status() if self.parts.unread else None
+            for feature in self.parts.features:
+                fields |= feature.status()
             fields["in_flight"] = self.parts.outbound.in_flight
             fields["waiting_for_relay"] = pool.pending
             fields["waiting_for_receivers"] = pool.deferred.counts()
@@ -412,16 +400,11 @@ class StatusCollector:
         )
         slow: list[prometheus.Sample] = [({}, sum(live["waiting_for_receivers"].values()))]
         lines += family("rmb_gateway_waiting_for_receivers", "gauge", "Outgoing messages that a relay deferred.", slow)
-        lines += self.ordered.metrics() if self.ordered else []
         lines += backlog_metrics(self._backlogs, live["at_s"])
-        if unread := live.get("unread"):
-            lines += family("rmb_gateway_unread_responses", "gauge", "Unread responses.", [({}, unread["responses"])])
-            deleted: list[prometheus.Sample] = [({}, unread["deleted"])]
-            lines += family("rmb_gateway_unread_deleted_total", "counter", "Responses deleted unread.", deleted)
         lines += dead_letter_metrics(self._dead_letters)
-        lines += self.streams.metrics() if self.streams else []
         if self.parts is not None:
-            lines += self.parts.connections.metrics() if self.parts.connections else []
+            for feature in self.parts.features:
+                lines += feature.metrics()
             lines += self.parts.workers.metrics() if self.parts.workers else []
             lines += self.parts.topics.metrics() if self.parts.topics else []
         lines += family("rmb_gateway_store_up", "gauge", "0 while Redis is failing.", [({}, not live["store_trouble"])])

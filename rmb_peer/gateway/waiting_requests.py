@@ -49,12 +49,13 @@ class WaitingRequests:
         journal: Journal,
         *,
         keep_overdue: bool,
+        has_stopped: Callable[[LeaseList], bool] = lambda _: False,
         wall_clock: Callable[[], float] = time.time,
     ) -> None:
         self._store, self._lists, self._journal, self._wall_clock = store, lists, journal, wall_clock
         self.search = OverdueSearch(store, self._removed, self._need_worker, wall_clock, keep_overdue=keep_overdue)
         self.unanswered = Unanswered()
-        self.has_stopped: Callable[[LeaseList], bool] = lambda _: False
+        self._has_stopped = has_stopped
         """Returns whether a worker is known to have stopped, whatever its heartbeat says."""
         self._needed_s: dict[str, float] = {}
         """By command that may have a waiting request with `need-worker`: when to look for a worker."""
@@ -161,7 +162,7 @@ class WaitingRequests:
         stopped = set()
 
         def has_stopped(lease: LeaseList) -> bool:
-            if found := self.has_stopped(lease):
+            if found := self._has_stopped(lease):
                 stopped.add(lease.command)
             return found
 

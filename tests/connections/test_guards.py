@@ -68,7 +68,7 @@ async def ends(stack, monkeypatch):
 
 
 async def listening(stack, local, redis_url):
-    made = listener.Listener(local.switch, Redis.from_url(redis_url))
+    made = listener.Listener(local.switch, Redis.from_url(redis_url), on_report=lambda *_: None)
     stack.push_async_callback(end_tasks, [asyncio.create_task(made.run())])
     await asyncio.wait_for(made.is_known.wait(), PATIENCE_S)
     return made

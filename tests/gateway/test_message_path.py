@@ -36,9 +36,14 @@ async def test_every_part_is_connected(tmp_path, monkeypatch):
     [(_, parts, _, collector, _)] = started
     path, gate = parts.path, parts.endpoint.gate
     streams, durable, cancel = path.streams, path.durable, path.cancel_command
-    assert [path.inbound.streams, path.outbound.streams, collector.streams] == [streams] * 3
+    assert [path.inbound.streams, path.outbound.streams] == [streams] * 2
     assert (path.outbound.durable, path.cancellations.durable) == (durable.items, durable)
-    assert (collector.ordered, collector.parts.topics) == (parts.ordered, parts.topics)
+    assert collector.parts.topics is parts.topics
+    live = collector.live()
+    assert (live["unserved"], live["unread"]["responses"], live["connections"]["open"]) == ([], 0, 0)
+    assert any("order" in feature.status() for feature in collector.parts.features)
+    expected = {"rmb_gateway_unread_responses 0", *streams.metrics(), *path.connections.metrics()}
+    assert expected <= set(collector.metrics().decode().splitlines())
     assert path.inbound.is_cancelled == cancel.drops
     assert (cancel.end_durable, cancel.earlier_durable) == (
         durable.cancelled,

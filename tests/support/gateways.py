@@ -15,7 +15,7 @@ from rmb_peer.endpoint.endpoint import Endpoint, Relays
 from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.endpoint.workers.pool import Workers
 from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.gateway.deadlines import Deadlines
+from rmb_peer.gateway.features import load_features, start_features
 from rmb_peer.gateway.inbound import Inbound
 from rmb_peer.gateway.known_commands import KnownCommands
 from rmb_peer.gateway.live_rules import LiveRules
@@ -219,14 +219,9 @@ async def running_node(
             known=KnownCommands(queues, rules.access.names) if config.known_commands_only else None,
             groups=rules.destinations(names),
         )
-        await path.cancel_command.load()
         rules.restrict(endpoint.gate, twin.id)
-        tasks.create_task(path.streams.run())
-        await path.streams.resume()
-        deadlines = Deadlines(queues, time.time, journal, guests=endpoint.guests, explain=path.causes.explain)
-        tasks.create_task(path.cancellations.before(path.outbound.run))
-        for part in (path.durable, path.inbound, path.cancellations, endpoint, path.writer, deadlines):
-            tasks.create_task(part.run())
+        await load_features(path.features)
+        start_features(path.features, tasks)
         tasks.create_task(rules.refresher.run(names, on_current=partial(rules.restrict, endpoint.gate, twin.id)))
         if wait_connected:
             async with asyncio.timeout(PATIENCE_S):
