@@ -43,7 +43,7 @@ MODULES = {
     "rmb_peer/endpoint/outsiders.py": "",
     "rmb_peer/gateway/access.py": (
         "gateway/test_partner_rules.py gateway/test_network_groups.py endpoint/test_gate_steps.py "
-        "gateway/test_access_decisions.py"
+        "gateway/test_access_decisions.py gateway/test_access_model.py"
     ),
     "rmb_peer/gossip/core/tickets.py": "",
     "rmb_peer/http/proxy/access.py": "",

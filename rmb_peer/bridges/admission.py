@@ -97,7 +97,8 @@ class Admission:
         """Apply the settings that the block installs, also to the requests that are waiting for data."""
 
         def rights(peer: int) -> set[str]:
-            return {one for one in (MESSAGES, OBJECTS) if self._permits(peer, one)} | self._settings().readable_by(peer)
+            commands = {command for command in (MESSAGES, OBJECTS) if self._permits(peer, command)}
+            return commands | self._settings().readable_by(peer)
 
         before = {peer: rights(peer) for peer in set(self._reading.values())}
         yield

@@ -44,7 +44,7 @@ class ClosedRules:
     async def sync(self, positions: Positions) -> None:
         """Add what `positions` holds from an earlier run or term, and save any change."""
         stored = await positions.load(STORED_AS) or ""  # every time, because Redis may have lost it
-        if self._recalled_from is not positions:
+        if self._recalled_from is not positions:  # only once, or it could close what a reload has opened since
             self._recalled_from = positions
             self._closed.recall(stored)
             self._recalled.set()

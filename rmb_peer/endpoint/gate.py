@@ -159,6 +159,13 @@ class Gate:
         self._counts[FLOOD] += 1
         return False
 
+    def allows(self, twin: int, command: str) -> bool:
+        """Return whether a gateway's rules let a twin call a command, for features that name one in their payload.
+
+        It records nothing, so it also suits a command that the twin has not tried to call.
+        """
+        return self.policy.may_call(twin, command)
+
     def check_request(self, request: Arrival) -> None:
         """Raise an exception if the access rules deny a request.
 
@@ -174,10 +181,11 @@ class Gate:
                 raise self.guests.rejection(twin, command)
             if (check := self.policy.check) is not None:
                 check(request)
+        # These two are never cached, because the result depends on the payload.
         if command not in (PREKEY_COMMAND, DURABLE_COMMAND):
             if len(self._allowed) >= DECISIONS_MAX:
                 self._allowed.clear()
-            if self.policy.is_stable and len(command) <= COMMAND_CHARS_MAX:
+            if self.policy.is_stable and len(command) <= COMMAND_CHARS_MAX:  # the sender chooses the length
                 self._allowed.add((twin, command))
         elif command == PREKEY_COMMAND and request.is_costly:
             raise NotAllowed(twin, command)
@@ -185,13 +193,18 @@ class Gate:
             if not request.is_costly:
                 self.outsiders.charge(twin, SERVED_BYTES)
             elif request.source.session is not None or not self.owes_report(twin):
-                self.defer_if_undecided(twin, None)
-                raise self.guests.rejection(twin, command) if twin in self.guests.ids else NotAllowed(twin, command)
+                raise self.deny_durable(twin, None)
 
-    def defer_if_undecided(self, twin: int, command: str | None) -> None:
-        """Raise an error after which the sender of a denied durable message retries, if the denial may not last."""
+    def deny_durable(self, twin: int, command: str | None) -> NotAllowed:
+        """Return the error for a denied durable message (`None`: a whole batch), and report a guest's to the operator.
+
+        Raises:
+            ErrorAnswer: the denial may not last, so the sender must retry.
+        """
         if self.policy.is_undecided(twin, command):
             raise ErrorAnswer(503, f"waiting for the network's directory to say whether twin {twin} is allowed")
+        denied = DURABLE_COMMAND if command is None else command
+        return self.guests.rejection(twin, denied) if twin in self.guests.ids else NotAllowed(twin, denied)
 
     def permits_at_once(self, arrival: Arrival) -> bool:
         """Return whether a costly payload may be read now; if not, `permits` decides. Raise if a request is denied."""

@@ -20,6 +20,7 @@ class Policy:
         admits_guest: returns whether a rule lets a guest call a command. `check` applies as well.
         advise: returns what would let a guest, given by id and label, call a command; `None` if it is denied on
             purpose.
+        may_call: returns whether a twin may call a command, for `Gate.allows`. Only a gateway sets it.
         may_continue: returns whether a twin may keep its stream or connection to a local service's command.
         is_undecided: returns whether the denial of a twin's command (`None`: of all) may be due to outdated groups.
         allowed_as: returns the words of a command's `[[serve]]` table that let a twin call it; none without a table.
@@ -31,6 +32,7 @@ class Policy:
     is_outsider: Callable[[int], bool] | None
     admits_guest: Callable[[int, str], bool]
     advise: Callable[[int, str, str], str | None]
+    may_call: Callable[[int, str], bool] = lambda twin, command: False
     may_continue: Callable[[int, str], bool] = lambda twin, command: False
     is_undecided: Callable[[int, str | None], bool] = lambda twin, command: False
     allowed_as: Callable[[int, str], Sequence[str]] = lambda twin, command: ()
@@ -50,4 +52,4 @@ NOBODY = Policy(
 """Denies every call. It is for a program that has yet to load its rules."""
 
 ALL_OWN_SITES = replace(NOBODY, check=None, may_continue=lambda twin, command: True)
-"""Allows every call, except those of guests."""
+"""Allows every request, except those of guests."""

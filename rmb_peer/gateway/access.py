@@ -17,9 +17,10 @@ For the command of a `[[serve]]` table, the table's list replaces the allow rule
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import TYPE_CHECKING
 
-from rmb_peer.endpoint.policy import Policy
+from rmb_peer.endpoint.policy import NOBODY, Policy
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND
 from rmb_peer.protocol.discovery import COMMANDS_COMMAND
 from rmb_peer.protocol.errors import BadRequest, NotAllowed
@@ -89,12 +90,12 @@ class _Rule:
     def allows(self, twin: int, id_of: IdOf, lenient: bool) -> bool:
         if self.twins is None or twin in self.twins or twin in map(id_of, self.site_names):
             return True
-        return bool(self.live) and any(one.has(twin, lenient) for one in self.live)
+        return bool(self.live) and any(group.has(twin, lenient) for group in self.live)
 
     def denies(self, twin: int, holders_of: HoldersOf, lenient: bool) -> bool:
         if self.twins is None or twin in self.twins:
             return True
-        if self.live and any(one.has(twin, not lenient) for one in self.live):
+        if self.live and any(group.has(twin, not lenient) for group in self.live):
             return True
         return bool(self.site_names) and any(not held or twin in held for held in map(holders_of, self.site_names))
 
@@ -192,11 +193,13 @@ class Access:
     @property
     def denied_groups(self) -> frozenset[LiveSet]:
         """The network's groups that the deny rules use."""
-        return frozenset(one for rule in self._deny for one in rule.live)
+        return frozenset(group for rule in self._deny for group in rule.live)
 
     def with_topics(self, lists: Iterable[str], groups: Groups) -> "Access":
         """Return these rules with the commands of topics allowed to the guests that a list of members names."""
-        words = {str(one) for members in topic_lists(lists, groups).values() for one in members if _is_guests(one)}
+        words = {
+            str(member) for members in topic_lists(lists, groups).values() for member in members if _is_guests(member)
+        }
         grants = [_rule(f"{word}:{TOPIC_COMMAND},{TOPIC_COMMAND}.*", groups) for word in words]
         return replace(self, _grants=(*self._grants, *grants))
 
@@ -277,21 +280,47 @@ class Access:
             return True
         return any(rule.commands is None and self._is_denied_by(rule, twin) for rule in self._deny)
 
-    def policy(self, own_twin: int) -> Policy:
-        """Return these rules as an endpoint's policy. The gateway's own twin, `own_twin`, may always call."""
+    def may_call(self, own_twin: int, twin: int, command: str) -> bool:
+        """Like `permits`, but the gateway's own twin, `own_twin`, may always call."""
+        return twin == own_twin or self.permits(twin, command)
+
+    def policy(
+        self,
+        own_twin: int,
+        draining: "Access | None" = None,
+        is_undecided: Callable[[int, str | None], bool] = NOBODY.is_undecided,
+    ) -> Policy:
+        """Return these rules as an endpoint's policy. Call `Gate.forget` when a name or group in them changes.
+
+        Args:
+            own_twin: the gateway's twin, which may always call.
+            draining: these rules plus the removed tables that still serve. Their callers keep what is open, but can
+                open nothing.
+            is_undecided: see `Policy`.
+        """
         has_rules = bool(self._allow or self._deny or self._tables)
-        lenient = self.lenient()  # no twin is blocked or cut off because a group is not loaded
+        # No twin is blocked or cut off because a group is not loaded.
+        lenient = self.lenient()
+        finishing = None if draining is None else draining.lenient()
 
         def is_outsider(twin: int) -> bool:
-            return twin != own_twin and lenient.excludes(twin)
+            return twin != own_twin and lenient.excludes(twin) and (finishing is None or finishing.excludes(twin))
+
+        def may_continue(twin: int, command: str) -> bool:
+            if lenient.may_call(own_twin, twin, command):
+                return True
+            return finishing is not None and finishing.permits(twin, command)
 
         return Policy(
             check=self.check_for(own_twin) if has_rules else None,
-            is_outsider=is_outsider if has_rules or self._grants else None,
+            is_outsider=is_outsider if has_rules or self._grants or draining else None,
             admits_guest=self._admits_guest,
             advise=self._advice,
-            may_continue=lambda twin, command: twin == own_twin or lenient.permits(twin, command),
-            allowed_as=lambda twin, command: self.allowed_as(own_twin, twin, command),
+            may_call=partial(self.may_call, own_twin),
+            may_continue=may_continue,
+            is_undecided=is_undecided,
+            allowed_as=partial(self.allowed_as, own_twin),
+            is_stable=True,
         )
 
     def _admits_guest(self, twin: int, command: str) -> bool:
@@ -362,14 +391,17 @@ def topic_members(lists: Iterable[str], groups: Iterable[str], id_of: IdOf = _un
 def topic_sites(lists: Iterable[str], groups: Iterable[str]) -> dict[str, Sites]:
     """Like `topic_members`, but leave the site names as they are."""
     members = topic_lists(lists, Groups(groups))
-    return {topic: Sites(one for one in members[topic] if not isinstance(one, LiveSet)) for topic in members}
+    return {topic: Sites(member for member in members[topic] if not isinstance(member, LiveSet)) for topic in members}
 
 
 def topic_twins(lists: Iterable[str], groups: Groups, id_of: IdOf) -> dict[str, frozenset[int] | TwinSet]:
     """Like `topic_members`, but with the live sets that `groups` provides."""
     found: dict[str, frozenset[int] | TwinSet] = {}
     for topic, members in topic_lists(lists, groups).items():
-        ids, live = frozenset(twin_ids(members, id_of)), frozenset(one for one in members if isinstance(one, LiveSet))
+        ids, live = (
+            frozenset(twin_ids(members, id_of)),
+            frozenset(member for member in members if isinstance(member, LiveSet)),
+        )
         found[topic] = TwinSet(ids, live) if live else ids
     return found
 
@@ -389,7 +421,7 @@ def topic_lists(lists: Iterable[str], known: Groups) -> dict[str, frozenset[Memb
             form = "expected TOPIC=TWINS with ids, site names or known groups, such as news=7,8"
             raise BadRequest(f"topic-members {text[:80]!r}: {form}") from None
     for topic, members in found.items():
-        partners = sorted({one.partner for one in members if isinstance(one, LiveSet) and one.partner})
+        partners = sorted({member.partner for member in members if isinstance(member, LiveSet) and member.partner})
         if len(partners) > 1:
             why = f"{partners[0]} would get the publications of {partners[1]}: use one topic for each partner"
             raise BadRequest(f"topic-members of {topic}: {why}")
@@ -416,8 +448,12 @@ def _rule(text: str, groups: Groups) -> _Rule:
     if is_for_all := EVERYBODY in names:
         names = [name for name in names if is_guest_word(name) or name.removeprefix(MARK) in groups.names]
     members = groups.members(names, f"rule {text[:80]!r}")
-    guests = tuple((one, groups.guests_of(one.partner)) for one in members if isinstance(one, LiveSet) and one.partner)
-    twins = None if is_for_all else frozenset(one for one in members if not _is_guests(one))
+    guests = tuple(
+        (member, groups.guests_of(member.partner))
+        for member in members
+        if isinstance(member, LiveSet) and member.partner
+    )
+    twins = None if is_for_all else frozenset(member for member in members if not _is_guests(member))
     site_names = tuple(sorted(site for site in twins or () if isinstance(site, str)))
     live = tuple(site for site in twins or () if isinstance(site, LiveSet))
     commands = None if EVERYTHING in patterns else _pattern_of(patterns)

@@ -364,11 +364,10 @@ class Gateway:
             names=self.names,
             journal=self._journal,
             uid_key=uid_key,
-            permits=rules.permits,
             known=known,
             groups=(groups := rules.destinations(self.names)),
         )
-        endpoint.on_request(COMMANDS_COMMAND, OfferedCommands(queues.call, twin_id, rules.permits).answer)
+        endpoint.on_request(COMMANDS_COMMAND, OfferedCommands(queues.call, twin_id, endpoint.gate.allows).answer)
         endpoint.on_request(PEERS_COMMAND, Peers(endpoint, cache, self.names, groups).answer)
         rules.topics = topics = Topics(
             endpoint,
@@ -385,7 +384,7 @@ class Gateway:
             compression=config.compression == "auto",
             metered=config.metered,
         )
-        rules.restrict(endpoint.gate, twin_id)
+        rules.restrict(endpoint.gate)
         ordered = OrderedLists(self._order_socket, config.order_groups, twin_id, address, queues)
         features = [
             *path.features,
@@ -415,7 +414,7 @@ class Gateway:
         topics_task = tasks.create_task(parts.topics.run())
         first_to_stop = start_features(parts.features, tasks)
         # Not at the reload itself: until a new name is resolved, its rule would end the streams of other sites.
-        restrict_streams = partial(self._rules.restrict, endpoint.gate, endpoint.who.twin_id)
+        restrict_streams = partial(self._rules.restrict, endpoint.gate)
         for work in (
             self._rules.refresher.run(self.names, on_current=restrict_streams),
             self.tunnels.run(store.open(), endpoint.pool.links_changed.set),

@@ -103,9 +103,7 @@ class DurableMessages(Durable):
         def accepts(twin: int, command: str) -> bool:
             if twin == endpoint.who.twin_id or permits(twin, command):
                 return True
-            endpoint.gate.defer_if_undecided(twin, command)
-            if twin in endpoint.gate.guests.ids:
-                endpoint.gate.guests.rejection(twin, command)
+            endpoint.gate.deny_durable(twin, command)  # the sender gets only a code for each message, not this error
             return False
 
         rules = Rules(accepts, unknown)

@@ -12,7 +12,7 @@ from typing import Any
 
 from rmb_peer.endpoint.closed_commands import ClosedCommands
 from rmb_peer.endpoint.gate import Gate
-from rmb_peer.endpoint.policy import Policy
+from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.gateway.access import EVERYTHING, Access, site_label, topic_lists, topic_twins, twin_ids
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.exposure import OWN_SITES_ADVICE, UNSTATED, exposure
@@ -67,7 +67,8 @@ class LiveRules:
         self.groups = LiveGroups()
         self.groups.use(config.used_groups())
         self.groups.on_change = self._regrouped
-        self.access = self._with_draining = config.access
+        self.access = config.access
+        self._policy = NOBODY
         self._draining: dict[str, list[str]] = {}
         """The lists of the removed tables whose entries have not finished yet, by command."""
         self._closed = ClosedCommands()
@@ -110,7 +111,7 @@ class LiveRules:
             id_of = config.local_names.get
             access = config.access.resolved_by(id_of).canonical(with_names=config.known_commands_only)
             lists = topic_lists(config.topic_members, config.groups)
-            members = sorted((topic, sorted({site_label(one, id_of) for one in lists[topic]})) for topic in lists)
+            members = sorted((topic, sorted({site_label(site, id_of) for site in lists[topic]})) for topic in lists)
             tickets = [topic.hex() for topic in closed.ticket_ids]
             self._digest = config, closed, rules_digest([access, config.known_commands_only, members, tickets])
         return self._digest[2]
@@ -125,7 +126,7 @@ class LiveRules:
     async def remember(self, store: Callable[[str], Awaitable[None]]) -> None:
         """Store whether the gateway is closed to own sites, now and after each reload, until cancelled."""
         while True:
-            self._applied.clear()
+            self._applied.clear()  # before the write, so that a reload during it causes another
             await store(self._closed.text)
             await self._applied.wait()
 
@@ -159,12 +160,12 @@ class LiveRules:
             yield from (Problem("topic_without_partner", Severity.ERROR, *texts) for texts in self.topics.problems())
 
     def permits(self, twin: int, command: str) -> bool:
-        """Return whether the current rules let a twin call a command."""
+        """Return whether the current rules let a twin call a command. Unlike `Gate.allows`, it exempts no twin."""
         return self.access.permits(twin, command)
 
-    def restrict(self, gate: Gate, own_twin: int) -> None:
+    def restrict(self, gate: Gate) -> None:
         """End the streams and connections of local services to callers that the current rules deny."""
-        gate.enforce(replace(gate.policy, may_continue=self._policy(own_twin).may_continue))
+        gate.enforce(self._policy)
         gate.rules_changed()
         self.tunnels.names_checked()
 
@@ -182,10 +183,12 @@ class LiveRules:
         return () if (names := self._names()) is None else names.holders(name)
 
     def _is_undecided(self, twin: int, command: str | None) -> bool:
+        """Return whether news from the directory could lift a denial. The first call starts the twin's `JOINING_S`."""
+
         def passes(access: Access) -> bool:
             return not access.excludes(twin) if command is None else access.permits(twin, command)
 
-        if passes(self.access.lenient()):
+        if passes(self.access.lenient()):  # a group is not loaded: unknown is not "no", however long it takes
             return True
         if not (passes(self.access.joined(twin)) or passes(self._with_new_holders())):
             return False
@@ -217,25 +220,12 @@ class LiveRules:
 
     def _update_closed(self, config: GatewayConfig) -> None:
         is_closed = config.own_sites != "allow" and config.access.is_closed
-        self._closed.update([EVERYTHING] * is_closed, [EVERYTHING] * config.stays_closed)
+        self._closed.update([EVERYTHING] if is_closed else [], [EVERYTHING] if config.stays_closed else [])
 
     def _warn_if_opened(self, closed_before: str) -> None:
         if closed_before and not self._closed.text:
             advice = 'to close it again, set own-sites = "deny"'
             event(_LOG, logging.WARNING, "the new settings open the gateway to all own sites", advice=advice)
-
-    def _policy(self, own_twin: int) -> Policy:
-        """Return the rules in force. The callers of a table that drains keep what is open, but can open nothing."""
-        now = replace(self.access.policy(own_twin), is_stable=True)
-        if not self._draining:
-            return now
-        before = self._with_draining.policy(own_twin)
-        tests = [test for test in (now.is_outsider, before.is_outsider) if test]
-        return replace(
-            now,
-            may_continue=lambda twin, command: now.may_continue(twin, command) or before.may_continue(twin, command),
-            is_outsider=lambda twin: all(test(twin) for test in tests),
-        )
 
     def _end_drains(self) -> None:
         if not all(map(self.tunnels.serves, self._draining)):
@@ -252,7 +242,7 @@ class LiveRules:
         self.groups.use(used)
 
     def _apply_access(self, config: GatewayConfig) -> None:
-        self._use_tables(config)
+        self._use_tables(config)  # first, because it finds the removed tables in the former `access`
         groups = config.groups_from(self.groups.set_of)
         access, closed_before = config.access_with(groups), self._closed.text
         self._update_closed(config)
@@ -263,7 +253,8 @@ class LiveRules:
         access = access.with_own_sites("deny" if self._closed.held else config.own_sites)
         access = access.with_topics(config.topic_members, groups)
         self.access = access.resolved_by(self.id_of, holders_of=self._holders_of)
-        self._with_draining = self.access.with_tables((*config.tables.allow, *self._draining.items()), groups)
+        tables = (*config.tables.allow, *self._draining.items())
+        draining = self.access.with_tables(tables, groups) if self._draining else None
         if (names := self._names()) is not None:
             self.refresher.use_groups(config, names)
         self._apply_names(config)
@@ -271,9 +262,9 @@ class LiveRules:
         if self._enforced_at is not None and names is not None:
             gate, own_twin = self._enforced_at
             names.on_holder = gate.forget
+            self._policy = self.access.policy(own_twin, draining, self._is_undecided)
             # What is open keeps the former rules until `restrict`, when the names in the new ones are resolved.
-            former = gate.policy.may_continue
-            gate.enforce(replace(self._policy(own_twin), may_continue=former, is_undecided=self._is_undecided))
+            gate.enforce(replace(self._policy, may_continue=gate.policy.may_continue))
             self._exposure = exposure(access)
             names.on_change()  # the mirror leaves out denied twins
 
@@ -290,7 +281,7 @@ class LiveRules:
         self.closed_topics = self.closed_topics.with_members(topic_twins(config.topic_members, groups, self.id_of))
         peers = groups.members(config.topic_peers, "topic-peers")
         self._fixed_peers = twin_ids(peers, self.id_of)
-        self._group_peers = {one: self._group_peers.get(one, []) for one in peers if isinstance(one, LiveSet)}
+        self._group_peers = {peer: self._group_peers.get(peer, []) for peer in peers if isinstance(peer, LiveSet)}
         if self.topics is not None:
             self.topics.close_by(self.closed_topics)
             self.topics.use_peers(self.topic_peers())

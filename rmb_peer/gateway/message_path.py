@@ -2,7 +2,6 @@
 
 import asyncio
 import time
-from collections.abc import Callable
 from functools import partial
 
 from rmb_peer.connections.switch import Switch
@@ -56,13 +55,12 @@ class MessagePath:
         names: SiteNames,
         journal: Journal,
         uid_key: bytes,
-        permits: Callable[[int, str], bool],
         known: KnownCommands | None,
         groups: GroupMembers,
     ) -> None:
         """Create the parts, and register their handlers with `endpoint`.
 
-        `permits` returns whether a twin may call a command. `known` has the accepted commands; `None` accepts all.
+        `known` has the accepted commands; `None` accepts all.
         """
         queues, address = store.queues, store.address()
         queues.service_lists.share = share = endpoint.gate.guests.share
@@ -79,7 +77,7 @@ class MessagePath:
             names,
             registry,
             journal,
-            permits,
+            endpoint.gate.allows,
             known,
             is_cancelled=lambda twin, uid: marks.has_request(twin, uid, time.time()),
         )
@@ -127,7 +125,7 @@ class MessagePath:
             CancelSearch(queues.store, queues.service_lists.removed),
             tasks,
             journal,
-            lambda twin, command: twin == endpoint.who.twin_id or permits(twin, command),
+            endpoint.gate.allows,
             self.inbound.wait_for_earlier_messages,
             marks=marks,
             end_stream=lambda source, uid: streams.sent.end(source, uid, CANCELLED, CANCELLED_TEXT),
@@ -146,7 +144,7 @@ class MessagePath:
         if (view := registry.network()) is not None:
             from rmb_peer.gateway.returned_sites import ReturnedSites
 
-            returned = ReturnedSites(endpoint, registry, view, queues.store, permits, marks, durable.fail_withheld)
+            returned = ReturnedSites(endpoint, registry, view, queues.store, marks, durable.fail_withheld)
             durable.receiver.is_held = returned.holds  # each of the two needs the other
             queues.rollbacks.listeners.append(returned.reread)
             tasks.create_task(returned.run())

@@ -72,7 +72,7 @@ class OfferedCommands:
         except AWAY:
             raise ErrorAnswer(503, "this site cannot read its list of commands now: try again later") from None
         twin, offered = request.source.twin, self._cached
-        allowed = [one for one in offered.commands if twin == self._own_twin or self._permits(twin, one.command)]
+        allowed = [offer for offer in offered.commands if twin == self._own_twin or self._permits(twin, offer.command)]
         listed = CommandList(tuple(allowed[:COMMANDS_MAX]), offered.truncated or len(allowed) > COMMANDS_MAX)
         return Answer(orjson.dumps(listed), "application/json", LIFETIME_S)
 

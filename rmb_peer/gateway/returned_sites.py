@@ -43,14 +43,14 @@ class ReturnedSites:
         registry: Registry,
         view: NetworkView,
         store: RetryingStore,
-        permits: Callable[[int, str], bool],
         cancelled: CancelMarks,
         fail_withheld: Callable[[int, Callable[[str], bool]], Awaitable[None]],
     ) -> None:
-        """`permits` returns whether a twin may call a command. `fail_withheld` is that of `Reports`."""
+        """`fail_withheld` is that of `Reports`."""
         self._fail_withheld = fail_withheld
         self._gate, self._link, self._registry, self._view = endpoint.gate, EndpointLink(endpoint), registry, view
-        self._stream, self._permits, self._cancelled = WithheldLetters(store), permits, cancelled
+        self._stream = WithheldLetters(store)
+        self._cancelled = cancelled
         self._letters: dict[int, list[Letter]] = {}
         self._changes, self._changes_read = 1, 0
         self._held_since_s: dict[int, float] = {}
@@ -143,7 +143,7 @@ class ReturnedSites:
             return False
         if twin in view.guests.known and self._signing(twin) in ("", letter.sender.partition(" ")[2]):
             return False
-        is_allowed = self._gate.why_unreachable(twin) is None and self._permits(twin, letter.command)
+        is_allowed = self._gate.why_unreachable(twin) is None and self._gate.allows(twin, letter.command)
         return is_allowed and letter.ends_s > time.time()
 
     def _signing(self, twin: int) -> str:

@@ -74,7 +74,7 @@ async def test_one_subscription_covers_own_sites_guests_and_rules():
     site, told = Site(), []
     gate = site.gate
     gate.watch(lambda twin: told.append((twin, bool(gate.why_unreachable(twin)))), lambda: told.append("rules"))
-    site.rules.restrict(gate, OWN)
+    site.rules.restrict(gate)
     await gate.exclusions.apply([Exclusion(SHOP, b"", "suspended"), Exclusion(SHOP, b"", "active")])
     assert told == ["rules", (SHOP, True), (SHOP, False)]
     site.view.tell(guest(WAREHOUSE, "warehouse")._replace(stated=(9, 9), is_shared=False))
@@ -83,12 +83,12 @@ async def test_one_subscription_covers_own_sites_guests_and_rules():
 
 def test_a_reload_applies_to_what_is_open_only_after_its_names_are_resolved():
     site = Site()
-    site.rules.restrict(site.gate, OWN)
+    site.rules.restrict(site.gate)
     site.reloads.reload(lambda: replace(site.reloads.config, allow=("porto:*",)))
     with pytest.raises(NotAllowed):
         site.gate.check_request(costly(SHOP, "work"))
     assert site.gate.policy.may_continue(SHOP, "work")
-    site.rules.restrict(site.gate, OWN)
+    site.rules.restrict(site.gate)
     assert not site.gate.policy.may_continue(SHOP, "work")
 
 

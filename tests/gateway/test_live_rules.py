@@ -40,7 +40,7 @@ def test_a_caller_that_is_removed_from_a_served_table_may_not_finish():
     def may_continue_with(*callers):
         tables = Outline(("serve db",), (("db", callers),))
         site.reloads.reload(lambda: replace(site.reloads.config, tables=tables))
-        site.rules.restrict(site.gate, OWN)
+        site.rules.restrict(site.gate)
         return site.gate.policy.may_continue(SHOP, "db")
 
     assert may_continue_with("7", "8")

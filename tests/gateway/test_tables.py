@@ -144,7 +144,7 @@ async def test_the_status_is_written_when_a_name_turns_out_to_be_unknown():
     gateway.rules.refresher.failures()["prto"] = "no such site"
     for is_news in (True, False):
         gateway.rules.tunnels._changed.clear()
-        gateway.rules.restrict(gateway.gate, OWN)
+        gateway.rules.restrict(gateway.gate)
         assert gateway.rules.tunnels._changed.is_set() == is_news
 
 
@@ -155,7 +155,7 @@ async def test_the_callers_of_a_removed_table_may_only_finish_and_only_while_it_
     def continuing(states, finishing, **settings):
         rules.tunnels.on_report("any", Report("1", "other", "", states, False, finishing).encode())
         gateway.reloads.reload(lambda: replace(gateway.reloads.config, **settings))
-        rules.restrict(gate, OWN)
+        rules.restrict(gate)
         found = {twin for twin in (6, 7, 8, 9, 21) if gate.policy.may_continue(twin, "pg")}
         assert not any(map(gate.policy.is_outsider, found))
         return found

@@ -215,14 +215,13 @@ async def running_node(
             names=names,
             journal=journal,
             uid_key=await queues.uid_key(),
-            permits=rules.permits,
             known=KnownCommands(queues, rules.access.names) if config.known_commands_only else None,
             groups=rules.destinations(names),
         )
-        rules.restrict(endpoint.gate, twin.id)
+        rules.restrict(endpoint.gate)
         await load_features(path.features)
         start_features(path.features, tasks)
-        tasks.create_task(rules.refresher.run(names, on_current=partial(rules.restrict, endpoint.gate, twin.id)))
+        tasks.create_task(rules.refresher.run(names, on_current=partial(rules.restrict, endpoint.gate)))
         if wait_connected:
             async with asyncio.timeout(PATIENCE_S):
                 await endpoint.pool.anyone_connected.wait()
