@@ -8,8 +8,6 @@ import logging
 import random
 import time
 from collections.abc import Callable, Container
-from contextlib import suppress
-from dataclasses import replace
 
 from rmb_peer.bridges import author_search
 from rmb_peer.bridges.admission import Admission
@@ -27,9 +25,11 @@ from rmb_peer.direct.twins import ADDRESSES
 from rmb_peer.endpoint.answers import Answer
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
+from rmb_peer.endpoint.own_twin import KNOWN_TIMEOUT_S, found_or_cached, recall_own_twin, request_own_twin
 from rmb_peer.endpoint.plan_selection import plan_relays
 from rmb_peer.endpoint.relay_plan import RelayPolicy, Role
 from rmb_peer.endpoint.sender import LocalTwin
+from rmb_peer.endpoint.startup import starting_endpoint
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.envelope import FAIL_FAST
 from rmb_peer.protocol.errors import OtherError
@@ -40,15 +40,13 @@ from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.pin_tables import MemoryPinTable
 from rmb_peer.registry.stored_records import StoredRecords
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import end_tasks
 
 SESSION = "bridge"
 """Session name under which a bridge connects, so that it can run beside a gateway with the same identity."""
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.5, 30.0
 SEARCH_PAUSE_S_PER_TWIN = 0.3
-
-KNOWN_TIMEOUT_S = 10.0
-"""Seconds for which a starting bridge waits for the registry, before it uses the record cached by an earlier run."""
 
 _LOG = get_logger("bridge")
 
@@ -83,6 +81,7 @@ class RelayBridgeTransport:
         self._cache = CachedRegistry(registry, kept=self._stored.by_id)
         self._plan = plan_relays(self._cache, identity, relay_policy(settings))
         self._endpoint: Endpoint | None = None
+        self._own_lookup: asyncio.Task[Twin] | None = None
         self._admission = admission or Admission(lambda: settings)
         self._search_again_s: dict[bytes, float] = {}
         self.twin: Twin | None = None
@@ -92,20 +91,24 @@ class RelayBridgeTransport:
     async def connect(self, tasks: asyncio.TaskGroup) -> None:
         """Look up or register this bridge's twin, then start its relay and direct connections in `tasks`."""
         twin = await self._find_own_twin(tasks)
-        await self._cache.load_exclusions()
         who = LocalTwin(
             twin.id,
             self._identity,
             SESSION,
-            twin.public_key == self._identity.public_key,
             sealed_only=self._settings.sealed_only,
             least_format=self._settings.least_format,
             most_format=self._settings.most_format,
         )
-        relays = replace(self._relays, urls=self._plan.start(twin))
         endpoint: Endpoint
         policy = self._admission.policy(twin.id, self._admit, lambda peer: endpoint.gate.outsiders.is_awaited(peer))
-        self._endpoint = endpoint = Endpoint(who.under(twin), relays, self._cache, tasks, policy=policy)
+        starting = starting_endpoint(twin, who, self._relays, self._cache, self._plan, tasks, policy=policy)
+        async with starting as endpoint:
+            self._attach(endpoint, tasks)
+        self.twin = twin
+
+    def _attach(self, endpoint: Endpoint, tasks: asyncio.TaskGroup) -> None:
+        """Register the bridge's handlers, and start its direct links."""
+        self._endpoint = endpoint
         endpoint.on_request(PREFIX, self._handle_request)
         self._admission.use_guests(endpoint.gate.guests)
         direct = None
@@ -124,44 +127,36 @@ class RelayBridgeTransport:
                 direct.close_if(lambda peer: peer in twins and self._admission.excludes(peer))
 
         self._admission.on_regrouped = regrouped
-        for work in (endpoint.run(), self._cache.follow(), self._plan.run(endpoint.pool)):
-            tasks.create_task(work)
-        self.twin = twin
 
     async def close(self) -> None:
-        """Finish the writes of cached records."""
+        """End the lookup of this bridge's twin, and finish the writes of cached records."""
+        if self._own_lookup is not None:
+            await end_tasks([self._own_lookup])
         await self._stored.by_id.close()
 
     async def _find_own_twin(self, tasks: asyncio.TaskGroup) -> Twin:
         """Return this bridge's twin from the registry or, if that does not respond in time, from an earlier run."""
-        key = self._identity.account
-        cached = await self._stored.of_key(key)
-        if cached is not None and key in cached.signers(int(time.time())):
-            self._registry.recall(cached)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(KNOWN_TIMEOUT_S):
-                    return await self._own_twin()
+        cached = recall_own_twin(self._registry, self._identity, await self._stored.of_key(self._identity.account))
+        # Not in `tasks`, so that a rejection reaches the caller of `connect` instead of cancelling it.
+        self._own_lookup = asyncio.create_task(self._own_twin(), name="own record")
+        twin = await found_or_cached(self._own_lookup, cached, KNOWN_TIMEOUT_S)
+        if not self._own_lookup.done():
             text = "the registry has not returned our twin: continuing with our cached record"
-            event(_LOG, logging.WARNING, text, twin=cached.id)
-            tasks.create_task(self._confirm(cached))
-            return cached
-        return await self._own_twin()
+            event(_LOG, logging.WARNING, text, twin=twin.id)
+            tasks.create_task(self._confirm(twin, self._own_lookup))
+        return twin
 
-    async def _confirm(self, cached: Twin) -> None:
-        if (twin := await self._own_twin()).id != cached.id:
+    async def _confirm(self, cached: Twin, lookup: asyncio.Task[Twin]) -> None:
+        if (twin := await lookup).id != cached.id:
             raise OtherError(f"the registry now knows this bridge as twin {twin.id}, not {cached.id}: restart it")
 
     async def _own_twin(self) -> Twin:
         """Register or look up this bridge's twin, retrying until the registry returns it."""
         backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
-        twin: Twin | None
+        register = self._settings.register
         while True:
             try:
-                if self._settings.register:
-                    relays = await self._plan.names()
-                    twin = await self._registry.put(self._identity.signer, relays, self._identity.public_key)
-                else:
-                    twin = await self._registry.get_by_account(self._identity.account)
+                twin = await request_own_twin(self._registry, self._identity, self._plan, register=register)
                 await self._stored.keep(self._identity.account, twin)
                 if twin is not None:
                     return twin

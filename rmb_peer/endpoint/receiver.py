@@ -262,6 +262,7 @@ class Receiver:
                 self._open_box(arrival)
             elif source.twin:
                 self._lookups.submit(source.twin, arrival, arrival.size_bytes)
+                # While messages wait for a key, the shortcut above could overtake them.
                 is_open = arrival.box is not None and self._negotiation is not None and not self._negotiation.locked
                 epoch, header = arrival.epoch if is_open else None, envelope.epoch
             else:  # a relay's error, which counts only if its uid is pending
@@ -327,6 +328,7 @@ class Receiver:
         except PeerError as error:
             self._look_up_again(arrival, error)
             return
+        # Even with its key at hand, a message must stay behind earlier ones that wait for theirs.
         if arrival.epoch.cipher is None or negotiation.locked:
             negotiation.unlock(arrival, self._open_box)
         else:
@@ -408,7 +410,7 @@ class Receiver:
             result = error
         if self._crypto.idle:
             self._opened(arrival, result)
-        else:
+        else:  # it must not overtake format 1 messages that workers are still opening
             self._crypto.after_opened(arrival.sender.id, result, partial(self._opened, arrival))
 
     def _opened(self, arrival: Arrival, result: Result) -> None:
@@ -457,6 +459,7 @@ class Receiver:
         A format 1 message is tried once more with a fresh registry record, because the sender may be new or may have
         changed its keys (spec rmb 10.10). Otherwise the message is rejected with `error`.
         """
+        # With an epoch, the sender's signature was valid, so a newer record would change nothing.
         may_retry = arrival.epoch is None and not arrival.rechecked
         if may_retry and self._rechecks.enter(arrival.size_bytes, sender=arrival.source.twin):
             self._tasks.create_task(self._try_with_fresh_record(arrival, error))
@@ -488,7 +491,7 @@ class Receiver:
         """
         verified, self._verified = self._verified, []
         source, source_text, is_kept = None, "", False
-        self._unacked += len(verified)
+        self._unacked += len(verified)  # before the callbacks, which may acknowledge at once
         for arrival in verified:
             envelope, kind = arrival.envelope, arrival.kind
             if arrival.source != source:
@@ -499,6 +502,7 @@ class Receiver:
             arrival.uid, arrival.source_text, arrival.counted = envelope.uid, source_text, self._settled
             if kind == "request":
                 arrival.command = envelope.request.command
+            # Gossip and stream chunks are so frequent that they would push the calls out of the journal.
             if arrival.command != TOPIC_COMMAND if kind == "request" else not arrival.uid.startswith(STREAM_UID_PREFIX):
                 self._journal.note(arrival.uid, "received", source=source_text, kind=kind)
             self._unacked_bytes += arrival.size_bytes

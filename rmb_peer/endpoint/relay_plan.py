@@ -1,10 +1,4 @@
-"""The relays of a gateway, bridge or direct client: fixed by its settings, or following a named network.
-
-plan = plan_relays(cache, identity, RelayPolicy(urls))
-twin = await cache.put(signer, await plan.names(), public_key)
-endpoint = Endpoint(who, Relays(plan.start(twin)), cache, tasks)
-tasks.create_task(plan.run(endpoint.pool))
-"""
+"""The relays of a gateway, bridge or direct client: fixed by its settings, or following a named network."""
 
 from collections.abc import Sequence
 from typing import Literal, NamedTuple

@@ -179,7 +179,9 @@ class Sender:
         self._lookups: LookupQueue[Sending] = LookupQueue(
             registry, self._looked_up, tasks.create_task, items_max=LOOKUP_ITEMS_MAX, bytes_max=LOOKUP_BYTES_MAX
         )
-        self._queue: LargeQueue[_Ready] = LargeQueue(tasks.create_task, self._seal_large, lambda one: self._seal(*one))
+        self._queue: LargeQueue[_Ready] = LargeQueue(
+            tasks.create_task, self._seal_large, lambda ready: self._seal(*ready)
+        )
 
     def submit(self, draft: Draft) -> None:
         """Like `start`, for a `Draft`."""
@@ -209,6 +211,7 @@ class Sender:
         is_held = contact.address in negotiation.held
         if item.compress and self._who.compression and contact.decompresses is None and contact.prekey is not None:
             contact.decompresses, is_held = False, True  # ask once; the response to `rmb.prekey` announces support
+        # A prekey request and its response are never held, because the held messages wait for them.
         if (now_s < contact.ask_at_s and not is_held) or message.uid.startswith(QUESTION_UID_PREFIX):
             self._enqueue(item, receiver, contact)
         elif is_held or contact.prekey is not None or _needs_format_2(item, contact):
@@ -249,7 +252,7 @@ class Sender:
             result = self._in_format_2(item, keys, payload, digest)
             if self._crypto.idle:
                 self._sealed(item, receiver, 2, result)
-            else:
+            else:  # it must not overtake format 1 messages that workers are still sealing
                 self._crypto.after_sealed(receiver.id, result, partial(self._sealed, item, receiver, 2))
         else:
             envelope = _for_format_1(item, keys, now_s := int(time.time()))
@@ -320,7 +323,7 @@ class Sender:
 
     def _not_sealed(self, item: Sending, error: RmbError) -> None:
         item.failed(OtherError(EXPIRED_TEXT) if isinstance(error, MessageExpired) else error)
-        if isinstance(error, UnsafeResponse):
+        if isinstance(error, UnsafeResponse):  # tell the remote caller too, or it would wait until its timeout
             reply = Envelope(uid=item.message.uid, expiration=item.message.expiration)
             item.message.destination.write_to(reply.destination)
             reply.error.code, reply.error.message = error.code, str(error)
@@ -355,6 +358,7 @@ class Sender:
         return outgoing
 
     def _refused(self, item: Sending, receiver: Twin, data: bytes, why: LinkOutcome) -> None:
+        # A request's caller can retry by itself. A response exists only here.
         again = item.message.kind != "request" and self.retries.take(self._outgoing(item, receiver, data), why)
         notify = item.postponed if again else item.failed
         notify(RefusedByRelay(why.code, why.reason, why.retry_after_ms))

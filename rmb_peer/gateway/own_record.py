@@ -8,10 +8,11 @@ registry outage.
 import asyncio
 import logging
 import random
-import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
+from rmb_peer.endpoint.own_twin import KNOWN_TIMEOUT_S as KNOWN_TIMEOUT_S
+from rmb_peer.endpoint.own_twin import found_or_cached, recall_own_twin
 from rmb_peer.gateway.own_name import OwnName
 from rmb_peer.gateway.registration import DesiredRecord, settle_own_record
 from rmb_peer.protocol.backoff import Backoff
@@ -34,12 +35,6 @@ RETRY_S_FIRST, RETRY_S_MAX = 0.5, 15.0
 """First and maximum seconds between attempts to write the gateway's record while the registry is unavailable.
 
 The first delay is short because relays and gateways are often started together.
-"""
-
-KNOWN_TIMEOUT_S = 10.0
-"""How long startup waits for the registry before it continues with the record cached by an earlier run.
-
-No messages are processed during the wait.
 """
 
 KNOWN_PATIENCE_S = KNOWN_TIMEOUT_S
@@ -109,23 +104,21 @@ class OwnRecord:
         Raises:
             OtherError: the registry rejects the gateway.
         """
-        known = decode_twin(await self._queues.own_record(), self._label)
-        if known is not None and self._identity.account not in known.signers(int(time.time())):
-            known = None  # another key was used before
-        if known is not None:
-            self._registry.recall(known)
+        stored = decode_twin(await self._queues.own_record(), self._label)
+        known = recall_own_twin(self._registry, self._identity, stored)
         self._registration = asyncio.create_task(self._register(self._desired, logging.WARNING), name="own record")
-        await asyncio.wait({self._registration}, timeout=None if known is None else KNOWN_TIMEOUT_S)
-        if known is not None and self.deletion is not None:
+        try:
+            twin = await found_or_cached(self._registration, known, KNOWN_TIMEOUT_S)
+        except AccountDeleted:
+            if known is None:
+                raise
             return known  # keep running, to show the reason and to go on if the operator lets the twin back in
-        if known is None or self._registration.done():
-            twin = self._registration.result()
-            if known is not None and twin.id != known.id:
-                _warn_of_new_id(twin, known)
-            return twin
-        text = "the registry of twins does not respond: continuing with our cached record"
-        event(_LOG, logging.WARNING, text, twin=known.id)
-        return known
+        if not self._registration.done():
+            text = "the registry of twins does not respond: continuing with our cached record"
+            event(_LOG, logging.WARNING, text, twin=twin.id)
+        elif known is not None and twin.id != known.id:
+            _warn_of_new_id(twin, known)
+        return twin
 
     async def look_after(
         self, twin: Twin, links: Callable[[], Sequence[LinkStatus]], *, on_change: Callable[[], None] = lambda: None

@@ -24,10 +24,12 @@ from typing import NoReturn, Self
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer, UnknownCommand
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
+from rmb_peer.endpoint.own_twin import request_own_twin
 from rmb_peer.endpoint.plan_selection import plan_relays
 from rmb_peer.endpoint.policy import ALL_OWN_SITES
 from rmb_peer.endpoint.relay_plan import RelayPlan, client_policy
 from rmb_peer.endpoint.sender import Draft, LocalTwin, SharedPayload
+from rmb_peer.endpoint.startup import starting_endpoint
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND, encode_outcome, read_cancel_request
 from rmb_peer.protocol.envelope import Envelope
@@ -201,6 +203,8 @@ class DirectClient(BaseLoopClient):
             error = None
             if self._running.done():
                 error = self._running.exception()
+                if isinstance(error, ExceptionGroup):  # the endpoint starts within a task group
+                    error = error.exceptions[0]
                 if not isinstance(error, RmbError):
                     self._running.result()
                 reason = str(error)
@@ -261,37 +265,31 @@ class DirectClient(BaseLoopClient):
             cache = CachedRegistry(registry)
             plan = plan_relays(cache, self._identity, self._policy)
             self.twin = twin = await self._own_twin(registry, plan)
-            await cache.load_exclusions()
-            publishes_key = twin.public_key == self._identity.public_key
             who = LocalTwin(
-                twin.id,
-                self._identity,
-                self.session,
-                publishes_key,
-                any_schema=self._any_schema,
-                least_format=self._least_format,
+                twin.id, self._identity, self.session, any_schema=self._any_schema, least_format=self._least_format
             )
-            relays = Relays(plan.start(twin), ticket_of=self._ticket_of)
+            relays = Relays(self._relays, ticket_of=self._ticket_of)
             async with AsyncExitStack() as stack, until_stopped() as tasks:
                 names = SiteNames(cache, {})
                 stack.push_async_callback(names.close)
                 self._unresolved = NameQueue(names, self._resolved, tasks.create_task)
-                self._endpoint = endpoint = Endpoint(
-                    who.under(twin), relays, cache, tasks, names=names, policy=ALL_OWN_SITES
-                )
-                endpoint.on_request("", self._on_request)
-                endpoint.on_request(CANCEL_COMMAND, self._on_cancel)
-                endpoint.on_answer(self._on_response, matches=self._matches)
-                if endpoint.guests is not None:
-                    endpoint.guests.listeners.append(partial(self._end_unshared, endpoint.guests))
-                for work in (endpoint.run(), cache.follow(), plan.run(endpoint.pool)):
-                    tasks.create_task(work)
+                starting = starting_endpoint(twin, who, relays, cache, plan, tasks, policy=ALL_OWN_SITES, names=names)
+                async with starting as endpoint:
+                    self._attach(endpoint)
                 while not self._is_admitted_or_rejected(endpoint):  # noqa: ASYNC110 - several conditions, none of them an event
                     await asyncio.sleep(_CONNECT_POLL_S)
                 connected.set_result(None)
                 await self._stopping.wait()
                 await self._drain(endpoint)
                 raise Stopped
+
+    def _attach(self, endpoint: Endpoint) -> None:
+        self._endpoint = endpoint
+        endpoint.on_request("", self._on_request)
+        endpoint.on_request(CANCEL_COMMAND, self._on_cancel)
+        endpoint.on_answer(self._on_response, matches=self._matches)
+        if endpoint.guests is not None:
+            endpoint.guests.listeners.append(partial(self._end_unshared, endpoint.guests))
 
     @asynccontextmanager
     async def _open_registry(self) -> AsyncIterator[Registry]:
@@ -311,9 +309,7 @@ class DirectClient(BaseLoopClient):
             yield registry
 
     async def _own_twin(self, registry: Registry, plan: RelayPlan) -> Twin:
-        if self._register:
-            return await registry.put(self._identity.signer, await plan.names(), self._identity.public_key)
-        twin = await registry.get_by_account(self._identity.account)
+        twin = await request_own_twin(registry, self._identity, plan, register=self._register)
         if twin is None:
             raise RegistryRefused("the registry knows no twin with this key: pass register=True to make one")
         return twin
