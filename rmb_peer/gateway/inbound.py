@@ -82,6 +82,8 @@ It does not say which destination is meant. For a request with several destinati
 reports a timeout for each destination that does not respond.
 """
 
+_Record = PendingRequest | DamagedRecord | None
+
 _LOG = get_logger("gateway")
 
 
@@ -167,9 +169,11 @@ class Inbound:
 
     def _collect(self, arrival: Arrival) -> None:
         if arrival.kind != "request" and self.streams is not None and arrival.uid.startswith(STREAM_UID_PREFIX):
+            # Connections and streams share the prefix.
             if self._takes_frame(arrival):
                 return
             outsiders, twin = self._outsiders, arrival.source.twin
+            # The gate accepts responses from outsiders only while it awaits some. Each frame extends that time.
             if (outsiders.includes or twin in outsiders.guests) and self.streams.expects(arrival.envelope.uid, twin):
                 outsiders.await_from(twin, _STREAM_AWAITED_S)
             self.streams.on_frame(arrival)
@@ -189,66 +193,78 @@ class Inbound:
         return isinstance(waiting, DamagedRecord) or (waiting is not None and _accepts_response(waiting, twin))
 
     async def _deliver(self, batch: Sequence[Arrival]) -> None:
-        answers = [arrival.uid for arrival in batch if arrival.kind != "request"]
-        waiting = iter(await self._pending.recall(answers) if answers else ())
-        if self._known is not None:
-            await self._known.learn(arrival.command for arrival in batch if arrival.kind == "request")
-        arrivals, openings, twin, name = [], {}, -1, None
-        deliveries: list[Delivery] = []
-        for arrival in batch:
-            if arrival.source.twin != twin:
-                name = self._name_of(twin := arrival.source.twin)
-            if is_request := arrival.kind == "request":
-                delivery = self._for_service(arrival, name)
-            else:
-                delivery = self._for_client(arrival, name, next(waiting))
-            if delivery is None or (is_request and arrival.envelope.stream and await self._rejects_stream(arrival)):
-                continue
-            if len(arrival.payload) > PAYLOAD_BYTES_MAX:
-                delivery = await self._with_large_json(delivery, arrival)
-            if is_request and self._openings.takes(arrival):
-                openings[len(deliveries)], delivery = delivery.value, delivery._replace(value=b"")
-            arrivals.append(arrival)
-            deliveries.append(delivery)
+        arrivals, deliveries = await self._prepare(batch, await self._look_up(batch))
+        openings = {}
+        for index, arrival in enumerate(arrivals):
+            if arrival.kind == "request" and self._openings.takes(arrival):
+                # An opening bypasses the list. Redis still gets its deduplication keys, with an empty entry.
+                openings[index] = deliveries[index].value
+                deliveries[index] = deliveries[index]._replace(value=b"")
         results = await self._queues.deliver(deliveries)
         self._record(arrivals, deliveries, results)
         for index, entry in openings.items():
             if results[index] is _DELIVERED:
                 self._openings.hand_over(arrivals[index].envelope, entry)
-        for arrival in batch:
+        for arrival in batch:  # also those that were dropped or rejected
             arrival.settle()
 
     async def _deliver_large(self, arrival: Arrival) -> None:
-        """Push one large incoming message to its Redis list, with a Lua script call of its own, and acknowledge it.
-
-        Its JSON entry is encoded in chunks, so as not to block the event loop.
-        """
-        waiting = None
-        if arrival.kind == "request":
-            if self._known is not None:
-                await self._known.learn([arrival.command])
-            light = self._for_service(arrival, self._name_of(arrival.source.twin), is_large=True)
-        else:
-            (waiting,) = await self._pending.recall([arrival.uid])
-            light = self._for_client(arrival, self._name_of(arrival.source.twin), waiting, is_large=True)
-        if light is not None and not (arrival.envelope.stream and await self._rejects_stream(arrival)):
-            value = await asyncio.to_thread(with_dat, light.value, await in_pieces(encoded(arrival.payload)))
-            delivery = await self._with_large_json(light._replace(value=value), arrival)
+        """Push one large incoming message to its Redis list, with a Lua script call of its own, and acknowledge it."""
+        records = await self._look_up([arrival])
+        arrivals, deliveries = await self._prepare([arrival], records, is_large=True)
+        if deliveries:
             await self.wait_for_earlier_batches()
-            (result,) = await self._queues.deliver([delivery])
-            self._record([arrival], [delivery], [result])
-            if result is DeliveryResult.TOO_LARGE and isinstance(waiting, PendingRequest):
-                await self._queues.deliver(
-                    [light._replace(value=addressed(_too_large(waiting, arrival), waiting, arrival.source.twin))]
-                )
+            results = await self._queues.deliver(deliveries)
+            self._record(arrivals, deliveries, results)
+            waiting = records[0] if records else None
+            if results[0] is DeliveryResult.TOO_LARGE and isinstance(waiting, PendingRequest):
+                error = addressed(_too_large(waiting, arrival), waiting, arrival.source.twin)
+                await self._queues.deliver([deliveries[0]._replace(value=error)])
         arrival.settle()
 
-    async def _with_large_json(self, one: Delivery, arrival: Arrival) -> Delivery:
-        return one._replace(value=await with_large_json(one.value, arrival.payload, self._queues.has_spare_room))
+    async def _look_up(self, batch: Sequence[Arrival]) -> Sequence[_Record]:
+        """Learn whether the commands of the requests are known, and return the record for each response or error."""
+        uids = [arrival.uid for arrival in batch if arrival.kind != "request"]
+        records = await self._pending.recall(uids) if uids else ()
+        if self._known is not None and len(uids) < len(batch):
+            await self._known.learn(arrival.command for arrival in batch if arrival.kind == "request")
+        return records
+
+    async def _prepare(
+        self, batch: Sequence[Arrival], records: Sequence[_Record], *, is_large: bool = False
+    ) -> tuple[list[Arrival], list[Delivery]]:
+        """Return the messages that are neither dropped nor rejected, and their list entries."""
+        waiting = iter(records)
+        arrivals = []
+        deliveries = []
+        twin = -1
+        name = None
+        for arrival in batch:
+            if arrival.source.twin != twin:  # consecutive messages usually have the same sender
+                twin = arrival.source.twin
+                name = self._name_of(twin)
+            if is_request := arrival.kind == "request":
+                delivery = self._for_service(arrival, name, is_large)
+            else:
+                delivery = self._for_client(arrival, name, next(waiting), is_large)
+            if delivery is None or (is_request and arrival.envelope.stream and await self._rejects_stream(arrival)):
+                continue
+            if is_large or len(arrival.payload) > PAYLOAD_BYTES_MAX:
+                delivery = await self._with_payload(delivery, arrival.payload, is_large)
+            arrivals.append(arrival)
+            deliveries.append(delivery)
+        return arrivals, deliveries
+
+    async def _with_payload(self, delivery: Delivery, payload: bytes, is_large: bool) -> Delivery:
+        """Add the fields whose encoding in one step would block the event loop: `json`, and a large message's `dat`."""
+        value = delivery.value
+        if is_large:
+            value = await asyncio.to_thread(with_dat, value, await in_pieces(encoded(payload)))
+        return delivery._replace(value=await with_large_json(value, payload, self._queues.has_spare_room))
 
     async def _rejects_stream(self, arrival: Arrival) -> bool:
         """Reject a request for a stream if too many streams are open; return whether it was rejected."""
-        if arrival.kind != "request" or self.streams is None:
+        if self.streams is None:
             return False
         if (error := await self.streams.sent.rejection(arrival.source, arrival.envelope.uid)) is not None:
             self._endpoint.refuse(error, arrival.envelope)
@@ -258,6 +274,7 @@ class Inbound:
         """Wait until all incoming messages collected so far have been pushed to their Redis lists, so that a later
         message from the same sender cannot overtake them.
         """
+        # Do not wait until nothing is left: under load, that may never happen.
         last = self._batches + bool(self._ready) + self._delivering
         while self._batches < last:
             self._batch_ended.clear()
@@ -269,7 +286,7 @@ class Inbound:
             await asyncio.wait(self._large)
         await self.wait_for_earlier_batches()
 
-    def _for_service(self, arrival: Arrival, name: str | None, is_large: bool = False) -> Delivery | None:
+    def _for_service(self, arrival: Arrival, name: str | None, is_large: bool) -> Delivery | None:
         envelope, command, twin = arrival.envelope, arrival.command, arrival.source.twin
         try:
             list_name = _checked_list(command)
@@ -305,9 +322,7 @@ class Inbound:
         )
         return Delivery(list_name, value, marks, arrival.ttl_s + LIST_SPARE_S, None, twin)
 
-    def _for_client(
-        self, arrival: Arrival, name: str | None, waiting: PendingRequest | DamagedRecord | None, is_large: bool = False
-    ) -> Delivery | None:
+    def _for_client(self, arrival: Arrival, name: str | None, waiting: _Record, is_large: bool) -> Delivery | None:
         envelope, twin = arrival.envelope, arrival.source.twin
         if isinstance(waiting, DamagedRecord):
             event(_LOG, logging.ERROR, "damaged record", uid=envelope.uid)
@@ -317,6 +332,7 @@ class Inbound:
         if waiting is None:
             self._drop("received reply of an expired message", arrival)
             return None
+        # Twin 0 is a relay, which may report an error for any destination.
         if twin and waiting.destinations and twin not in waiting.destinations:
             self._drop("answer from a twin that was not asked", arrival)
             return None
@@ -360,6 +376,7 @@ class Inbound:
             self._endpoint.counts["delivered"] += delivered
         for arrival, delivery, result in zip(arrivals, deliveries, results, strict=True):
             envelope, kind, source, list_name = arrival.envelope, arrival.kind, arrival.source_text, delivery.list_name
+            # An empty entry is an opening, which is in no list.
             if kind == "request" and result in _IN_LIST and delivery.value:
                 life_s = envelope.expiration
                 ahead_s = arrival.ttl_s - life_s  # positive if the sender's clock is ahead
