@@ -160,9 +160,9 @@ class Cancellations:
 
         sent = await tell(await self.durable.sent_copies(uid))
         told = {result.site for result in sent}
-        others = [one for one in await self.durable.withdraw(uid) if _site_of(one) not in told]
-        removed = [CancelResult(uid, _site_of(one), "removed") for one in others if not one.uncertain]
-        return removed + sent + await tell([one for one in others if one.uncertain])
+        others = [outcome for outcome in await self.durable.withdraw(uid) if _site_of(outcome) not in told]
+        removed = [CancelResult(uid, _site_of(outcome), "removed") for outcome in others if not outcome.uncertain]
+        return removed + sent + await tell([outcome for outcome in others if outcome.uncertain])
 
     async def _cancel_by_reference(self, entries: Sequence[tuple[Cancellation, bytes]]) -> None:
         """Cancel requests that are named by `ret` and `ref`.
@@ -233,8 +233,8 @@ class Cancellations:
         error = local_error(record.reference, CANCELLED, CANCELLED_TEXT)
         twins = [twin for twin in record.destinations if twin in open_twins]
         endings = [
-            Delivery(record.reply_to, addressed(error, record, one), (), 0, RequestEnding.of(record, one, ours=True))
-            for one in twins
+            Delivery(record.reply_to, addressed(error, record, twin), (), 0, RequestEnding.of(record, twin, ours=True))
+            for twin in twins
         ]
         for twin, pushed in zip(twins, await self._queues.conclude(endings, (), ()), strict=True):
             if pushed is not DeliveryResult.REPEATED:

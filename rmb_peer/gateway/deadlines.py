@@ -176,7 +176,11 @@ class Deadlines:
             self._ahead_since_s = self._clock()
             event(_LOG, logging.WARNING, "requests are dated in the future: the clock was ahead, or is behind now")
         waited_s = self._clock() - self._ahead_since_s - GRACE_S
-        return [one for one in ahead if isinstance(one.waiting, DamagedRecord) or one.waiting.ttl_s <= waited_s]
+        return [
+            deadline
+            for deadline in ahead
+            if isinstance(deadline.waiting, DamagedRecord) or deadline.waiting.ttl_s <= waited_s
+        ]
 
     def _error(self, request: OverdueRequest, twin: int, problem: RmbError | None = None) -> Delivery:
         waiting = request.waiting

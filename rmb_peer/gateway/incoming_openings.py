@@ -78,7 +78,8 @@ class IncomingOpenings:
             await self._is_used.wait()
             self._is_used.clear()
             with suppress(*AWAY):  # other parts of the gateway report a Redis outage
-                self._listed = {one.command for one in (await read_offered(call, is_known)).commands if one.workers}
+                offered = await read_offered(call, is_known)
+                self._listed = {offer.command for offer in offered.commands if offer.workers}
             await asyncio.sleep(LOOK_EVERY_S)
 
     def has_stopped(self, lease: LeaseList) -> bool:
@@ -106,7 +107,7 @@ class IncomingOpenings:
             return
         service, id_, since_s = self._latest.get((twin, command)) or (takers[0], b"", 0)
         if not (service.takes_openings and id_ in service.unanswered and now_s - since_s < TOGETHER_S):
-            service = min(takers, key=lambda one: (len(one.unanswered), one.chosen_s))
+            service = min(takers, key=lambda taker: (len(taker.unanswered), taker.chosen_s))
             service.chosen_s = since_s = now_s
         service.unanswered[id_ := os.urandom(ID_BYTES)] = _Opening(request, entry)
         self._latest.put((twin, command), (service, id_, since_s))
@@ -141,7 +142,9 @@ class IncomingOpenings:
                     self._endpoint.refuse(ErrorAnswer(*_STOPPED), self._take_back(service, id_).request)
 
     def _takers(self, command: str) -> list[_Service]:
-        return [one for one in self._services.values() if one.takes_openings and one.end.command == command]
+        return [
+            service for service in self._services.values() if service.takes_openings and service.end.command == command
+        ]
 
     def _take_back(self, service: _Service, id_: bytes) -> _Opening:
         opening = service.unanswered.pop(id_)

@@ -74,7 +74,7 @@ class NameRouting:
                 parts.append(plan)
             elif (group := request.group) is not None:
                 parts += await (self._recorded_members if plan.taken.remembered else self._members)(plan, group)
-                await asyncio.sleep(0)
+                await asyncio.sleep(0)  # a group may have many members, so let other tasks run
             elif request.wants_json and len(request.destinations) > 1 and not await self._has_one_record(plan):
                 parts += (self._part(plan, index, site) for index, site in enumerate(request.sites))
             else:
@@ -151,12 +151,15 @@ class NameRouting:
         """Return the parts that still have a record. Any of those says how many there were."""
         parts, at, count = [], 0, MEMBERS_MAX
         while at < count:
-            page = range(at, at := min(count, 4 * at + 16))
-            for index, one in zip(page, await self._queues.recall([self._uid(plan, n) for n in page]), strict=True):
-                if isinstance(one, PendingRequest):
-                    count = one.expected
-                    if one.member:
-                        parts.append(self._part(plan, index, one.destinations[0] or one.member, one.member, count))
+            page = range(at, min(count, 4 * at + 16))  # small at first, because any record lowers `count`
+            at = page.stop
+            records = await self._queues.recall([self._uid(plan, index) for index in page])
+            for index, record in zip(page, records, strict=True):
+                if isinstance(record, PendingRequest):
+                    count = record.expected
+                    if record.member:
+                        site = record.destinations[0] or record.member
+                        parts.append(self._part(plan, index, site, record.member, count))
         problem = OtherError(f"not sent: no members of {group} were found")
         return parts or [replace(self._part(plan, 0, group), problem=problem)]
 

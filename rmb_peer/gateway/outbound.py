@@ -156,10 +156,11 @@ class Outbound:
                 plans.append(plan)
                 is_resumed = is_resumed or taken.remembered
                 needs_split = needs_split or plan.envelope.destination.twin == UNRESOLVED
+        # An item without a plan was rejected, or collected for a stream or a durable message.
         if len(plans) < len(items):
             if self.durable is not None:
                 others = await self.durable.hand_over()
-                plans += filter(None, (self._read(one, large.get(one.entry), again=True) for one in others))
+                plans += filter(None, (self._read(taken, large.get(taken.entry), again=True) for taken in others))
             # Write the rejections first. Every entry up to the last recorded request counts as recorded, so after a
             # crash the next run would otherwise expect a deadline to report a rejected entry.
             await self._writer.flush()
@@ -202,6 +203,7 @@ class Outbound:
 
     def _copy(self, plan: Outgoing, index: int, tracker: OutboxEntryTracker | None) -> Copy:
         message = plan.envelope
+        # A message with one known destination is addressed already, and needs no copy.
         if message.destination.twin == UNRESOLVED:
             once = once_id(self._uid_key, plan.taken.entry, plan.first_index + index)
             message = message.copy_for(plan.uid, gateway_address(plan.twin(index)), once)
@@ -209,6 +211,7 @@ class Outbound:
 
     def _resolved(self, plan: Outgoing, tracker: OutboxEntryTracker, error: RmbError | None) -> None:
         """Send a request that waited for a site name, or report the lookup's error to its caller."""
+        # The request counted as in flight while it was held, and its `Copy` counts it again.
         self._outcomes.leave(plan, plan.indices[0])
         copy = self._copy(plan, plan.indices[0], tracker)
         if error is None:
@@ -227,6 +230,7 @@ class Outbound:
             return outgoing
         if self._names is not None:
             await self._names.restore_twins(outgoing)
+        # `restore_twins` may have replaced the records.
         again = [(plan, plan.waiting or waiting) for plan, waiting in again]
         still_open = await self._queues.still_open([waiting for _, waiting in again])
         for (plan, waiting), twins in zip(again, still_open, strict=True):
@@ -307,6 +311,7 @@ class Outbound:
     def _check(self, request: OutgoingRequest, payload_bytes: int) -> None:
         if self._names is None and request.names:
             raise BadRequest("this gateway does not resolve site names: use twin ids in `dst`")
+        # Consecutive requests usually have the same command, which is then checked once.
         if request.command != self._valid_command:
             check_command(request.command)
             self._valid_command = request.command

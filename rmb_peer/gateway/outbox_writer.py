@@ -69,6 +69,7 @@ class OutboxWriter:
 
     async def flush(self) -> None:
         """Write all queued errors, dead letters and deletions to Redis."""
+        # Without the lock, an entry's deletion could overtake the batch that has its error.
         async with self._writing:
             self._flush_needed.clear()
             if self._flush_timer is not None:

@@ -58,7 +58,7 @@ class OutgoingOpenings:
 
     def program_ended(self, program: Hashable) -> None:
         """Withdraw the openings of a program."""
-        for id_ in [id_ for id_, one in self._waiting.items() if one.program == program]:
+        for id_ in [id_ for id_, opening in self._waiting.items() if opening.program == program]:
             self._withdraw(id_)
 
     def _start(self, opening: _Opening, entry: bytes) -> None:

@@ -61,13 +61,14 @@ class PendingRequests:
             if len(waiting.destinations) <= DESTINATIONS_MAX and text_chars <= TEXT_CHARS_MAX:
                 cached[waiting.uid] = waiting
         for _ in range(len(cached) - self._requests_max):
-            cached.popitem(False)
+            cached.popitem(False)  # the oldest
 
     async def recall(self, uids: Sequence[str]) -> list[PendingRequest | DamagedRecord | None]:
         """Return the pending request for each uid, from the cache or Redis; `None` if there is none."""
         found: list[PendingRequest | DamagedRecord | None] = list(map(self._waiting.get, uids))
         if not all(found):
             missing = [index for index, waiting in enumerate(found) if waiting is None]
-            for index, waiting in zip(missing, await self._queues.recall([uids[i] for i in missing]), strict=True):
+            stored = await self._queues.recall([uids[index] for index in missing])
+            for index, waiting in zip(missing, stored, strict=True):
                 found[index] = waiting
         return found

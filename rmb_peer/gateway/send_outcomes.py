@@ -119,7 +119,7 @@ class SendOutcomes:
         """Record that a relay makes a copy wait. It stays in the outbox and is retried."""
         plan = copy.plan
         self._journal.note(plan.uid, "postponed", twin=plan.twin(copy.index), why=str(error))
-        self.leave(plan, copy.index)
+        self.leave(plan, copy.index)  # first, because `leave` skips the copies that are marked as postponed
         plan.postponed = plan.postponed or set()
         plan.postponed.add(copy.index)
 
@@ -132,6 +132,7 @@ class SendOutcomes:
         if plan.waiting is not None:
             self._report_destination_error(plan.waiting, to.twin, error)
         elif isinstance(error, MessageTooLarge | BadRequest) and not plan.explains:
+            # The remote caller gets an error instead. `explains` prevents a loop if that cannot be sent either.
             problem = (
                 MessageTooLarge(f"the service's answer was too large: {error}")
                 if isinstance(error, MessageTooLarge)

@@ -48,7 +48,9 @@ class TimeoutCauses:
                 positions = dict(zip(streams, found, strict=True))
             async with asyncio.timeout(self._read_s_left):
                 for life_s in sorted({request.ttl_s for request, _ in silent}):
-                    await self._read({one.uid: events[one.uid] for one, _ in silent if one.ttl_s == life_s}, life_s)
+                    await self._read(
+                        {request.uid: events[request.uid] for request, _ in silent if request.ttl_s == life_s}, life_s
+                    )
         self._read_s_left -= time.monotonic() - began_s
         errors, sent = [], []
         for request, twin in silent:

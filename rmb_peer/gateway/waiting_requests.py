@@ -167,13 +167,15 @@ class WaitingRequests:
             return found
 
         offered = await read_offered(lambda *words: self._store.call(words), has_stopped)
-        workers, known = {one.command: one.workers for one in offered.commands}, self.unanswered
+        workers, known = {offer.command: offer.workers for offer in offered.commands}, self.unanswered
         names, now_s = list({*commands, *self._stored_s}), self._wall_clock()
         waiting = await self._lengths(names)
         busy = {name for name in names if not workers.get(name) and known.is_busy(name, waiting[name], now_s)}
         busy -= stopped  # their unanswered requests are in the leases of the stopped workers
         if busy:  # a worker without leases may pop several lists, and be busy with another of them
-            busy.update(one for one in names if (workers[one] is None if one in workers else known.answered_s.get(one)))
+            busy.update(
+                name for name in names if (workers[name] is None if name in workers else known.answered_s.get(name))
+            )
         return waiting, {name for name in names if workers.get(name) or offered.truncated}, busy
 
     async def _lengths(self, commands: list[str]) -> dict[str, int]:
@@ -191,8 +193,8 @@ class WaitingRequests:
             return
         command = request.list_name.removeprefix(keys.COMMAND_PREFIX)
         until_s = self._wall_clock() + request.ttl_s + OVERRUN_S
-        for one in alike:
-            if may_be_durable(self._count(command, one.value, until_s)):
+        for delivery in alike:
+            if may_be_durable(self._count(command, delivery.value, until_s)):
                 self.search.expect(command, int(self._wall_clock()) + request.ttl_s - ONE_WAY_SPARE_S)
         if until_s > self._stored_s.get(command, 0):
             self._stored_s[command] = until_s + STORED_SPARE_S
