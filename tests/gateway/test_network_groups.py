@@ -59,7 +59,7 @@ class Site(Feed):
         self.rules.enforce_at(self.gate, OWN)
 
     def allowed(self, command="stock.count"):
-        return [twin for twin in (7, 8, 9) if self.rules.permits(twin, command)]
+        return [twin for twin in (7, 8, 9) if self.gate.allows(twin, command)]
 
     def problems(self):
         return [text for text, _ in self.rules.groups.problems()]
