@@ -39,13 +39,14 @@ class LocalPrograms:
         *,
         on_report: Callable[[int], None] = lambda twin: None,
         until_room: Callable[[], Awaitable[None]] | None = None,
+        allowed_as: Callable[[int, str], Sequence[str]] = lambda _twin, _command: (),
     ) -> None:
         """Create the parts. `on_buried` is called with the bytes of new dead letters; see also `Outcomes`."""
         self.queue = DurableQueue(store)
         self.accounts = Accounts(registry)
         writer = ChangeWriter(store, quota, journal, on_buried)
         self.intake = Intake(self.queue, quota, writer, names, registry, message_bytes_max, accounts=self.accounts)
-        self.reports = Reports(self.queue, quota, writer, names, message_bytes_max)
+        self.reports = Reports(self.queue, quota, writer, names, message_bytes_max, allowed_as=allowed_as)
         self.outcomes = Outcomes(self.queue, writer, names, journal, on_report=on_report, until_room=until_room)
 
     async def conclude(self, outcomes: Sequence[Outcome]) -> None:

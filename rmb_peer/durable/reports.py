@@ -91,9 +91,11 @@ class Reports:
         writer: ChangeWriter,
         names: SiteNames,
         message_bytes_max: Callable[[], int],
+        *,
+        allowed_as: Callable[[int, str], Sequence[str]] = lambda _twin, _command: (),
     ) -> None:
         self.evictions = Evictions(queue.store)
-        self.allowed_as: Callable[[int, str], Sequence[str]] = lambda _twin, _command: ()
+        self.allowed_as = allowed_as
         self._queue = queue
         self._store = queue.store
         self._quota = quota

@@ -97,8 +97,8 @@ class DurableMessages(Durable):
             queues.dead_letters.added,
             on_report=endpoint.gate.outsiders.pardon,
             until_room=queues.until_room,
+            allowed_as=lambda twin, command: endpoint.gate.policy.allowed_as(twin, command),
         )
-        local.reports.allowed_as = lambda twin, command: endpoint.gate.policy.allowed_as(twin, command)
 
         def accepts(twin: int, command: str) -> bool:
             if twin == endpoint.who.twin_id or permits(twin, command):
