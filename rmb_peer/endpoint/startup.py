@@ -36,11 +36,6 @@ async def starting_endpoint(
     who = replace(who, publishes_key=record.public_key == who.identity.public_key).under(record)
     endpoint = Endpoint(who, replace(relays, urls=plan.start(record)), cache, tasks, names=names, policy=policy)
     yield endpoint
-    start_tasks(endpoint, cache, plan, tasks)
-
-
-def start_tasks(endpoint: Endpoint, cache: CachedRegistry, plan: RelayPlan, tasks: asyncio.TaskGroup) -> None:
-    """Connect an endpoint, and keep its records, exclusions and relays current."""
     tasks.create_task(endpoint.run())
     tasks.create_task(cache.follow())
     tasks.create_task(plan.run(endpoint.pool))
