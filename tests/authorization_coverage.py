@@ -41,7 +41,7 @@ MODULES = {
     ),
     "rmb_peer/endpoint/guests.py": "gateway/test_partner_rules.py endpoint/test_gate_steps.py",
     "rmb_peer/endpoint/outsiders.py": "",
-    "rmb_peer/gateway/access.py": (
+    "rmb_peer/gateway/access_control/access.py": (
         "gateway/test_partner_rules.py gateway/test_network_groups.py endpoint/test_gate_steps.py "
         "gateway/test_access_decisions.py gateway/test_access_model.py"
     ),
@@ -63,7 +63,7 @@ MODULES = {
     "rmb_peer/apps/logins.py": "apps/test_entrance.py",
     "rmb_peer/apps/rights.py": "apps/test_entrance.py",
     "rmb_peer/apps/session.py": "apps/test_entrance.py",
-    "rmb_peer/gateway/live_rules.py": (
+    "rmb_peer/gateway/configuration/live_rules.py": (
         "gateway/test_less_access.py gateway/test_network_groups.py gateway/test_tables.py "
         "gateway/test_cached_decisions.py gateway/test_partner_rules.py endpoint/test_gate_steps.py"
     ),

@@ -404,7 +404,7 @@ OFFENDERS = {
     "registry-relay": ("rmb_peer.registry.x", "import relay.app", "the gateway never imports the relay"),
     "embedded-config": (
         "rmb_peer.embedded.x",
-        "from rmb_peer.gateway.config import Config",
+        "from rmb_peer.gateway.configuration.config import Config",
         "what both programs share",
     ),
     "logs-local": ("rmb_peer.runtime.logs", "import rmb_peer.queues.keys", "what both programs share"),
@@ -420,7 +420,7 @@ OFFENDERS = {
     "relay-member": ("relay.app", "from rmb_peer import app", "the relay imports only"),
     "relay-lazy": ("relay.cli", "def f():\n    from rmb_peer import cli", "line 2"),
     "concrete-peer": (
-        "rmb_peer.gateway.outbound",
+        "rmb_peer.gateway.sending.outbound",
         "from rmb_peer.queues.redis_queues import Q",
         "take it as an argument",
     ),
@@ -435,7 +435,11 @@ OFFENDERS = {
     "layer-inner": ("relay.federation.outbound.x", "from relay.federation.inbound import gate", "inbound is none"),
     "concrete-relay": ("relay.http.x", "def f():\n    from relay.mailboxes.redis_mailboxes import M", "as an argument"),
     "concrete-class": ("relay.http.server", "from relay.mailboxes import RedisMailboxes", "take it as an argument"),
-    "concrete-root": ("rmb_peer.gateway.inbound", "from rmb_peer.memory_queues import Q", "take it as an argument"),
+    "concrete-root": (
+        "rmb_peer.gateway.receiving.inbound",
+        "from rmb_peer.memory_queues import Q",
+        "take it as an argument",
+    ),
     "concrete-memory": ("relay.federation.outbox", "from ..memory_mailboxes import M", "take it as an argument"),
     "bridge-bridge": ("rmb_peer.bridges.s3.x", "from rmb_peer.bridges.nats import N", "never import each other"),
     "bridge-relative": ("rmb_peer.bridges.nats.x", "from ..s3 import parts", "never import each other"),
@@ -496,7 +500,7 @@ ALLOWED = {
     "commands": ("rmb_peer.cli", "import_module(f'rmb_peer.commands.{name}')"),
     "remaphore": ("rmb_peer.remaphore.core.x", "import nacl.signing\nfrom rmb_peer.remaphore.core import wire"),
     "remaphore-drives": ("rmb_peer.remaphore.links", "import nats\nfrom rmb_peer.remaphore.core import wire"),
-    "names-alike": ("rmb_peer.gateway.outbound", "import relaying, rmb_peers"),
+    "names-alike": ("rmb_peer.gateway.sending.outbound", "import relaying, rmb_peers"),
 }
 
 

@@ -24,7 +24,7 @@ from relay.settings.flags import parse_arguments
 from relay.settings.location import location_of
 from rmb_peer.commands.check_config import check_bridge
 from rmb_peer.embedded.valkey import _binary
-from rmb_peer.gateway.config import load_site
+from rmb_peer.gateway.configuration.config import load_site
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.protocol.secret import mnemonic_of
 from rmb_peer.store.url import normal_url

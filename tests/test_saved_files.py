@@ -17,7 +17,7 @@ from rmb_peer.bridges import rhio_settings, toml_settings
 from rmb_peer.bridges.keys import read_seed
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.commands.shared.secret import read_secret
-from rmb_peer.gateway.config import config_of, read_config_file
+from rmb_peer.gateway.configuration.config import config_of, read_config_file
 from rmb_peer.registry.file import FileRegistry
 from rmb_peer.remaphore import config_file
 from rmb_peer.remaphore.core import configuration

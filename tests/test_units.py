@@ -12,7 +12,7 @@ from relay.commands import COMMANDS as RELAY_COMMANDS
 from relay.commands.run import parse_arguments
 from rmb_peer.bridges import toml_settings
 from rmb_peer.commands import COMMANDS, run
-from rmb_peer.gateway.config import config_of
+from rmb_peer.gateway.configuration.config import config_of
 from rmb_peer.px import cli as px
 from tests.support.command_lines import parser_of
 

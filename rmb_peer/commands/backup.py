@@ -13,7 +13,7 @@ from rmb_peer.bridges.positions import LEASE_KEY
 from rmb_peer.commands.shared.command_line import add_redis_flag, make_parser
 from rmb_peer.embedded.backup_commands import add_backup_flags, back_up_command
 from rmb_peer.embedded.valkey import STORE_FOLDER
-from rmb_peer.gateway.database_owner import owner_in
+from rmb_peer.gateway.identity.database_owner import owner_in
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues.keys import (
     CONNECTION_ADVERT,

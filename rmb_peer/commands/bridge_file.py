@@ -13,8 +13,8 @@ from rmb_peer.bridges.rules import Rules
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.commands.run import from_environment
 from rmb_peer.commands.shared.secret import read_secret
-from rmb_peer.gateway.config import access_rules
-from rmb_peer.gateway.settings import read_groups, read_site_names
+from rmb_peer.gateway.configuration.config import access_rules
+from rmb_peer.gateway.configuration.settings import read_groups, read_site_names
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.groups import Groups, is_in_network
 from rmb_peer.protocol.identity import Identity

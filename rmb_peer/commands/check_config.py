@@ -14,7 +14,7 @@ from rmb_peer.commands.shared.command_line import EXIT_OK, EXIT_USAGE, complain
 from rmb_peer.runtime.settings import read_flags, read_toml
 
 if TYPE_CHECKING:
-    from rmb_peer.gateway.config import GatewayConfig
+    from rmb_peer.gateway.configuration.config import GatewayConfig
 
 PROG = "rmb-peer check-config"
 
@@ -53,7 +53,7 @@ def main(argv: list[str]) -> int:
 
     from rmb_peer.commands.diagnostics.access import access_line, examine_rules
     from rmb_peer.commands.diagnostics.names import examine_names
-    from rmb_peer.gateway.config import settled
+    from rmb_peer.gateway.configuration.config import settled
     from rmb_peer.protocol.errors import LocalError
     from rmb_peer.runtime.settings import Settings
     from rmb_peer.runtime.shown_settings import lines_of

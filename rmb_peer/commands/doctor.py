@@ -21,7 +21,7 @@ from rmb_peer.runtime.settings import read_flags, read_toml
 
 if TYPE_CHECKING:
     from rmb_peer.commands.diagnostics.findings import Finding
-    from rmb_peer.gateway.config import GatewayConfig
+    from rmb_peer.gateway.configuration.config import GatewayConfig
     from rmb_peer.protocol.identity import Identity
 
 PROG = "rmb-peer doctor"

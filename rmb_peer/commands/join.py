@@ -147,7 +147,7 @@ def main(argv: list[str]) -> int:
     from rmb_peer.commands.joining import report
     from rmb_peer.commands.joining.attempt import JoinFailed, accept_at_any, explained, retrying
     from rmb_peer.commands.joining.directory import SiteDirectory
-    from rmb_peer.gateway.config import load_site
+    from rmb_peer.gateway.configuration.config import load_site
     from rmb_peer.protocol.invitation import read_invitation
 
     logging.getLogger("rmb").setLevel(logging.ERROR)  # errors are reported below

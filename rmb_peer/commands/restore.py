@@ -69,8 +69,8 @@ def _restore(file: Path, redis: Any) -> tuple[CopyResult, list[str]]:
 
 def _rules_note(redis: Any) -> list[str]:
     """Return a warning if the gateway had access rules or tables, which only its settings bring back."""
-    from rmb_peer.gateway.access import Access
-    from rmb_peer.gateway.exposure import exposure
+    from rmb_peer.gateway.access_control.access import Access
+    from rmb_peer.gateway.access_control.exposure import exposure
 
     if (text := last_status(redis, "access").get("text")) in (None, exposure(Access())["text"]):
         return []

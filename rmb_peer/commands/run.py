@@ -10,7 +10,7 @@ from rmb_peer import __version__
 from rmb_peer.commands import COMMANDS, GROUPS
 from rmb_peer.commands.joining import INVITATION_VARIABLES
 from rmb_peer.commands.shared.command_line import CONFIG_HELP, complain
-from rmb_peer.gateway.settings import SECTIONS, SETTINGS
+from rmb_peer.gateway.configuration.settings import SECTIONS, SETTINGS
 from rmb_peer.runtime.arguments import DiscreetParser, add_help_flags
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.setting_values import variable
@@ -25,7 +25,7 @@ from rmb_peer.runtime.site_files import (
 )
 
 if TYPE_CHECKING:
-    from rmb_peer.gateway.config import GatewayConfig
+    from rmb_peer.gateway.configuration.config import GatewayConfig
     from rmb_peer.protocol.identity import Identity
 
 _USUAL = "--config --mnemonic --mnemonic-file --relay --redis --allow --deny --http --metered --debug"
@@ -92,7 +92,7 @@ def main(argv: list[str]) -> int:
     flags = read_flags(build_parser(), argv)
     mnemonic, uploads = flags.pop("mnemonic", None), flags.pop("uploads", None)
 
-    from rmb_peer.gateway.config import config_of
+    from rmb_peer.gateway.configuration.config import config_of
     from rmb_peer.protocol.errors import BadRequest, LocalError
     from rmb_peer.runtime.logs import setup_logging
 
@@ -149,7 +149,7 @@ def load_gateway(flags: dict[str, Any], mnemonic: str | None) -> "tuple[GatewayC
         BadRequest: a setting or the secret is invalid, or it is unclear whether the key is the site's.
     """
     from rmb_peer.commands.shared.secret import read_secret
-    from rmb_peer.gateway.config import config_of
+    from rmb_peer.gateway.configuration.config import config_of
     from rmb_peer.protocol.identity import Identity
 
     is_named = named_config(flags.get("config")) is not None
@@ -216,7 +216,7 @@ def layers_of(flags: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     Raises:
         BadRequest: the file cannot be read.
     """
-    from rmb_peer.gateway.config import read_config_file
+    from rmb_peer.gateway.configuration.config import read_config_file
     from rmb_peer.store.url import DATA_DEFAULT
 
     path = flags.get("config")

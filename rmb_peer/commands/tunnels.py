@@ -105,7 +105,7 @@ def main(argv: list[str]) -> int:
 def _read(file: Path) -> "list[Entry]":
     from rmb_peer.commands.run import from_environment
     from rmb_peer.commands.tunnelling.entries import allowed_by, read_entries
-    from rmb_peer.gateway.config import config_of
+    from rmb_peer.gateway.configuration.config import config_of
 
     entries = read_entries(file)
     if author := author_of(file):

@@ -121,7 +121,7 @@ async def _accept_name(known: "KnownTwins", name: str, arguments: argparse.Names
         return EXIT_FAILED
     if not changes:
         from rmb_peer.commands.shared.pinned_names import pinned_ids
-        from rmb_peer.gateway.config import load_site
+        from rmb_peer.gateway.configuration.config import load_site
 
         site = named_config(arguments.config) or nearby_config()
         ids = await pinned_ids(known) | ({} if site is None else load_site(site).local_names)

@@ -108,7 +108,7 @@ async def _look_up(arguments: argparse.Namespace) -> "Twin | None":
 async def _named(registry: "Registry", name: str, config: Path | None) -> "Twin | None":
     """Return the twin that a name stands for at this site. Like any first use, this pins the name."""
     from rmb_peer.commands.shared.site_registry import resolve_name
-    from rmb_peer.gateway.config import load_site
+    from rmb_peer.gateway.configuration.config import load_site
     from rmb_peer.registry.errors import NameOfGroup, UnknownGuest, UnknownName
 
     try:

@@ -14,8 +14,8 @@ from rmb_peer import __version__
 from rmb_peer.bao.core.range_spec import Request
 from rmb_peer.bao.core.selection import ChunkRanges
 from rmb_peer.endpoint.built_in import VERSION_LIFETIME_S
-from rmb_peer.gateway.config import GatewayConfig, config_of
-from rmb_peer.gateway.envelopes import response_message
+from rmb_peer.gateway.configuration.config import GatewayConfig, config_of
+from rmb_peer.gateway.sending.envelopes import response_message
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import UnknownBuiltin
 from rmb_peer.protocol.names import BUILTIN_PREFIX

@@ -41,14 +41,8 @@ and pushes one error for each destination that has not responded. Redis decides 
 error came first, and the other is dropped. A program therefore gets an outcome for each destination, and never both a
 response and a timeout.
 
-Other modules:
-
-- `app.py` wires the components together, starts them and shuts them down gracefully.
-- `settings.py` declares the settings; `config.py` merges and validates their values.
-- `registration.py` publishes the gateway's relays and encryption key in its registry record.
-- `status.py` collects the data for `rmb-peer status`, `/metrics` and `/readyz`; `http.py` serves the last two.
-- `status_gauge.py` adds the gauge of problems to `/metrics`.
-- `probe.py` sends a request to the gateway's own twin through the relay, as an end-to-end health check.
+The modules of steps 2 to 6 and 10 are in `sending/`, those of step 8 in `receiving/`. `message_path.py` connects the
+two, and `app.py` starts and stops everything.
 
 DESIGN.md has the guarantees and the reasons.
 """

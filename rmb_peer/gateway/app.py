@@ -19,30 +19,30 @@ from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.endpoint.sealing.prekey_store import PrekeyStore
 from rmb_peer.endpoint.stored_relays import relay_finder
 from rmb_peer.endpoint.workers.pool import Workers, open_workers
-from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.gateway.database_owner import check_owner
-from rmb_peer.gateway.features import Feature, load_features, start_features
-from rmb_peer.gateway.http import listening
-from rmb_peer.gateway.known_commands import KnownCommands
-from rmb_peer.gateway.live_rules import LiveRules
-from rmb_peer.gateway.local_twin import local_twin
+from rmb_peer.gateway.access_control.known_commands import KnownCommands
+from rmb_peer.gateway.builtin_commands.offered_commands import OfferedCommands
+from rmb_peer.gateway.builtin_commands.peers import Peers
+from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.configuration.live_rules import LiveRules
+from rmb_peer.gateway.configuration.name_refresher import site_names
+from rmb_peer.gateway.failover.standby import HANDOVER_S_MAX, Standby, standing_by
+from rmb_peer.gateway.failover.standby_status import StandbyStatus
+from rmb_peer.gateway.features.feature import Feature, load_features, start_features
+from rmb_peer.gateway.identity.database_owner import check_owner
+from rmb_peer.gateway.identity.local_twin import local_twin
+from rmb_peer.gateway.identity.name_mirror import NameMirror
+from rmb_peer.gateway.identity.own_name import OwnName
+from rmb_peer.gateway.identity.own_record import NewTwinId, OwnRecord, OwnStanding
+from rmb_peer.gateway.identity.own_relays import OwnRelays, relay_policy
+from rmb_peer.gateway.identity.standby_key import own_twin
 from rmb_peer.gateway.message_path import MessagePath
-from rmb_peer.gateway.name_mirror import NameMirror
-from rmb_peer.gateway.name_refresher import site_names
-from rmb_peer.gateway.offered_commands import OfferedCommands
-from rmb_peer.gateway.own_name import OwnName
-from rmb_peer.gateway.own_record import NewTwinId, OwnRecord, OwnStanding
-from rmb_peer.gateway.own_relays import OwnRelays, relay_policy
-from rmb_peer.gateway.peers import Peers
-from rmb_peer.gateway.pending import longest_wait_s
-from rmb_peer.gateway.pin_conflicts import follow_pin_conflicts
-from rmb_peer.gateway.probe import Prober
-from rmb_peer.gateway.relay_comparison import compare_relays
+from rmb_peer.gateway.monitoring.http import listening
+from rmb_peer.gateway.monitoring.pin_conflicts import follow_pin_conflicts
+from rmb_peer.gateway.monitoring.probe import Prober
+from rmb_peer.gateway.monitoring.relay_comparison import compare_relays
+from rmb_peer.gateway.monitoring.status import GatewayComponents, StatusCollector, StatusProvider, identity_fields
+from rmb_peer.gateway.sending.pending import longest_wait_s
 from rmb_peer.gateway.site_store import SiteStore, open_store
-from rmb_peer.gateway.standby import HANDOVER_S_MAX, Standby, standing_by
-from rmb_peer.gateway.standby_key import own_twin
-from rmb_peer.gateway.standby_status import StandbyStatus
-from rmb_peer.gateway.status import GatewayComponents, StatusCollector, StatusProvider, identity_fields
 from rmb_peer.gossip.store import TopicStore
 from rmb_peer.gossip.topics import Topics, direct_socket
 from rmb_peer.order.lists import OrderedLists
@@ -464,7 +464,7 @@ class Gateway:
     def _own_name(self, registry: Registry) -> OwnName | None:
         name, signer = self._config.name, None if self._config.no_update else self._identity.signer
         if (view := registry.network()) is not None:
-            from rmb_peer.gateway.own_network import OwnNetwork
+            from rmb_peer.gateway.identity.own_network import OwnNetwork
 
             return OwnNetwork(name, registry, self.names, signer, view)
         return None if name is None else OwnName(name, registry, self.names, signer)

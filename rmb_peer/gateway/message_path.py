@@ -6,25 +6,25 @@ from functools import partial
 
 from rmb_peer.connections.switch import Switch
 from rmb_peer.endpoint.endpoint import Endpoint
-from rmb_peer.gateway.cancel_command import CancelCommand
-from rmb_peer.gateway.cancel_marks import CancelMarks
-from rmb_peer.gateway.cancellations import Cancellations
-from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.gateway.dead_letter_quota import DeadLetterQuota
-from rmb_peer.gateway.deadlines import Deadlines
-from rmb_peer.gateway.departed_sites import DepartedSites
-from rmb_peer.gateway.durable_setup import DurableMessages
-from rmb_peer.gateway.features import Feature
-from rmb_peer.gateway.inbound import Inbound
-from rmb_peer.gateway.incoming_openings import IncomingOpenings
-from rmb_peer.gateway.known_commands import KnownCommands
-from rmb_peer.gateway.outbound import Outbound
-from rmb_peer.gateway.outbox_writer import OutboxWriter
-from rmb_peer.gateway.outgoing_openings import OutgoingOpenings
-from rmb_peer.gateway.pending import PendingRequests
+from rmb_peer.gateway.access_control.known_commands import KnownCommands
+from rmb_peer.gateway.builtin_commands.cancel_command import CancelCommand
+from rmb_peer.gateway.builtin_commands.cancel_marks import CancelMarks
+from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.features.cancellations import Cancellations
+from rmb_peer.gateway.features.departed_sites import DepartedSites
+from rmb_peer.gateway.features.durable_setup import DurableMessages
+from rmb_peer.gateway.features.feature import Feature
+from rmb_peer.gateway.features.outgoing_openings import OutgoingOpenings
+from rmb_peer.gateway.receiving.dead_letter_quota import DeadLetterQuota
+from rmb_peer.gateway.receiving.inbound import Inbound
+from rmb_peer.gateway.receiving.incoming_openings import IncomingOpenings
+from rmb_peer.gateway.receiving.waiting_requests import WaitingRequests
+from rmb_peer.gateway.sending.deadlines import Deadlines
+from rmb_peer.gateway.sending.outbound import Outbound
+from rmb_peer.gateway.sending.outbox_writer import OutboxWriter
+from rmb_peer.gateway.sending.pending import PendingRequests
+from rmb_peer.gateway.sending.timeout_causes import TimeoutCauses
 from rmb_peer.gateway.site_store import SiteStore
-from rmb_peer.gateway.timeout_causes import TimeoutCauses
-from rmb_peer.gateway.waiting_requests import WaitingRequests
 from rmb_peer.monitoring.prometheus import family
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND, CANCELLED, CANCELLED_TEXT
 from rmb_peer.queues.cancel_search import CancelSearch
@@ -142,7 +142,7 @@ class MessagePath:
         tasks.create_task(openings.run(queues.call))
         returned = None
         if (view := registry.network()) is not None:
-            from rmb_peer.gateway.returned_sites import ReturnedSites
+            from rmb_peer.gateway.features.returned_sites import ReturnedSites
 
             returned = ReturnedSites(endpoint, registry, view, queues.store, marks, durable.fail_withheld)
             durable.receiver.is_held = returned.holds  # each of the two needs the other

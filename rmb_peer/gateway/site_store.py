@@ -14,9 +14,9 @@ from redis.exceptions import RedisError
 from rmb_peer.apps.entrance import Entrance
 from rmb_peer.connections.listener import expire_former_advert
 from rmb_peer.embedded.valkey import FSYNC_NOT_APPLIED, EmbeddedServerFailed, EmbeddedValkey
-from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.gateway.status import StatusCollector
-from rmb_peer.gateway.waiting_requests import WaitingRequests
+from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.monitoring.status import StatusCollector
+from rmb_peer.gateway.receiving.waiting_requests import WaitingRequests
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.queues.connection import connect
 from rmb_peer.queues.instance_guard import TIMEOUT_S, AnotherGateway, InstanceGuard, describe, gateway_client_name

@@ -16,7 +16,7 @@ from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.settings import DirectLinks, SubscriptionSettings, check_rules
 from rmb_peer.direct.core.peers import peer_of_key
-from rmb_peer.gateway.config import read_config_file
+from rmb_peer.gateway.configuration.config import read_config_file
 from tests.support.toml_values import ANY_VALUE
 
 KEY = "5ee70a7e7abdf7174178434eebd1d45a0c879086d19eebe175eb1d99e9f4feee"

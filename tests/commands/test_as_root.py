@@ -25,7 +25,7 @@ from rmb_peer.bridges.objects import publisher_db, subscriber_db
 from rmb_peer.bridges.positions import STATUS, open_positions
 from rmb_peer.commands import COMMANDS
 from rmb_peer.commands.join import prepare
-from rmb_peer.gateway.config import load_site
+from rmb_peer.gateway.configuration.config import load_site
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.px import cli as px
 from rmb_peer.remaphore.replay_cache import ReplayCache

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from rmb_peer.cli import main
-from rmb_peer.gateway.config import GatewayConfig, config_of
+from rmb_peer.gateway.configuration.config import GatewayConfig, config_of
 from tests.support.processes import exit_code
 
 SEED = "0x" + "11" * 32

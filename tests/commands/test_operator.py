@@ -15,7 +15,7 @@ from redis.asyncio import Redis
 
 from rmb_peer.cli import main
 from rmb_peer.commands import dead, queues, status, where
-from rmb_peer.gateway.http import parse_http_address
+from rmb_peer.gateway.monitoring.http import parse_http_address
 from rmb_peer.inspection.store_reader import span_text
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues import keys

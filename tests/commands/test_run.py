@@ -175,7 +175,7 @@ async def test_it_stops_even_if_its_store_is_gone(relay: RelayProgram, tmp_path:
 @pytest.mark.slow
 async def test_it_stops_even_if_its_registry_does_not_answer(relay: RelayProgram, tmp_path: Path) -> None:
     """A look-up under way is given up at the end; its message goes out at the next start."""
-    timeouts = "rmb_peer.registry.http.TOTAL_S_MAX", "rmb_peer.gateway.peers.LOOKUP_S_MAX"
+    timeouts = "rmb_peer.registry.http.TOTAL_S_MAX", "rmb_peer.gateway.builtin_commands.peers.LOOKUP_S_MAX"
     async with valkey(tmp_path / "store", port=0) as (store, client):
         gateway = GatewayProgram([relay.url], store.url, new_secret())
         gateway._env |= with_constants(tmp_path, dict.fromkeys(timeouts, NEVER_S))

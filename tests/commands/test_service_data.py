@@ -16,7 +16,7 @@ from rmb_peer.commands.bridge_file import BridgeFile
 from rmb_peer.commands.run import layers_of
 from rmb_peer.commands.shared.secret import write_secret
 from rmb_peer.commands.systemd import units
-from rmb_peer.gateway.config import config_of, load_site
+from rmb_peer.gateway.configuration.config import config_of, load_site
 from rmb_peer.px.cli import main as px
 from rmb_peer.runtime import installed_units
 from rmb_peer.runtime.ports import free_port

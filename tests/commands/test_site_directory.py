@@ -10,7 +10,7 @@ from rmb_peer.cli import main
 from rmb_peer.commands import backup, status, twin
 from rmb_peer.commands.shared.site import gateway_config
 from rmb_peer.embedded.valkey import EmbeddedValkey
-from rmb_peer.gateway.config import load_site
+from rmb_peer.gateway.configuration.config import load_site
 from rmb_peer.sdk import NotTaken, SyncClient
 from rmb_peer.sdk.site_redis import site_redis
 from rmb_peer.store.library import open_synchronous_redis

@@ -6,7 +6,7 @@ from rmb_peer.cli import main
 from rmb_peer.commands import forward, proxy, serve
 from rmb_peer.commands.joining.toml_edit import with_settings
 from rmb_peer.commands.tunnelling.entries import read_entries
-from rmb_peer.gateway.config import load_site
+from rmb_peer.gateway.configuration.config import load_site
 from rmb_peer.protocol.errors import BadRequest
 from tests.support.ports import CLOSED
 

@@ -8,7 +8,7 @@ import pytest
 from rmb_peer.commands import keys
 from rmb_peer.commands.join import TICKET, prepare
 from rmb_peer.commands.joining.directory import PRIVATE_REDIS
-from rmb_peer.gateway.config import load_site
+from rmb_peer.gateway.configuration.config import load_site
 from rmb_peer.monitoring.status_page.access import Access
 from rmb_peer.protocol.invitation import Invitation
 from tests.support.ports import CLOSED

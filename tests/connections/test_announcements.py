@@ -4,9 +4,10 @@ import pytest
 
 from rmb_peer.connections.core import frames
 from rmb_peer.connections.core.frames import NO_END, Kind
-from rmb_peer.gateway import incoming_openings, tunnels
-from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.gateway.live_rules import LiveRules
+from rmb_peer.gateway.configuration import tunnels
+from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.configuration.live_rules import LiveRules
+from rmb_peer.gateway.receiving import incoming_openings
 from rmb_peer.queues.leases import LeaseList
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.runtime.reloads import Reloads

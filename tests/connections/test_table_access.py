@@ -15,7 +15,7 @@ from rmb_peer.commands.tunnelling.entries import read_entries
 from rmb_peer.commands.tunnelling.runner import Runner
 from rmb_peer.connections.connection import Reset
 from rmb_peer.connections.connections import Connections
-from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.inspection.health import component_of, site_problems
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.sdk import Client, RemoteError

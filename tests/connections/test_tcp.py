@@ -23,7 +23,7 @@ from rmb_peer.connections.core.frames import Kind, Side, parse_message
 from rmb_peer.connections.forwarder import Forwarder, Target
 from rmb_peer.connections.pipes import reset_on_close
 from rmb_peer.connections.tcp_service import TcpService
-from rmb_peer.gateway.offered_commands import read_offered
+from rmb_peer.gateway.builtin_commands.offered_commands import read_offered
 from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.queues import keys
 from rmb_peer.sdk import Client, RemoteError, Service, request_reader

@@ -27,7 +27,7 @@ from hypothesis.stateful import (
 from redis.asyncio import Redis
 
 from rmb_peer.embedded.valkey import EmbeddedValkey
-from rmb_peer.gateway.deadlines import Deadlines
+from rmb_peer.gateway.sending.deadlines import Deadlines
 from rmb_peer.queues.base import Delivery, DeliveryResult, LocalQueues, PendingRequest, RequestEnding
 from rmb_peer.queues.connection import connect
 from rmb_peer.queues.redis_queues import RedisQueues

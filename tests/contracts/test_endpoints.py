@@ -14,7 +14,7 @@ import pytest
 from rmb_peer.bridges import relay_transport
 from rmb_peer.bridges.transport import open_carrier
 from rmb_peer.endpoint.answers import ErrorAnswer
-from rmb_peer.gateway import own_record
+from rmb_peer.gateway.identity import own_record
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.exclusions import Exclusions

@@ -21,7 +21,7 @@ from rmb_peer.durable.queue import DurableQueue
 from rmb_peer.durable.quota import Quota
 from rmb_peer.durable.receiver import Receiver, Rules
 from rmb_peer.durable.reports import Reply
-from rmb_peer.gateway.durable_items import DurableItems
+from rmb_peer.gateway.sending.durable_items import DurableItems
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.ids import request_uid
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message

@@ -14,7 +14,7 @@ from rmb_peer.former.functions import (
     merge,
     older_rivals,
 )
-from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.protocol.errors import BadRequest, UnknownBuiltin
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.connection import connect

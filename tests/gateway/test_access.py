@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from rmb_peer.gateway.access import Access, topic_members
-from rmb_peer.gateway.config import config_of, read_config_file
+from rmb_peer.gateway.access_control.access import Access, topic_members
+from rmb_peer.gateway.configuration.config import config_of, read_config_file
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues import keys
 from rmb_peer.registry.memory import MemoryRegistry

@@ -2,7 +2,7 @@
 
 import pytest
 
-from rmb_peer.gateway.access import Access
+from rmb_peer.gateway.access_control.access import Access
 from rmb_peer.protocol.errors import NotAllowed
 from tests.endpoint.test_gate import costly
 from tests.gateway.test_partner_rules import DEPOT, OTHER, OWN, SHOP, WAREHOUSE, Site

@@ -7,7 +7,7 @@ from itertools import product
 
 import pytest
 
-from rmb_peer.gateway import live_rules
+from rmb_peer.gateway.configuration import live_rules
 from rmb_peer.protocol.directory.facts import Membership
 from rmb_peer.runtime.tunnel_reports import Outline, Report
 from tests.gateway.test_cached_decisions import may_call

@@ -8,8 +8,8 @@ import pytest
 from rmb_peer.endpoint import gate as gate_module
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint
-from rmb_peer.gateway.access import Access
-from rmb_peer.gateway.live_rules import LiveRules
+from rmb_peer.gateway.access_control.access import Access
+from rmb_peer.gateway.configuration.live_rules import LiveRules
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.directory.facts import Membership
 from rmb_peer.protocol.envelope import Envelope

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rmb_peer.gateway.config import GatewayConfig, config_of, read_config_file
+from rmb_peer.gateway.configuration.config import GatewayConfig, config_of, read_config_file
 from rmb_peer.protocol.errors import BadRequest
 from tests.support.toml_values import ANY_VALUE
 

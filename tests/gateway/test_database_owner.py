@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from rmb_peer.durable.keys import DESTINATIONS
-from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.gateway.database_owner import check_owner
+from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.identity.database_owner import check_owner
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.protocol.twin import FormerRoot, Twin, WorkingKey

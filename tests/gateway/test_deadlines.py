@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from rmb_peer.gateway import deadlines
-from rmb_peer.gateway.deadlines import GRACE_S, Deadlines
-from rmb_peer.gateway.inbound import EXPIRED_AT_RELAY
-from rmb_peer.gateway.pending import TEXT_CHARS_MAX
+from rmb_peer.gateway.receiving.inbound import EXPIRED_AT_RELAY
+from rmb_peer.gateway.sending import deadlines
+from rmb_peer.gateway.sending.deadlines import GRACE_S, Deadlines
+from rmb_peer.gateway.sending.pending import TEXT_CHARS_MAX
 from rmb_peer.protocol.envelope import Envelope, relay_error
 from rmb_peer.protocol.ids import request_uid
 from rmb_peer.queues import keys

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import orjson
 import pytest
 
-from rmb_peer.gateway.extra_answers import RELAYS, ExtraAnswers
+from rmb_peer.gateway.receiving.extra_answers import RELAYS, ExtraAnswers
 from rmb_peer.queues import service_lists
 from rmb_peer.queues.keys import LOCAL_REQUESTS
 from rmb_peer.registry.memory import MemoryRegistry

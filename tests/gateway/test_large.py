@@ -12,7 +12,7 @@ import pytest
 
 from rmb_peer.endpoint import large
 from rmb_peer.endpoint.large import ITEMS_MAX, LargeQueue, in_pieces
-from rmb_peer.gateway import inbound
+from rmb_peer.gateway.receiving import inbound
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX
 from rmb_peer.protocol.large_envelope import LARGE_BYTES, seal_and_sign_large, verify_large
 from rmb_peer.queues import keys

@@ -15,8 +15,8 @@ from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.outsiders import Outsiders
 from rmb_peer.endpoint.policy import ALL_OWN_SITES
-from rmb_peer.gateway.exposure import UNSTATED, exposure, restricting_rule
-from rmb_peer.gateway.live_rules import LiveRules
+from rmb_peer.gateway.access_control.exposure import UNSTATED, exposure, restricting_rule
+from rmb_peer.gateway.configuration.live_rules import LiveRules
 from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.protocol.directory.facts import Membership
 from rmb_peer.protocol.errors import BadRequest, NotAllowed

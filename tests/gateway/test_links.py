@@ -6,7 +6,7 @@ from http import HTTPStatus
 
 import pytest
 
-from rmb_peer.gateway import outbound
+from rmb_peer.gateway.sending import outbound
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.queues import keys
 from rmb_peer.registry.memory import MemoryRegistry

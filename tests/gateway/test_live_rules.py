@@ -6,7 +6,7 @@ from unittest.mock import Mock
 from rmb_peer.gossip.core.tickets import Ticket
 from rmb_peer.protocol.directory.facts import Membership
 from rmb_peer.runtime.tunnel_reports import Outline, Report
-from tests.gateway.test_partner_rules import OWN, SHOP, Site
+from tests.gateway.test_partner_rules import SHOP, Site
 
 
 def test_leaving_a_group_reviews_connections_and_topics():

@@ -12,8 +12,8 @@ from rmb_peer.connections import switch
 from rmb_peer.connections.waiting_client import WaitingClient
 from rmb_peer.endpoint import dedup
 from rmb_peer.endpoint.checks import Arrival
-from rmb_peer.gateway.extra_answers import ExtraAnswers
-from rmb_peer.gateway.pending import PendingRequests
+from rmb_peer.gateway.receiving.extra_answers import ExtraAnswers
+from rmb_peer.gateway.sending.pending import PendingRequests
 from rmb_peer.queues.answered import AnsweredRecords
 from rmb_peer.queues.base import PendingRequest
 from rmb_peer.registry.memory import MemoryRegistry

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from rmb_peer.gateway.app import Gateway
-from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.protocol.address import Address
 from rmb_peer.queues.cancel_search import mark_of
 from tests.support.gateways import new_identity

@@ -14,9 +14,9 @@ from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.outsiders import BURST, Outsiders
 from rmb_peer.endpoint.policy import NOBODY
-from rmb_peer.gateway import live_rules
-from rmb_peer.gateway.config import config_of
-from rmb_peer.gateway.live_rules import PEERS_PER_GROUP, LiveRules
+from rmb_peer.gateway.configuration import live_rules
+from rmb_peer.gateway.configuration.config import config_of
+from rmb_peer.gateway.configuration.live_rules import PEERS_PER_GROUP, LiveRules
 from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.protocol.directory.facts import Membership, Removal
 from rmb_peer.protocol.errors import BadRequest

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from rmb_peer.gateway import own_record
 from rmb_peer.gateway.app import Gateway
-from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.gateway.own_record import NewTwinId, OwnRecord, urls_of_record
-from rmb_peer.gateway.registration import DesiredRecord
+from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.identity import own_record
+from rmb_peer.gateway.identity.own_record import NewTwinId, OwnRecord, urls_of_record
+from rmb_peer.gateway.identity.registration import DesiredRecord
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable

@@ -12,7 +12,7 @@ from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.guests import REJECTED_MAX, Guests
 from rmb_peer.endpoint.outsiders import Outsiders
 from rmb_peer.endpoint.policy import NOBODY
-from rmb_peer.gateway.live_rules import LiveRules
+from rmb_peer.gateway.configuration.live_rules import LiveRules
 from rmb_peer.protocol.directory.facts import Membership
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.registry.exclusions import Exclusions

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from rmb_peer.gateway.pending import DESTINATIONS_MAX, TEXT_CHARS_MAX, PendingRequests
+from rmb_peer.gateway.sending.pending import DESTINATIONS_MAX, TEXT_CHARS_MAX, PendingRequests
 from rmb_peer.queues.base import DamagedRecord, PendingRequest
 from tests.support.memory_queues import MemoryQueues
 

@@ -5,7 +5,7 @@ import asyncio
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
 from rmb_peer.endpoint.sender import Draft, LocalTwin
-from rmb_peer.gateway.probe import Prober
+from rmb_peer.gateway.monitoring.probe import Prober
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.registry.cached import CachedRegistry

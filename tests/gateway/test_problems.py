@@ -18,9 +18,9 @@ from rmb_peer.commands import status
 from rmb_peer.commands.diagnostics.store import examine_store
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.durable import keys as durable_keys
-from rmb_peer.gateway import status_gauge, status_source
 from rmb_peer.gateway.app import Gateway
-from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.monitoring import status_gauge, status_source
 from rmb_peer.inspection.health import LISTED_MAX, site_problems
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.monitoring.status_page import routes

@@ -4,7 +4,7 @@ import logging
 
 import pytest
 
-from rmb_peer.gateway.registration import DesiredRecord, NoTwin, decide, settle_own_record
+from rmb_peer.gateway.identity.registration import DesiredRecord, NoTwin, decide, settle_own_record
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.memory import MemoryRegistry
 from tests.support.chain_client import new_identity

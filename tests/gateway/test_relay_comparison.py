@@ -6,8 +6,14 @@ from typing import Any
 
 import pytest
 
-from rmb_peer.gateway import relay_comparison
-from rmb_peer.gateway.relay_comparison import ONE_RELAY, TWO_REGISTRIES, ServerIdentity, compare_relays, complaint
+from rmb_peer.gateway.monitoring import relay_comparison
+from rmb_peer.gateway.monitoring.relay_comparison import (
+    ONE_RELAY,
+    TWO_REGISTRIES,
+    ServerIdentity,
+    compare_relays,
+    complaint,
+)
 from tests.support.hosted_registry import ScriptedHost, scripted_host
 from tests.support.waiting import PATIENCE_S
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from rmb_peer.endpoint.sender import SendBarrier
-from rmb_peer.gateway import outbound
+from rmb_peer.gateway.sending import outbound
 from rmb_peer.registry.memory import MemoryRegistry
 from tests.support.gateways import running_node
 from tests.support.scripted_relay import scripted_relay

@@ -2,8 +2,8 @@
 
 import pytest
 
-from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.gateway.live_rules import LiveRules
+from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.configuration.live_rules import LiveRules
 from rmb_peer.runtime.reloads import Reloads
 
 

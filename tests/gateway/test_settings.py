@@ -3,8 +3,8 @@
 from dataclasses import fields
 
 from rmb_peer.commands import run
-from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.gateway.settings import SECTIONS
+from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.configuration.settings import SECTIONS
 
 
 def test_each_field_is_declared_once_and_has_a_flag() -> None:

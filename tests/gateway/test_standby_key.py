@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from rmb_peer.gateway.standby_key import KeyCheck
+from rmb_peer.gateway.identity.standby_key import KeyCheck
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.twin import Twin, WorkingKey
 from rmb_peer.queues import keys

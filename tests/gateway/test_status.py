@@ -5,8 +5,8 @@ from typing import Any, cast
 
 import orjson
 
-from rmb_peer.gateway import status
-from rmb_peer.gateway.status import StatusCollector
+from rmb_peer.gateway.monitoring import status
+from rmb_peer.gateway.monitoring.status import StatusCollector
 from rmb_peer.queues.base import JournalLimits, LocalQueues
 from rmb_peer.queues.journal import Journal
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent

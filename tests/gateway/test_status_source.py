@@ -3,7 +3,7 @@
 import asyncio
 from typing import Any
 
-from rmb_peer.gateway.status_source import LISTED_MAX, GatewaySource
+from rmb_peer.gateway.monitoring.status_source import LISTED_MAX, GatewaySource
 from rmb_peer.queues import keys
 from rmb_peer.queues.leases import LeaseList
 from tests.support.services import emptied

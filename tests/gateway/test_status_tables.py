@@ -1,6 +1,6 @@
 """The status page's tables of peers, services, recent messages and dead letters."""
 
-from rmb_peer.gateway.status_tables import TEXT_CHARS_MAX, Activity, activity_tables
+from rmb_peer.gateway.monitoring.status_tables import TEXT_CHARS_MAX, Activity, activity_tables
 from rmb_peer.inspection.recent_messages import RecentMessage
 from rmb_peer.inspection.store_reader import Letter, Queue
 from rmb_peer.monitoring.status_page.view import Table

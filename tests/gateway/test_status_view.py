@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from rmb_peer.gateway.status_view import ROWS_MAX, numbers_of, view_of
+from rmb_peer.gateway.monitoring.status_view import ROWS_MAX, numbers_of, view_of
 from rmb_peer.inspection.store_reader import Queue
 from tests.monitoring.status_page.sample import LIVE, NOW_S
 

@@ -8,11 +8,11 @@ import pytest
 
 from rmb_peer.cli import main
 from rmb_peer.commands.run import with_tables
-from rmb_peer.gateway import tunnels
-from rmb_peer.gateway.access import Access
-from rmb_peer.gateway.config import GatewayConfig, config_of, read_config_file
-from rmb_peer.gateway.exposure import exposure, restricting_rule
-from rmb_peer.gateway.live_rules import LiveRules
+from rmb_peer.gateway.access_control.access import Access
+from rmb_peer.gateway.access_control.exposure import exposure, restricting_rule
+from rmb_peer.gateway.configuration import tunnels
+from rmb_peer.gateway.configuration.config import GatewayConfig, config_of, read_config_file
+from rmb_peer.gateway.configuration.live_rules import LiveRules
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.groups import Groups
 from rmb_peer.protocol.live_sets import LiveSet
@@ -24,7 +24,6 @@ from rmb_peer.store.library import open_redis
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url
 from tests.gateway.test_less_access import Gateway
-from tests.gateway.test_network_groups import OWN
 from tests.support.waiting import until
 
 TABLE = '[[serve]]\ncommand = "pg"\ntcp = 5432\nallow = {}\n'

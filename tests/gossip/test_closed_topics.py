@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from rmb_peer.gateway.config import config_of
+from rmb_peer.gateway.configuration.config import config_of
 from rmb_peer.gossip.bundles import Bundles
 from rmb_peer.gossip.closed_topics import ClosedTopics, read_tickets
 from rmb_peer.gossip.core import codec

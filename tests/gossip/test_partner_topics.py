@@ -2,7 +2,7 @@
 
 import pytest
 
-from rmb_peer.gateway.access import topic_twins
+from rmb_peer.gateway.access_control.access import topic_twins
 from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.core import messages as m
 from rmb_peer.gossip.core.publication import topic_id

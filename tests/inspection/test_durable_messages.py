@@ -12,8 +12,8 @@ from rmb_peer.durable import keys as durable_keys
 from rmb_peer.durable.backlog import Backlog
 from rmb_peer.durable.base import MessageId
 from rmb_peer.durable.queue import lua_source
-from rmb_peer.gateway.durable_metrics import LABELS_MAX, backlog_metrics
-from rmb_peer.gateway.status_tables import durable_tables
+from rmb_peer.gateway.monitoring.durable_metrics import LABELS_MAX, backlog_metrics
+from rmb_peer.gateway.monitoring.status_tables import durable_tables
 from rmb_peer.inspection.search import Trace
 from rmb_peer.inspection.store_reader import PendingState, StoreReader
 from rmb_peer.inspection.timeline import timeline

@@ -10,7 +10,7 @@ from rmb_peer.commands.diagnostics.store import examine_store
 from rmb_peer.durable import keys as durable_keys
 from rmb_peer.durable.base import MessageId
 from rmb_peer.durable.queue import lua_source
-from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.inspection.health import LISTED_MAX, stuck_queues
 from rmb_peer.inspection.store_reader import Queue
 from rmb_peer.queues import keys

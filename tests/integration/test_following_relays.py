@@ -15,9 +15,9 @@ from rmb_peer.bridges.transport import open_carrier
 from rmb_peer.commands import twin
 from rmb_peer.commands.shared.registry_connection import site_registry
 from rmb_peer.endpoint import relay_follower
-from rmb_peer.gateway import status
 from rmb_peer.gateway.app import Gateway
-from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.monitoring import status
 from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.queues import keys

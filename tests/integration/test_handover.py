@@ -16,7 +16,7 @@ from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.bridges.standby_check import BridgeRelayCheck
 from rmb_peer.commands import doctor, status
 from rmb_peer.gateway.app import Gateway
-from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gossip.publisher import Publisher
 from rmb_peer.gossip.subscriptions import Subscriptions
 from rmb_peer.queues import keys

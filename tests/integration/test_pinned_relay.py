@@ -13,7 +13,7 @@ from rmb_peer.bridges import toml_settings
 from rmb_peer.bridges.transport import open_carrier
 from rmb_peer.commands import doctor, status, twin
 from rmb_peer.gateway.app import Gateway
-from rmb_peer.gateway.config import config_of
+from rmb_peer.gateway.configuration.config import config_of
 from rmb_peer.protocol.tls_pins import pin_of_certificate
 from rmb_peer.queues import keys
 from rmb_peer.runtime.tasks import Stopped, until_stopped

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from rmb_peer.gateway import own_record
 from rmb_peer.gateway.app import Gateway
-from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.identity import own_record
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues import keys
 from rmb_peer.registry.persistent_cache import encode_twin

@@ -7,7 +7,7 @@ import pytest
 from redis.asyncio import Redis
 
 from rmb_peer.embedded import valkey as embedded
-from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import parse_envelope
 from rmb_peer.queues import dead_letters, keys

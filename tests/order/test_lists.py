@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from rmb_peer.commands.order import main
-from rmb_peer.gateway.config import config_of
+from rmb_peer.gateway.configuration.config import config_of
 from rmb_peer.order import delivery, lists, store, submitter
 from rmb_peer.order.lists import OrderedLists
 from rmb_peer.protocol.errors import BadRequest

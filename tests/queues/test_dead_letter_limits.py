@@ -6,8 +6,8 @@ import os
 import pytest
 
 from rmb_peer.durable import keys as durable_keys
-from rmb_peer.gateway.dead_letter_metrics import dead_letter_metrics
-from rmb_peer.gateway.dead_letter_quota import DeadLetterQuota
+from rmb_peer.gateway.monitoring.dead_letter_metrics import dead_letter_metrics
+from rmb_peer.gateway.receiving.dead_letter_quota import DeadLetterQuota
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter
 from rmb_peer.queues.connection import connect

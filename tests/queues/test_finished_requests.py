@@ -7,8 +7,8 @@ import uuid
 import pytest
 from redis.exceptions import ResponseError
 
-from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.gateway.standby import standing_by
+from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.failover.standby import standing_by
 from rmb_peer.queues import keys
 from rmb_peer.queues.answered import PACK_RECORDS, AnsweredRecords
 from rmb_peer.queues.base import DamagedRecord, Delivery, DeliveryResult, PendingRequest, RequestEnding

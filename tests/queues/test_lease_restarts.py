@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 from redis.exceptions import ResponseError
 
-from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.site_store import open_store
 from rmb_peer.queues import janitor, keys, lease_upkeep
 from rmb_peer.queues.janitor import Janitor

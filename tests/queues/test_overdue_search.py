@@ -10,8 +10,8 @@ import pytest
 from rmb_peer.apps.rights import acl_rules
 from rmb_peer.durable.keys import OWED_PREFIX
 from rmb_peer.gateway import site_store
-from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.gateway.waiting_requests import OVERRUN_S, WaitingRequests
+from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.receiving.waiting_requests import OVERRUN_S, WaitingRequests
 from rmb_peer.protocol.address import Address
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery

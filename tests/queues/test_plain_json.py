@@ -7,7 +7,7 @@ import random
 import orjson
 import pytest
 
-from rmb_peer.gateway.envelopes import large_dat
+from rmb_peer.gateway.sending.envelopes import large_dat
 from rmb_peer.protocol.address import Address
 from rmb_peer.queues import backlog, json_scan, ordered_messages, plain_json, program_side, topic_messages
 from rmb_peer.queues.base import PendingRequest

@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from rmb_peer.gateway.deadlines import Deadlines
+from rmb_peer.gateway.sending.deadlines import Deadlines
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import PendingRequest
 from rmb_peer.queues.connection import connect

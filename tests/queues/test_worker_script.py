@@ -6,7 +6,7 @@ import pytest
 from redis.exceptions import ResponseError
 
 from rmb_peer.apps.rights import acl_rules
-from rmb_peer.gateway.offered_commands import read_offered
+from rmb_peer.gateway.builtin_commands.offered_commands import read_offered
 from rmb_peer.queues import keys
 from rmb_peer.queues.janitor import Janitor
 from rmb_peer.queues.lease_settings import RETRIES_DEFAULT

@@ -13,7 +13,7 @@ from pkgutil import resolve_name
 import pytest
 
 import rmb_peer.queues.keys
-from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.configuration.config import GatewayConfig
 from tests.support.signatures import accepts, attributes, members, parameters
 
 EARLIER = Path(__file__).with_name("public_names.txt")

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rmb_peer.gateway.config import config_of
+from rmb_peer.gateway.configuration.config import config_of
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.relay_values import relay_name, relay_url
 

@@ -8,7 +8,7 @@ import pytest
 from redis import exceptions
 
 from rmb_peer.commands.diagnostics.store import examine_store
-from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.store import replicas
 from rmb_peer.store.library import open_redis, open_synchronous_redis

@@ -14,7 +14,7 @@ from relay.app import RelayApp
 from relay.settings.config import RelayConfig
 from rmb_peer.commands import backup, dead, restore, status
 from rmb_peer.commands.diagnostics.store import examine_store
-from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.site_store import open_store
 from rmb_peer.queues import keys
 from rmb_peer.runtime.tasks import end_tasks

@@ -16,7 +16,7 @@ from relay.redis_setup import RedisSetup
 from relay.settings.config import RelayConfig
 from relay.start_failed import StartFailed
 from rmb_peer.commands.diagnostics.store import examine_store
-from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.queues.connection import connect
 from rmb_peer.store.errors import reason_of

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from rmb_peer.gateway.access import Access
+from rmb_peer.gateway.access_control.access import Access
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.pb.stream_pb2 import StreamAck, StreamFrame
 from rmb_peer.queues import keys

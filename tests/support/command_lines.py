@@ -52,7 +52,7 @@ def check_command_line(words: list[str]) -> None:
     try:
         with (
             patch("rmb_peer.sdk.site_redis.read_config_file", return_value={}),
-            patch("rmb_peer.gateway.config.read_config_file", return_value={}),
+            patch("rmb_peer.gateway.configuration.config.read_config_file", return_value={}),
             patch("rmb_peer.commands.shared.command_line.check_site_database"),  # it would connect to Redis
             patch.dict(os.environ, {"RMB_CONFIG": "gateway.toml"} if words[1:2] == ["service"] else {}),
         ):

@@ -14,16 +14,16 @@ from typing import Any
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
 from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.endpoint.workers.pool import Workers
-from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.gateway.features import load_features, start_features
-from rmb_peer.gateway.inbound import Inbound
-from rmb_peer.gateway.known_commands import KnownCommands
-from rmb_peer.gateway.live_rules import LiveRules
-from rmb_peer.gateway.local_twin import local_twin
+from rmb_peer.gateway.access_control.known_commands import KnownCommands
+from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.configuration.live_rules import LiveRules
+from rmb_peer.gateway.configuration.name_refresher import site_names
+from rmb_peer.gateway.features.feature import load_features, start_features
+from rmb_peer.gateway.identity.local_twin import local_twin
 from rmb_peer.gateway.message_path import MessagePath
-from rmb_peer.gateway.name_refresher import site_names
-from rmb_peer.gateway.outbound import Outbound
-from rmb_peer.gateway.outbox_writer import OutboxWriter
+from rmb_peer.gateway.receiving.inbound import Inbound
+from rmb_peer.gateway.sending.outbound import Outbound
+from rmb_peer.gateway.sending.outbox_writer import OutboxWriter
 from rmb_peer.gateway.site_store import SiteStore
 from rmb_peer.protocol.envelope import Envelope, seal_and_sign
 from rmb_peer.protocol.identity import Identity

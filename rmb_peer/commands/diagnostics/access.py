@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 
 from rmb_peer.commands.diagnostics.findings import Finding, doubtful
-from rmb_peer.gateway.access import Access
-from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.gateway.exposure import OWN_SITES_ADVICE, UNSTATED, exposure
+from rmb_peer.gateway.access_control.access import Access
+from rmb_peer.gateway.access_control.exposure import OWN_SITES_ADVICE, UNSTATED, exposure
+from rmb_peer.gateway.configuration.config import GatewayConfig
 
 
 def access_line(config: GatewayConfig) -> str:

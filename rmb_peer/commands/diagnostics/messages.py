@@ -10,7 +10,7 @@ from rmb_peer.commands.diagnostics.findings import Finding, doubtful, good, wron
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.relay_facts import NoEcho, greet_ourselves
 from rmb_peer.commands.shared.site_registry import resolve_name
-from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.protocol.discovery import COMMANDS_COMMAND
 from rmb_peer.protocol.errors import NotAllowed, NotShared
 from rmb_peer.protocol.identity import Identity

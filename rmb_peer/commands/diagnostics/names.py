@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator
 
 from rmb_peer.commands.diagnostics.findings import Finding, doubtful, good
-from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.registry.configured_names import name_warnings
 
 

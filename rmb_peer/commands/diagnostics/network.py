@@ -9,7 +9,7 @@ from rmb_peer.commands.diagnostics.findings import Finding, doubtful, good, wron
 from rmb_peer.commands.diagnostics.relay import examine_relay
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.relay_facts import ask_relay, facts_of
-from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.inspection.network_text import network_text
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.registry.base import Registry, RegistryUnavailable

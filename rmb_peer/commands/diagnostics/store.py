@@ -13,8 +13,8 @@ from rmb_peer.bridges.positions import LEASE_KEY
 from rmb_peer.commands.diagnostics.findings import Finding, doubtful, good, wrong
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.embedded.valkey import checked_url_in
-from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.gateway.database_owner import OWN_DATABASE, read_owner
+from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.identity.database_owner import OWN_DATABASE, read_owner
 from rmb_peer.inspection.health import component_of, fails_doctor, is_locked_out, site_problems
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.errors import BadRequest

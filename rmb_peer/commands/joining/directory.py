@@ -11,7 +11,7 @@ from rmb_peer.commands.joining.invitations import check_invitation
 from rmb_peer.commands.joining.toml_edit import Value, with_settings
 from rmb_peer.commands.shared.file_kinds import is_relay_ticket
 from rmb_peer.commands.shared.secret import read_secret, write_secret
-from rmb_peer.gateway.config import GatewayConfig, config_of, load_site
+from rmb_peer.gateway.configuration.config import GatewayConfig, config_of, load_site
 from rmb_peer.protocol.directory.keys import NetworkKeys
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.identity import Identity

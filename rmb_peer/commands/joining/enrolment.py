@@ -8,8 +8,8 @@ from typing import Any
 
 from rmb_peer.commands.joining.directory import SiteDirectory
 from rmb_peer.commands.shared.relay_facts import ask_relay, facts_of, greet_ourselves
-from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.gateway.registration import DesiredRecord, settle_own_record
+from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.identity.registration import DesiredRecord, settle_own_record
 from rmb_peer.protocol.errors import BadRequest, LocalError, OtherError
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.protocol.names import relay_of_url

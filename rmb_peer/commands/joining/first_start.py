@@ -24,7 +24,7 @@ from rmb_peer.commands.joining.toml_edit import Value
 from rmb_peer.commands.shared.command_line import EXIT_TIMEOUT
 from rmb_peer.commands.shared.secret import SECRET_VARIABLE, read_secret
 from rmb_peer.embedded.valkey import STORE_FOLDER
-from rmb_peer.gateway.config import GatewayConfig, config_of, load_site
+from rmb_peer.gateway.configuration.config import GatewayConfig, config_of, load_site
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.invitation import Invitation, is_given_as_path, read_invitation
 from rmb_peer.queues import keys

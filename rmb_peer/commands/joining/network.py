@@ -6,7 +6,7 @@ from rmb_peer.commands.joining.chosen_name import save_chosen_name
 from rmb_peer.commands.joining.directory import ANOTHER_NETWORK, SiteDirectory
 from rmb_peer.commands.joining.enrolment import Enrolment, notes_for, opened, relay_facts, round_trip
 from rmb_peer.commands.shared.relay_facts import ask_relay, facts_of
-from rmb_peer.gateway.registration import DesiredRecord, settle_own_record
+from rmb_peer.gateway.identity.registration import DesiredRecord, settle_own_record
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.errors import BadRequest, LocalError, OtherError
 from rmb_peer.protocol.invitation import Invitation

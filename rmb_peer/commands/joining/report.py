@@ -7,7 +7,7 @@ from typing import Any
 from rmb_peer.commands.joining.enrolment import Enrolment
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.embedded.valkey import url_in
-from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.relay_values import relay_url
 from rmb_peer.runtime.setting_values import listen_address

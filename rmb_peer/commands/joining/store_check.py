@@ -5,7 +5,7 @@ from functools import partial
 
 from rmb_peer.commands.joining.directory import SiteDirectory
 from rmb_peer.commands.joining.enrolment import opened
-from rmb_peer.gateway.database_owner import OWN_DATABASE, read_owner
+from rmb_peer.gateway.identity.database_owner import OWN_DATABASE, read_owner
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.errors import reason_of

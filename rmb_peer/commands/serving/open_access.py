@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import orjson
 
-from rmb_peer.gateway.exposure import restricting_rule
+from rmb_peer.gateway.access_control.exposure import restricting_rule
 from rmb_peer.queues.keys import STATUS_LIVE
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.library import AWAY, open_redis

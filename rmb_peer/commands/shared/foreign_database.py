@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.commands.shared.secret import SECRET_BYTES_MAX, SECRET_VARIABLE
-from rmb_peer.gateway.database_owner import OWN_DATABASE, Owner, read_owner
+from rmb_peer.gateway.identity.database_owner import OWN_DATABASE, Owner, read_owner
 from rmb_peer.protocol.errors import BadSecret, LocalError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.signatures import KEY_TYPES
@@ -84,7 +84,7 @@ def _identities(settings: dict[str, str]) -> Iterator[Identity]:
 
 async def _ask_registry(redis: Any, site: Path, owner: Owner, identity: Identity) -> tuple[str | None, str]:
     from rmb_peer.commands.shared.registry_connection import site_registry
-    from rmb_peer.gateway.config import load_site
+    from rmb_peer.gateway.configuration.config import load_site
     from rmb_peer.inspection.store_reader import StoreReader
 
     try:

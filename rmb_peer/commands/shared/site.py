@@ -14,7 +14,7 @@ from rmb_peer.runtime.setting_values import several, variable
 from rmb_peer.runtime.site_files import named_config, nearby_config
 
 if TYPE_CHECKING:
-    from rmb_peer.gateway.config import GatewayConfig
+    from rmb_peer.gateway.configuration.config import GatewayConfig
 
 _IDENTITY = {"mnemonic": SECRET_VARIABLE, "mnemonic_file": None}
 _REGISTRY = {"registry": "RMB_REGISTRY", "substrate": "RMB_SUBSTRATE"}
@@ -48,7 +48,7 @@ def _nearby_site(flags: Mapping[str, Any], *, is_optional: bool = False) -> "tup
     try:
         if (path := nearby_config()) is None:
             return None, None
-        from rmb_peer.gateway.config import load_site
+        from rmb_peer.gateway.configuration.config import load_site
 
         site = load_site(path)
     except BadRequest:
@@ -91,7 +91,7 @@ def _fill(arguments: Namespace, has_relays: bool) -> None:
     given = flags if has_relays else flags | {"relay": None}
     site: GatewayConfig | None
     if named := named_config(arguments.config):
-        from rmb_peer.gateway.config import load_site
+        from rmb_peer.gateway.configuration.config import load_site
 
         arguments.config, site = named, load_site(named)
     else:

@@ -9,7 +9,7 @@ from pathlib import Path
 from rmb_peer.commands.shared.command_line import check_site_database, complain
 from rmb_peer.commands.shared.registry_connection import site_registry
 from rmb_peer.commands.shared.secret import read_secret
-from rmb_peer.gateway.config import GatewayConfig, load_site
+from rmb_peer.gateway.configuration.config import GatewayConfig, load_site
 from rmb_peer.protocol.errors import BadRequest, BadSecret
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.site_names import split_sites

@@ -12,7 +12,7 @@ from typing import Any, Never
 
 from rmb_peer.commands import forward, proxy, serve
 from rmb_peer.commands.shared.metrics_port import listen_address
-from rmb_peer.gateway.settings import SETTINGS, read_groups
+from rmb_peer.gateway.configuration.settings import SETTINGS, read_groups
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.groups import Groups
 from rmb_peer.protocol.live_sets import LiveSet

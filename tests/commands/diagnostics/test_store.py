@@ -8,7 +8,7 @@ from redis.exceptions import ResponseError
 
 from rmb_peer.commands.diagnostics.store import examine_store
 from rmb_peer.commands.shared.command_line import redis_unreachable
-from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.inspection.health import gateway_problems
 from tests.support.services import valkey
 from tests.support.waiting import until

@@ -11,7 +11,7 @@ from rmb_peer.commands import run
 from rmb_peer.commands.joining import MNEMONIC, first_start
 from rmb_peer.commands.joining.attempt import JoinFailed
 from rmb_peer.commands.joining.directory import SiteDirectory
-from rmb_peer.gateway.config import load_site
+from rmb_peer.gateway.configuration.config import load_site
 from rmb_peer.protocol.secret import mnemonic_of
 from tests.commands.joining.test_network import gateway
 from tests.support.named_network import named_relay

@@ -13,7 +13,7 @@ from rmb_peer.commands.joining.attempt import JoinFailed
 from rmb_peer.commands.joining.chosen_name import check_chosen_name
 from rmb_peer.commands.joining.directory import SiteDirectory
 from rmb_peer.gateway.app import Gateway
-from rmb_peer.gateway.config import load_site
+from rmb_peer.gateway.configuration.config import load_site
 from rmb_peer.protocol.directory.facts import Site
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.invitation import Invitation

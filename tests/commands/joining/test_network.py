@@ -16,7 +16,7 @@ from rmb_peer.commands import run
 from rmb_peer.commands.joining import MNEMONIC
 from rmb_peer.commands.shared.registry_connection import site_registry
 from rmb_peer.gateway.app import Gateway
-from rmb_peer.gateway.config import load_site
+from rmb_peer.gateway.configuration.config import load_site
 from rmb_peer.protocol.directory.facts import Relay, Removal, Retirement
 from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.network import feed

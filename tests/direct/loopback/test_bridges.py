@@ -11,7 +11,7 @@ from rmb_peer.bridges.rules import Rules
 from rmb_peer.bridges.settings import BridgeSettings, DirectLinks, SubscriptionSettings
 from rmb_peer.commands.bridge_file import BridgeFile
 from rmb_peer.endpoint.answers import ErrorAnswer
-from rmb_peer.gateway.access import Access
+from rmb_peer.gateway.access_control.access import Access
 from rmb_peer.protocol.identity import Identity
 from tests.support.bridge_programs import SEEDS, program, running, says, two_clusters, working_key
 from tests.support.named_network import named_relay

@@ -18,7 +18,7 @@ import pytest
 from aiohttp import ClientSession, web
 from aiohttp.test_utils import RawTestServer
 
-from rmb_peer.gateway.config import load_site
+from rmb_peer.gateway.configuration.config import load_site
 from rmb_peer.http.base_url import BaseUrl
 from rmb_peer.http.proxy.limits import Limits
 from rmb_peer.http.proxy.server import Proxy

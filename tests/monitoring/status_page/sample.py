@@ -8,8 +8,8 @@ from math import sin
 from pathlib import Path
 from typing import Any
 
-from rmb_peer.gateway.status_tables import Activity
-from rmb_peer.gateway.status_view import SERIES, view_of
+from rmb_peer.gateway.monitoring.status_tables import Activity
+from rmb_peer.gateway.monitoring.status_view import SERIES, view_of
 from rmb_peer.inspection.recent_messages import RecentMessage
 from rmb_peer.inspection.store_reader import Letter, Queue
 from rmb_peer.monitoring.http import serve_pages

@@ -13,7 +13,7 @@ from rmb_peer.commands import join
 from rmb_peer.commands.diagnostics.relay import examine_relay
 from rmb_peer.commands.shared.secret import read_secret
 from rmb_peer.commands.shared.site_registry import twin_ids
-from rmb_peer.gateway.config import load_site
+from rmb_peer.gateway.configuration.config import load_site
 from rmb_peer.protocol.directory.facts import Relay
 from rmb_peer.protocol.directory.relay_entries import about_relays
 from rmb_peer.protocol.identity import Identity

@@ -1,0 +1,225 @@
+"""The built-in command `rmb.cancel`: cancels a request that the same source sent earlier.
+
+The request is marked as cancelled, so that it is dropped if it arrives later. It is then removed from its service's
+list, from the retry set or from its worker's lease list. A worker that loses its lease stops, and no janitor retries
+the request.
+"""
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+from rmb_peer.endpoint.answers import Answer, ErrorAnswer
+from rmb_peer.endpoint.checks import Arrival
+from rmb_peer.endpoint.endpoint import TOO_MANY
+from rmb_peer.gateway.builtin_commands.cancel_marks import MARKS_MAX, CancelMarks
+from rmb_peer.protocol.address import Address
+from rmb_peer.protocol.cancellation import CANCEL_COMMAND, RemoteOutcome, encode_outcome, read_cancel_request
+from rmb_peer.protocol.errors import BadRequest, NotAllowed, UnknownBuiltin
+from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
+from rmb_peer.queues.cancel_search import CancelSearch, mark_of, twin_of
+from rmb_peer.queues.journal import Journal
+
+WAITING_PER_TWIN_MAX, WAITING_MAX = 2500, 20_000
+"""Maximum number of cancellations in progress, of one twin and in total. The first is a twin's share of one list."""
+
+COMMANDS_PER_TWIN_MAX = 64
+"""Maximum number of different commands in one twin's cancellations in progress. Each needs a search of its own."""
+
+SOURCE_CHARS_MAX = 128
+"""Maximum length of a source address that can cancel; the search reads only the start of each entry."""
+
+MARK_S_MAX = LIFETIME_S_MAX + 60
+"""Maximum lifetime of a mark. A mark lives as long as the `rmb.cancel` request, which outlives what it cancels."""
+
+ACKNOWLEDGE_S_MAX = 1.0
+"""Seconds after which a cancellation is acknowledged to the relay although its search is still in progress."""
+
+LIFETIME_S = 300
+"""Lifetime of the response."""
+
+
+@dataclass(slots=True)
+class _Wanted:
+    """A request that is being searched for.
+
+    Attributes:
+        outcome: the result of the search.
+        dropped: the request's deduplication keys, if it arrived meanwhile and was dropped.
+        was_stream: whether its stream was open, so that its service learns of the end even without a lease.
+    """
+
+    outcome: "asyncio.Future[RemoteOutcome]" = field(default_factory=asyncio.Future)
+    dropped: tuple[str, ...] | None = None
+    was_stream: bool = False
+
+
+class CancelCommand:
+    """The handler of `rmb.cancel`.
+
+    Attributes:
+        end_stream: ends the stream with this source and uid, and returns whether there was one.
+        end_durable: gets the mark of a request that was found.
+        earlier_durable: waits until the durable messages received so far from a twin are in their lists.
+    """
+
+    def __init__(
+        self,
+        search: CancelSearch,
+        tasks: asyncio.TaskGroup,
+        journal: Journal,
+        permits: Callable[[int, str], bool],
+        earlier_requests: Callable[[], Awaitable[None]],
+        *,
+        marks: CancelMarks | None = None,
+        end_stream: Callable[[Address, str], bool] = lambda _source, _uid: False,
+        end_durable: Callable[[str], Awaitable[None]] | None = None,
+        earlier_durable: Callable[[int], Awaitable[None]] = lambda _twin: asyncio.sleep(0),
+        on_removed: Callable[[str], None] = lambda _: None,
+    ) -> None:
+        """Create the handler.
+
+        Args:
+            search: stores marks and removes requests.
+            tasks: owns the search tasks.
+            journal: records message events.
+            permits: returns whether a twin may call a command, and so may cancel a call of it.
+            earlier_requests: waits until the requests received so far are in their lists.
+            marks: the cancelled requests, if another part reads them too.
+            end_stream, end_durable, earlier_durable: see the class.
+            on_removed: gets the mark of a request that was removed before a worker took it.
+        """
+        self._on_removed = on_removed
+        self.end_stream = end_stream
+        self.end_durable = end_durable
+        self.earlier_durable = earlier_durable
+        self._earlier_requests = earlier_requests
+        self._search = search
+        self._tasks = tasks
+        self._journal = journal
+        self._permits = permits
+        self._marks = marks or CancelMarks()
+        self._wanted: dict[str, _Wanted] = {}
+        self._next_search: dict[str | None, list[_Wanted]] = {}
+        """By command whose search task runs: the requests for that task's next pass."""
+        self._in_progress: dict[int, Counter[str | None]] = {}
+        self._in_progress_count = 0
+
+    async def load(self) -> None:
+        """Read the marks that an earlier run stored, and repeat its searches, which it may not have completed."""
+        now_s = time.time()
+        for mark, until_s in (await self._search.marks())[-MARKS_MAX:]:
+            self._marks.add(mark, until_s, now_s)
+        if self._marks.by_twin:
+            self._tasks.create_task(self._search.remove_everywhere(self._found))
+
+    def is_marked(self, twin: int, uid: str) -> bool:
+        """Return whether a twin's gateway has cancelled its request `uid`."""
+        return self._marks.has_request(twin, uid, time.time())
+
+    def drops(self, request: Arrival) -> bool:
+        """Return whether a received request has been cancelled already. The caller must then drop it."""
+        if request.source.twin not in self._marks.by_twin:
+            return False
+        source, uid = str(request.source), request.envelope.uid
+        mark = mark_of(source, uid)
+        if not self._marks.has(mark, time.time()):
+            return False
+        if mark in self._wanted:
+            self._wanted[mark].dropped = request.marks
+        self._journal.note(uid, "cancelled", source=source, outcome="dropped")
+        return True
+
+    def answer(self, arrival: Arrival) -> Coroutine[Any, Any, Answer]:
+        """Mark the request at once, so that it is dropped if it is in the same batch, and return the remaining work.
+
+        Raises:
+            RmbError: the request is invalid or not allowed, or too many are in progress.
+        """
+        if (name := arrival.envelope.request.command) != CANCEL_COMMAND:  # handlers are chosen by prefix
+            raise UnknownBuiltin(name)
+        uid, command = read_cancel_request(arrival.payload)
+        twin, source = arrival.source.twin, str(arrival.source)
+        if len(source) > SOURCE_CHARS_MAX:
+            raise BadRequest("the session id is too long for a cancellation")
+        if command is not None and not self._permits(twin, command):
+            raise NotAllowed(twin, command)
+        own = self._in_progress.get(self._marks.share(twin), Counter())
+        if (
+            own.total() >= WAITING_PER_TWIN_MAX
+            or self._in_progress_count >= WAITING_MAX
+            or (command not in own and len(own) >= COMMANDS_PER_TWIN_MAX)
+        ):
+            raise ErrorAnswer(TOO_MANY, "too many cancellations are in progress: try again later")
+        mark, now_s = mark_of(source, uid), time.time()
+        until_s = now_s + min(arrival.ttl_s, MARK_S_MAX)
+        evicted = self._marks.add(mark, until_s, now_s)
+        self._count(twin, command, 1)
+        wanted = self._wanted.setdefault(mark, _Wanted())
+        wanted.was_stream |= self.end_stream(arrival.source, uid)
+        return self._cancel(arrival, mark, command, wanted, partial(self._search.mark, mark, until_s, evicted))
+
+    async def _cancel(
+        self,
+        arrival: Arrival,
+        mark: str,
+        command: str | None,
+        wanted: _Wanted,
+        store_mark: Callable[[int], Awaitable[None]],
+    ) -> Answer:
+        try:
+            await store_mark(MARK_S_MAX)
+            await self._earlier_requests()
+            await self.earlier_durable(arrival.source.twin)
+            if command not in self._next_search:
+                self._tasks.create_task(self._search_passes(command))
+            self._next_search.setdefault(command, []).append(wanted)
+            await asyncio.wait({wanted.outcome}, timeout=ACKNOWLEDGE_S_MAX)
+            arrival.settle()
+            outcome = await asyncio.shield(wanted.outcome)
+            if outcome == "not-found" and wanted.dropped is not None:
+                outcome = outcome if await self._search.was_delivered(wanted.dropped) else "removed"
+            elif outcome != "not-found" and self.end_durable is not None:
+                await self.end_durable(mark)
+        finally:
+            self._count(twin_of(mark), command, -1)
+            if self._wanted.get(mark) is wanted:
+                del self._wanted[mark]
+        return Answer(encode_outcome(outcome), "application/json", LIFETIME_S)
+
+    async def _search_passes(self, command: str | None) -> None:
+        """Search until no cancellation of this command is left. One pass serves all that came before it began."""
+        while batch := self._next_search[command]:
+            self._next_search[command] = []
+            await self._search.remove(command, self._found, partial(_any_open, batch))
+            for wanted in batch:
+                if not wanted.outcome.done():
+                    wanted.outcome.set_result("stopped" if wanted.was_stream else "not-found")
+        del self._next_search[command]
+
+    def _found(self, mark: str, outcome: RemoteOutcome) -> None:
+        if outcome == "removed":
+            self._on_removed(mark)
+        source, _, uid = mark.rpartition(" ")
+        self._journal.note(uid, "cancelled", source=source, outcome=outcome)
+        wanted = self._wanted.get(mark)
+        if wanted is not None and not wanted.outcome.done():
+            wanted.outcome.set_result(outcome)
+
+    def _count(self, twin: int, command: str | None, change: int) -> None:
+        share = self._marks.share(twin)
+        own = self._in_progress.setdefault(share, Counter())
+        own[command] += change
+        self._in_progress_count += change
+        if not own[command]:
+            del own[command]
+        if not own:
+            del self._in_progress[share]
+
+
+def _any_open(batch: list[_Wanted]) -> bool:
+    return any(not wanted.outcome.done() for wanted in batch)

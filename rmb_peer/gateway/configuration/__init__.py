@@ -1,0 +1,1 @@
+"""The gateway's settings: their declaration, their values, and changes while it runs."""

@@ -1,0 +1,287 @@
+"""Applies a gateway's access rules and topic settings, and again whenever they, their names or groups change."""
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Collection, Iterator
+from collections.abc import Set as AbstractSet
+from contextlib import suppress
+from dataclasses import replace
+from itertools import chain
+from typing import Any
+
+from rmb_peer.endpoint.closed_commands import ClosedCommands
+from rmb_peer.endpoint.gate import Gate
+from rmb_peer.endpoint.policy import NOBODY
+from rmb_peer.gateway.access_control.access import EVERYTHING, Access, site_label, topic_lists, topic_twins, twin_ids
+from rmb_peer.gateway.access_control.exposure import OWN_SITES_ADVICE, UNSTATED, exposure
+from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.configuration.name_refresher import NameRefresher
+from rmb_peer.gateway.configuration.tunnels import Tunnels
+from rmb_peer.gossip.closed_topics import ClosedTopics
+from rmb_peer.gossip.topics import Topics
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.live_sets import LiveSet
+from rmb_peer.registry.group_members import GroupMembers
+from rmb_peer.registry.live_groups import LiveGroups
+from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.lru import Lru
+from rmb_peer.runtime.problems import Problem, Severity
+from rmb_peer.runtime.reloads import Reloads, reload_problems
+from rmb_peer.store.handover import rules_digest
+
+JOINING_S = 15.0
+"""Seconds for which a twin's durable messages are deferred instead of rejected, if joining a group would allow them.
+
+The sender may have learned of its new group before this gateway.
+"""
+
+PEERS_PER_GROUP = 8
+"""Number of a network's group's members that `topic-peers` contacts."""
+
+_WAITING_MAX, _WAIT_AGAIN_S = 16_384, 600.0
+_HELD = "No `allow` rule names an own site any more, so the gateway stays closed to own sites"
+_LOG = get_logger("gateway")
+
+
+class LiveRules:
+    """The rules that are in force. They outlive the components, which a restart or a takeover creates again.
+
+    Attributes:
+        access: who may call what. A reload replaces the object.
+        closed_topics: who may take part in which topics.
+        groups: the source of the network's groups. The caller attaches it to the registry.
+        topics: gets the changes of topic settings; `None` while the gateway does not run.
+        refresher: resolves the site names in the rules. The caller runs it.
+        tunnels: follows the reloads of `rmb-peer tunnels`. The caller runs it.
+    """
+
+    def __init__(self, reloads: Reloads[GatewayConfig], names: Callable[[], SiteNames | None]) -> None:
+        """Follow the settings in `reloads`. `names` returns `None` until the gateway knows its twin.
+
+        Raises:
+            BadRequest: the file of topic tickets cannot be used.
+        """
+        config = reloads.config
+        self.groups = LiveGroups()
+        self.groups.use(config.used_groups())
+        self.groups.on_change = self._regrouped
+        self.access = config.access
+        self._policy = NOBODY
+        self._draining: dict[str, list[str]] = {}
+        """The lists of the removed tables whose entries have not finished yet, by command."""
+        self._closed = ClosedCommands()
+        self._update_closed(config)
+        self._applied = asyncio.Event()
+        self._exposure: dict[str, Any] | None = None
+        self._denied_at_s: Lru[int, float] = Lru(_WAITING_MAX)
+        self._fixed_peers: list[int] = []
+        self._group_peers: dict[LiveSet, list[int]] = {}
+        self.closed_topics = ClosedTopics()
+        self.topics: Topics | None = None
+        self.refresher = NameRefresher(
+            lambda: reloads.config.site_names().union(reloads.config.tables.sites),
+            lambda: self._apply_names(reloads.config),
+        )
+        self._reloads = reloads
+        self._names = names
+        self._digest: tuple[GatewayConfig, ClosedTopics, str] | None = None
+        self._enforced_at: tuple[Gate, int] | None = None
+        self.tunnels = Tunnels(reloads, self.refresher.failures)
+        self.tunnels.on_change = self._end_drains
+        reloads.on_changes(
+            ("allow", "deny", "tables", "own_sites", "group", "topic_members", "topic_peers"), self._apply_access
+        )
+        reloads.on_changes(("topic_ticket_file",), self._close_topics)
+        if config.topic_members or config.topic_ticket_file:
+            self._close_topics(config)
+
+    def destinations(self, names: SiteNames) -> GroupMembers:
+        """Return what expands a group in `dst`, by the settings at that time."""
+        return GroupMembers(lambda: self._reloads.config.groups_from(self.groups.set_of), self.groups, names)
+
+    def digest(self) -> str:
+        """Return a digest of the rules in force, including the members and tickets of topics.
+
+        Only the `names` table resolves site names, so the result does not depend on what the registry has reported.
+        """
+        config, closed = self._reloads.config, self.closed_topics
+        if self._digest is None or self._digest[0] is not config or self._digest[1] is not closed:
+            id_of = config.local_names.get
+            access = config.access.resolved_by(id_of).canonical(with_names=config.known_commands_only)
+            lists = topic_lists(config.topic_members, config.groups)
+            members = sorted((topic, sorted({site_label(site, id_of) for site in lists[topic]})) for topic in lists)
+            tickets = [topic.hex() for topic in closed.ticket_ids]
+            self._digest = config, closed, rules_digest([access, config.known_commands_only, members, tickets])
+        return self._digest[2]
+
+    def recall(self, stored: str) -> None:
+        """Apply what `remember` has stored in an earlier run, or at another gateway. Call it before `enforce_at`."""
+        self._closed.recall(stored)
+        self._warn_if_opened(stored)
+        if self._reloads.config.stays_closed and not self._closed.text:  # Redis may be new, or written by 0.4.0
+            event(_LOG, logging.WARNING, UNSTATED, advice=OWN_SITES_ADVICE)
+
+    async def remember(self, store: Callable[[str], Awaitable[None]]) -> None:
+        """Store whether the gateway is closed to own sites, now and after each reload, until cancelled."""
+        while True:
+            self._applied.clear()  # before the write, so that a reload during it causes another
+            await store(self._closed.text)
+            await self._applied.wait()
+
+    def exposure(self) -> dict[str, Any] | None:
+        """Return who may call what, for the status; `None` until the rules are enforced."""
+        if self._exposure is None:
+            return None
+        return {**self._exposure, "unknown_denied": self.groups.unknown(self.access.denied_groups)}
+
+    def enforce_at(self, gate: Gate, own_twin: int) -> None:
+        """Make `gate` enforce the access rules, including those of later reloads."""
+        self._enforced_at = gate, own_twin
+        self.groups.on_directory = gate.forget
+        self._apply_access(self._reloads.config)
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield a problem for each setting that does not work as it suggests, and for rejected calls."""
+        for cause, remedy in reload_problems(self._reloads.failure):
+            yield Problem("reload_rejected", Severity.ERROR, cause, remedy)
+        if self._closed.held:
+            yield Problem("access_held_closed", Severity.ERROR, _HELD, OWN_SITES_ADVICE)
+        if (names := self._names()) is not None:
+            yield from (Problem("name_conflict", Severity.ERROR, *texts) for texts in names.changes.problems())
+        yield from (Problem("group_unusable", Severity.ERROR, *texts) for texts in self.groups.problems())
+        if self._enforced_at is not None:
+            gate = self._enforced_at[0]
+            yield from (Problem("partner_call_denied", Severity.ERROR, *texts) for texts in gate.guests.problems())
+            # Any twin can choose such a session id.
+            yield from (Problem("session_unsafe", Severity.WARNING, *texts) for texts in gate.session_problems())
+        if self.topics is not None:
+            yield from (Problem("topic_without_partner", Severity.ERROR, *texts) for texts in self.topics.problems())
+
+    def permits(self, twin: int, command: str) -> bool:
+        """Return whether the current rules let a twin call a command. Unlike `Gate.allows`, it exempts no twin."""
+        return self.access.permits(twin, command)
+
+    def restrict(self, gate: Gate) -> None:
+        """End the streams and connections of local services to callers that the current rules deny."""
+        gate.enforce(self._policy)
+        gate.rules_changed()
+        self.tunnels.names_checked()
+
+    def topic_peers(self) -> list[int]:
+        """Return the twins to contact in every topic: those that `topic-peers` lists, and a few of each live set."""
+        for live, chosen in self._group_peers.items():
+            chosen[:] = self.groups.sample(live, PEERS_PER_GROUP, chosen)
+        return list(dict.fromkeys(chain(self._fixed_peers, *self._group_peers.values())))
+
+    def id_of(self, name: str) -> int | None:
+        """Return the twin id of a site name, if it is known without a lookup."""
+        return None if (names := self._names()) is None else names.peek_id(name)
+
+    def _holders_of(self, name: str) -> Collection[int]:
+        return () if (names := self._names()) is None else names.holders(name)
+
+    def _is_undecided(self, twin: int, command: str | None) -> bool:
+        """Return whether news from the directory could lift a denial. The first call starts the twin's `JOINING_S`."""
+
+        def passes(access: Access) -> bool:
+            return not access.excludes(twin) if command is None else access.permits(twin, command)
+
+        if passes(self.access.lenient()):  # a group is not loaded: unknown is not "no", however long it takes
+            return True
+        if not (passes(self.access.joined(twin)) or passes(self._with_new_holders())):
+            return False
+        now_s, since_s = time.monotonic(), self._denied_at_s.get(twin)
+        if since_s is None or now_s - since_s > _WAIT_AGAIN_S:
+            self._denied_at_s.put(twin, since_s := now_s)
+        return now_s - since_s < JOINING_S
+
+    def _with_new_holders(self) -> Access:
+        """Return the rules as they will be once this gateway has followed the names that have moved."""
+        if (names := self._names()) is None or not names.changes.follows:
+            return self.access
+        return self.access.resolved_by(
+            lambda name: names.peek_id(name) or names.changes.announced(name), holders_of=self._holders_of
+        )
+
+    def _regrouped(self, twins: AbstractSet[int]) -> None:
+        """Apply that `twins` have joined or left a group, or that a group has been loaded."""
+        for twin in twins:
+            self._denied_at_s.drop(twin)
+        if self._enforced_at is not None and (names := self._names()) is not None:
+            self._enforced_at[0].outsiders.review()
+            names.on_change()
+        if self._enforced_at is not None:
+            self._enforced_at[0].rules_changed()
+        if self.topics is not None:
+            self.topics.use_peers(self.topic_peers())
+            self.topics.review(twins)
+
+    def _update_closed(self, config: GatewayConfig) -> None:
+        is_closed = config.own_sites != "allow" and config.access.is_closed
+        self._closed.update([EVERYTHING] if is_closed else [], [EVERYTHING] if config.stays_closed else [])
+
+    def _warn_if_opened(self, closed_before: str) -> None:
+        if closed_before and not self._closed.text:
+            advice = 'to close it again, set own-sites = "deny"'
+            event(_LOG, logging.WARNING, "the new settings open the gateway to all own sites", advice=advice)
+
+    def _end_drains(self) -> None:
+        if not all(map(self.tunnels.serves, self._draining)):
+            self._apply_access(self._reloads.config)
+
+    def _use_tables(self, config: GatewayConfig) -> None:
+        """Find the removed tables that drain, and follow their groups besides those of `config`."""
+        former, present, used = self._draining | self.access.tables, dict(config.tables.allow), config.used_groups()
+        removed = {name: words for name, words in former.items() if name not in present and self.tunnels.serves(name)}
+        self._draining = {}
+        with suppress(BadRequest):  # too many groups together: the general rules decide
+            self.access.with_tables(removed.items(), extended := config.used_groups())
+            self._draining, used = removed, extended
+        self.groups.use(used)
+
+    def _apply_access(self, config: GatewayConfig) -> None:
+        self._use_tables(config)  # first, because it finds the removed tables in the former `access`
+        groups = config.groups_from(self.groups.set_of)
+        access, closed_before = config.access_with(groups), self._closed.text
+        self._update_closed(config)
+        self._warn_if_opened(closed_before)
+        self._applied.set()
+        if self._closed.held:
+            event(_LOG, logging.WARNING, "the gateway stays closed", reason=_HELD, advice=OWN_SITES_ADVICE)
+        access = access.with_own_sites("deny" if self._closed.held else config.own_sites)
+        access = access.with_topics(config.topic_members, groups)
+        self.access = access.resolved_by(self.id_of, holders_of=self._holders_of)
+        tables = (*config.tables.allow, *self._draining.items())
+        draining = self.access.with_tables(tables, groups) if self._draining else None
+        if (names := self._names()) is not None:
+            self.refresher.use_groups(config, names)
+        self._apply_names(config)
+        self.refresher.wake()
+        if self._enforced_at is not None and names is not None:
+            gate, own_twin = self._enforced_at
+            names.on_holder = gate.forget
+            self._policy = self.access.policy(own_twin, draining, self._is_undecided)
+            # What is open keeps the former rules until `restrict`, when the names in the new ones are resolved.
+            gate.enforce(replace(self._policy, may_continue=gate.policy.may_continue))
+            self._exposure = exposure(access)
+            names.on_change()  # the mirror leaves out denied twins
+
+    def _close_topics(self, config: GatewayConfig) -> None:
+        self.closed_topics = config.closed_topics()
+        self.refresher.wake()
+        self._apply_names(config)
+        # Every reload reads the tickets and groups again.
+        self._reloads.on_reload("closed topics", lambda: self._close_topics(self._reloads.config))
+
+    def _apply_names(self, config: GatewayConfig) -> None:
+        """Update the topic settings after they, or the twin id of a site name, have changed."""
+        groups = config.groups_from(self.groups.set_of)
+        self.closed_topics = self.closed_topics.with_members(topic_twins(config.topic_members, groups, self.id_of))
+        peers = groups.members(config.topic_peers, "topic-peers")
+        self._fixed_peers = twin_ids(peers, self.id_of)
+        self._group_peers = {peer: self._group_peers.get(peer, []) for peer in peers if isinstance(peer, LiveSet)}
+        if self.topics is not None:
+            self.topics.close_by(self.closed_topics)
+            self.topics.use_peers(self.topic_peers())

@@ -1,0 +1,71 @@
+"""The background task that keeps the site names in a gateway's access rules and topic settings resolved."""
+
+import asyncio
+import time
+from collections.abc import Callable, Collection
+
+from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.configured_names import RETRY_S, ConfiguredNames, name_warnings
+from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.tasks import is_set_within
+
+REVIEW_S = 1.0
+"""Seconds between the checks of whether a name's new holder has been accepted. They read only the pins."""
+
+
+def site_names(config: GatewayConfig, cache: CachedRegistry) -> SiteNames:
+    """Return the one resolver for a gateway's calls, durable messages, rules and topics."""
+    excluded = cache.exclusions.current
+    return SiteNames(cache, config.local_names, metered=config.metered, excluded=excluded, follow=config.follow_names)
+
+
+class NameRefresher:
+    """A resolver of the site names in the gateway's settings: at startup, after a reload, and every `RETRY_S`."""
+
+    def __init__(self, wanted: Callable[[], Collection[str]], changed: Callable[[], None]) -> None:
+        """Create the resolver. `wanted` returns the names, and `changed` is called when a twin id has changed."""
+        self._wanted = wanted
+        self._changed = changed
+        self._configured = ConfiguredNames()
+        self._reloaded = asyncio.Event()
+
+    def use_groups(self, config: GatewayConfig, names: SiteNames) -> None:
+        """Keep the groups of `config` from being taken for sites, and warn of site names that resemble one."""
+        groups = config.groups
+        names.hide(groups.names)
+        self._configured.warn(name_warnings(config.site_names(), groups, config.local_names))
+
+    def failures(self) -> dict[str, str]:
+        """Return the reason for each name that is not resolved."""
+        return self._configured.failures
+
+    def wake(self) -> None:
+        """Resolve the names again at once, because the settings or the guests have changed."""
+        self._reloaded.set()
+
+    async def refresh(self, names: SiteNames) -> None:
+        """Resolve the names once, and log those that are unresolved."""
+        self._reloaded.clear()
+        if await self._configured.refresh(names, self._wanted()):
+            self._changed()
+
+    async def run(self, names: SiteNames, *, on_current: Callable[[], None] = lambda: None) -> None:
+        """Keep the names resolved until cancelled. Call `refresh` first.
+
+        `on_current` is called whenever all names in the current settings have been looked up.
+        """
+        names.on_guest = self.wake
+        names.changes.listeners.append(lambda _: self.wake())
+        while True:
+            await self._until_due(names)
+            await self.refresh(names)
+            if not self._reloaded.is_set():
+                on_current()
+
+    async def _until_due(self, names: SiteNames) -> None:
+        due_s = time.monotonic() + RETRY_S
+        while await names.review():
+            if await is_set_within(self._reloaded, REVIEW_S) or time.monotonic() >= due_s:
+                return
+        await is_set_within(self._reloaded, RETRY_S if self._configured.ids or self._configured.failures else None)

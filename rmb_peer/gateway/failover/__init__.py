@@ -1,0 +1,1 @@
+"""Standby gateways, of which one at a time is active."""

@@ -1,0 +1,304 @@
+"""The caller's side of cancellation: processes the list `msgbus.system.cancel`.
+
+A request that is still in the input list is removed. For one that was dequeued, each open destination is completed
+with error 499 and is sent `rmb.cancel`. That request goes through the outbox like any other, so it follows the request
+that it cancels and survives a crash. Its response returns to `msgbus.system.cancel`, and becomes the confirmation.
+
+A batch stays in Redis until it is processed, and is safe to process twice.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
+
+import orjson
+
+from rmb_peer.durable.base import Outcome
+from rmb_peer.gateway.features.durable_setup import DurableMessages
+from rmb_peer.gateway.sending.pending import PendingRequests
+from rmb_peer.protocol.cancellation import CANCEL_COMMAND, CANCELLED, CANCELLED_TEXT, CancelRequest, read_outcome
+from rmb_peer.protocol.discovery import one_line
+from rmb_peer.protocol.errors import BadRequest, NoAnswer, UnknownBuiltin
+from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
+from rmb_peer.queues import keys
+from rmb_peer.queues.base import (
+    UNRESOLVED,
+    DeadLetter,
+    Delivery,
+    DeliveryResult,
+    LocalQueues,
+    PendingRequest,
+    RequestEnding,
+)
+from rmb_peer.queues.cancel_input import remove_unsent
+from rmb_peer.queues.cancel_messages import Cancellation, CancelResult, confirmation_json, parse_cancellation
+from rmb_peer.queues.cancel_search import pause_after
+from rmb_peer.queues.dequeue import entry_order
+from rmb_peer.queues.destinations import addressed
+from rmb_peer.queues.input_list import InputList
+from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.messages import MalformedMessage, local_error
+from rmb_peer.queues.program_side import JSON_SCHEMA, Answer, read_answer, request_json
+from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import TaskGroup
+from rmb_peer.store.address import StoreAddress
+
+LIFETIME_S_MIN = 60
+"""Minimum lifetime of `rmb.cancel`. Otherwise it is that of the cancelled request, which it must outlive."""
+
+OUTBOX_WAIT_S = 0.5
+"""Seconds that a batch waits for dequeued requests to be recorded. Its unmatched entries are then queued again."""
+
+SCAN_COUNT = 1000
+"""Number of pending requests that are read at once to find one by its `ref`."""
+
+_POLL_S = 0.005
+_TAG = "rmb.cancel "
+"""The start of the `ref` of the gateway's `rmb.cancel` requests. The rest is JSON: uid, site and `confirm` list."""
+
+_LOG = get_logger("gateway")
+
+_ReplyAddress = tuple[str, str]
+
+
+class Cancellations:
+    """The task that cancels local programs' requests.
+
+    Attributes:
+        durable: finds and withdraws the copies of a durable message.
+    """
+
+    def __init__(
+        self,
+        address: StoreAddress,
+        store: RetryingStore,
+        queues: LocalQueues,
+        pending: PendingRequests,
+        journal: Journal,
+        handled: Callable[[], str],
+        *,
+        durable: DurableMessages | None = None,
+    ) -> None:
+        """Create the task. `handled` returns the id of the last outbox entry that the outbound path has processed."""
+        self._caught_up = asyncio.Event()
+        self.durable = durable
+        self._input = InputList(address, keys.CANCELLATIONS, keys.TAKING_CANCELLATIONS)
+        self._store = store
+        self._queues = queues
+        self._pending = pending
+        self._journal = journal
+        self._handled = handled
+
+    async def run(self) -> None:
+        """Process cancellations until this task is cancelled."""
+        try:
+            if not await self._has_first_batch():
+                self._caught_up.set()
+            while True:
+                await self._process(await self._input.take())
+                await self._store.call(self._input.done)
+                self._caught_up.set()
+        finally:
+            await self._input.close()
+
+    async def before(self, send: Callable[[], Awaitable[None]]) -> None:
+        """Run `send` once the first batch from before the start is processed, so that its requests are not sent."""
+        await self._caught_up.wait()
+        await send()
+
+    async def _has_first_batch(self) -> bool:
+        """Return whether cancellations from before the start can be read. A key of another type prevents that."""
+        names = (keys.CANCELLATIONS, keys.TAKING_CANCELLATIONS, f"{keys.TAKING_CANCELLATIONS}:batch")
+        kinds = await self._store.call_many([("TYPE", name) for name in names])
+        for name, kind in zip(names, kinds, strict=True):
+            if kind not in (b"list", b"none"):
+                event(_LOG, logging.WARNING, "cancellations wait until this key is deleted: it is not a list", key=name)
+                return False
+        return b"list" in kinds
+
+    async def _process(self, batch: Sequence[bytes]) -> None:
+        by_reference: list[tuple[Cancellation, bytes]] = []
+        for raw in batch:
+            if await self._confirm_response(raw):
+                continue
+            try:
+                entry = parse_cancellation(raw)
+            except MalformedMessage as error:
+                event(_LOG, logging.WARNING, "dead letter", kind="record", reason=str(error))
+                await self._queues.bury([DeadLetter("record", raw, str(error))])
+                await self._confirm(error.reply_to, [CancelResult(None, None, "invalid", str(error))])
+                continue
+            if entry.uid is None:
+                by_reference.append((entry, raw))
+            else:
+                await self._confirm(entry.confirm, await self._cancel_uid(entry, entry.uid))
+        if by_reference:
+            await self._cancel_by_reference(by_reference)
+
+    async def _cancel_uid(self, entry: Cancellation, uid: str) -> list[CancelResult]:
+        if results := await self._cancel_durable(uid, entry.confirm):
+            return results
+        (record,) = await self._queues.recall([uid])
+        if isinstance(record, PendingRequest) and (results := await self._cancel(record, entry.confirm)):
+            return results
+        if entry.sites:
+            request = CancelRequest(uid, entry.command)
+            return await self._tell_sites(request, entry.sites, LIFETIME_S_MAX, entry.confirm)
+        return [CancelResult(uid, None, "unknown" if record is None else "finished")]
+
+    async def _cancel_durable(self, uid: str, confirm: str | None) -> list[CancelResult]:
+        """Cancel a durable message. The sites that may have it are told first, so a crash cannot skip that."""
+        if self.durable is None:
+            return []
+
+        async def tell(copies: Sequence[Outcome]) -> list[CancelResult]:
+            request = CancelRequest(uid, copies[0].record.message.command or None if copies else None)
+            return await self._tell_sites(request, list(dict.fromkeys(map(_site_of, copies))), LIFETIME_S_MAX, confirm)
+
+        sent = await tell(await self.durable.sent_copies(uid))
+        told = {result.site for result in sent}
+        others = [outcome for outcome in await self.durable.withdraw(uid) if _site_of(outcome) not in told]
+        removed = [CancelResult(uid, _site_of(outcome), "removed") for outcome in others if not outcome.uncertain]
+        return removed + sent + await tell([outcome for outcome in others if outcome.uncertain])
+
+    async def _cancel_by_reference(self, entries: Sequence[tuple[Cancellation, bytes]]) -> None:
+        """Cancel requests that are named by `ret` and `ref`.
+
+        Most are recorded. The others are looked for along a request's way, so that one which moves is still found.
+        """
+        wanted = {entry.reply_address for entry, _ in entries if entry.reply_address is not None}
+        records = await self._find_pending(wanted)
+        unsent = await remove_unsent(self._store, wanted - records.keys())
+        is_complete = True
+        if missing := wanted - records.keys() - unsent.keys():
+            is_complete = await self._outbox_is_recorded()
+            records |= await self._find_pending(missing)
+
+        async def finish(entry: Cancellation, raw: bytes) -> None:
+            assert entry.reply_address is not None
+            if (request := unsent.get(entry.reply_address)) is not None:
+                sites: list[int | str] = [*request.destinations, *request.names]
+                results = [CancelResult(None, site, "removed") for site in sites]
+                self._journal.note("", "cancelled", ref=request.reference, outcome="removed")
+            elif found := records.get(entry.reply_address):
+                results = [result for record in found for result in await self._cancel(record, entry.confirm)]
+                results = results or [CancelResult(found[0].uid, None, "finished")]
+            elif is_complete:
+                results = [CancelResult(None, None, "unknown")]
+            else:
+                await self._store.call(("LPUSH", keys.CANCELLATIONS, raw))
+                return
+            await self._confirm(entry.confirm, results)
+
+        async with TaskGroup() as tasks:  # concurrently, so that their Redis commands are pipelined
+            for entry, raw in entries:
+                tasks.create_task(finish(entry, raw))
+
+    async def _find_pending(self, wanted: Collection[_ReplyAddress]) -> dict[_ReplyAddress, list[PendingRequest]]:
+        """Read all pending requests, since an index by `ref` would slow down the requests that are not cancelled."""
+        found: dict[_ReplyAddress, dict[str, PendingRequest]] = {}
+        cursor: bytes | int = 0
+        while True:
+            began_s = time.monotonic()
+            cursor, flat = await self._store.call(("ZSCAN", keys.DEADLINES, cursor, "COUNT", SCAN_COUNT))
+            for record in await self._pending.recall([uid.decode(errors="replace") for uid in flat[::2]]):
+                if isinstance(record, PendingRequest) and (key := (record.reply_to, record.reference or "")) in wanted:
+                    found.setdefault(key, {})[record.uid] = record
+            if int(cursor) == 0:
+                return {key: list(records.values()) for key, records in found.items()}
+            await pause_after(began_s)
+
+    async def _outbox_is_recorded(self) -> bool:
+        """Wait briefly until the outbound path has processed what is in the outbox now; return whether it has."""
+        rows = await self._store.call(("XREVRANGE", keys.OUTBOX, "+", "-", "COUNT", 1))
+        newest = entry_order(rows[0][0] if rows else b"")
+        with suppress(TimeoutError):
+            async with asyncio.timeout(OUTBOX_WAIT_S):
+                while entry_order(self._handled().encode()) < newest:  # noqa: ASYNC110 - no cost for senders
+                    await asyncio.sleep(_POLL_S)
+                return True
+        return False
+
+    async def _cancel(self, record: PendingRequest, confirm: str | None) -> list[CancelResult]:
+        """Cancel a recorded request at its open destinations. The sites are told first, so a crash cannot skip that."""
+        (open_twins,) = await self._queues.still_open([record])
+        if not open_twins:
+            return []
+        uid, request = record.uid, CancelRequest(record.uid, record.command or None)
+        life_s = min(max(record.ttl_s, LIFETIME_S_MIN), LIFETIME_S_MAX)
+        results = await self._tell_sites(request, sorted(open_twins - {UNRESOLVED}), life_s, confirm)
+        error = local_error(record.reference, CANCELLED, CANCELLED_TEXT)
+        twins = [twin for twin in record.destinations if twin in open_twins]
+        endings = [
+            Delivery(record.reply_to, addressed(error, record, twin), (), 0, RequestEnding.of(record, twin, ours=True))
+            for twin in twins
+        ]
+        for twin, pushed in zip(twins, await self._queues.conclude(endings, (), ()), strict=True):
+            if pushed is not DeliveryResult.REPEATED:
+                self._journal.note(uid, "cancelled", twin=twin)
+        if UNRESOLVED in open_twins:  # it is not sent any more, unless its name was resolved just now
+            (latest,) = await self._pending.recall([uid])
+            resolved = [twin for twin in latest.destinations if twin] if isinstance(latest, PendingRequest) else []
+            return await self._tell_sites(request, resolved, life_s, confirm) or [CancelResult(uid, None, "removed")]
+        return results
+
+    async def _tell_sites(
+        self, request: CancelRequest, sites: Sequence[int | str], life_s: int, confirm: str | None
+    ) -> list[CancelResult]:
+        """Put one `rmb.cancel` for each site at the front of the input list."""
+        entries = [
+            request_json(
+                reference=_TAG + orjson.dumps([request.uid, site, confirm]).decode(),
+                command=CANCEL_COMMAND,
+                expiration_s=life_s,
+                payload=request.encode(),
+                tags=None,
+                destinations=[site],
+                reply_list=keys.CANCELLATIONS,
+                schema=JSON_SCHEMA,
+            )
+            for site in sites
+        ]
+        if entries:
+            await self._store.call(("RPUSH", keys.LOCAL_REQUESTS, *entries))
+        return [CancelResult(request.uid, site, "sent") for site in sites]
+
+    async def _confirm_response(self, raw: bytes) -> bool:
+        """If an entry is the response to an `rmb.cancel`, pass on its result and return true."""
+        try:
+            response = read_answer(raw)
+            reference = response.reference or ""
+            if not reference.startswith(_TAG):
+                return False
+            uid, site, confirm = orjson.loads(reference.removeprefix(_TAG))
+        except (BadRequest, ValueError, TypeError):
+            return False
+        result = _result_of(str(uid), site, response)
+        self._journal.note(str(uid), "cancel-result", twin=site, outcome=result.outcome, text=result.detail)
+        await self._confirm(confirm if isinstance(confirm, str) else None, [result])
+        return True
+
+    async def _confirm(self, list_name: str | None, results: Sequence[CancelResult]) -> None:
+        if list_name is not None:
+            await self._queues.conclude([Delivery(list_name, confirmation_json(results), (), 0)], (), ())
+
+
+def _site_of(copy: Outcome) -> int | str:
+    return copy.twin or copy.id.site
+
+
+def _result_of(uid: str, site: int | str, response: Answer) -> CancelResult:
+    if response.error is None:
+        outcome = read_outcome(response.payload)
+        return CancelResult(uid, site, outcome or "unconfirmed", None if outcome else "the site's response is invalid")
+    code, text = response.error
+    if code == UnknownBuiltin.code and response.source not in ("", "0"):
+        detail = "the site does not support cancellation"
+    elif code == NoAnswer.code and not response.source:
+        detail = "the site did not respond: it is offline, or does not support cancellation"
+    else:
+        detail = one_line(f"error {code}: {text}")
+    return CancelResult(uid, site, "unconfirmed", detail)

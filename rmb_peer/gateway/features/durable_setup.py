@@ -1,0 +1,145 @@
+"""Creates the parts of durable messages and connects them to the gateway's other parts."""
+
+from collections.abc import Callable, Collection
+from typing import Any, Protocol
+
+from rmb_peer.durable import keys
+from rmb_peer.durable.base import Outcome
+from rmb_peer.durable.engine import Durable
+from rmb_peer.durable.local_programs import LocalPrograms
+from rmb_peer.durable.quota import OVERHEAD_BYTES, Quota
+from rmb_peer.durable.receiver import Rules
+from rmb_peer.endpoint.endpoint import Endpoint
+from rmb_peer.gateway.access_control.known_commands import KnownCommands
+from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.sending.durable_items import DurableItems
+from rmb_peer.gateway.sending.outbox_writer import OutboxWriter
+from rmb_peer.queues.dead_letters import DeadLetterTrimmer, DurableQuota
+from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.queues.rollbacks import Rollbacks
+from rmb_peer.queues.service_lists import ServiceLists
+from rmb_peer.registry.base import Registry
+from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.tasks import TaskGroup
+
+
+class Queues(Protocol):
+    """The parts of the gateway's Redis queues that durable messages use."""
+
+    dead_letters: DeadLetterTrimmer
+    rollbacks: Rollbacks
+    service_lists: ServiceLists
+
+    @property
+    def store(self) -> RetryingStore:
+        """The connection that waits while Redis is unavailable."""
+
+    async def call(self, *command: bytes | str | int) -> Any:
+        """Send one Redis command without retrying."""
+
+    def backlog_filled_redis(self) -> bool:
+        """Return whether Redis was full since the input lists were last found empty."""
+
+    async def until_room(self) -> None:
+        """Wait until Redis may store responses."""
+
+
+class DurableMessages(Durable):
+    """The transfer of durable messages between gateways, extended by the side of local programs.
+
+    Attributes:
+        items: takes durable messages and their responses over from the outbound path.
+        cancelled, fail_withheld: see `Reports`.
+        receiver: stores the durable messages of other gateways.
+    """
+
+    def __init__(
+        self,
+        config: GatewayConfig,
+        endpoint: Endpoint,
+        queues: Queues,
+        writer: OutboxWriter,
+        names: SiteNames,
+        registry: Registry,
+        journal: Journal,
+        permits: Callable[[int, str], bool],
+        known: KnownCommands | None,
+        *,
+        is_cancelled: Callable[[int, str], bool] = lambda _source, _uid: False,
+    ) -> None:
+        """Register the handler of `rmb.durable` under the gateway's access rules."""
+
+        async def unknown(commands: Collection[str]) -> list[str]:
+            if known is None:
+                return []
+            await known.learn(commands)
+            return [command for command in commands if command not in known]
+
+        quota = Quota(
+            queues.store,
+            queues.call,
+            config.durable_bytes_max,
+            config.durable_share,
+            backlog_filled_redis=queues.backlog_filled_redis,
+            sharing=endpoint.gate.guests.sharing,
+        )
+        queues.dead_letters.durable = DurableQuota(
+            quota.bytes_max, config.durable_share, keys.TOTALS, keys.DEADLINES, OVERHEAD_BYTES
+        )
+        self._local = local = LocalPrograms(
+            queues.store,
+            quota,
+            names,
+            registry,
+            journal,
+            lambda: endpoint.message_bytes_max,
+            queues.dead_letters.added,
+            on_report=endpoint.gate.outsiders.pardon,
+            until_room=queues.until_room,
+            allowed_as=lambda twin, command: endpoint.gate.policy.allowed_as(twin, command),
+        )
+
+        def accepts(twin: int, command: str) -> bool:
+            if twin == endpoint.who.twin_id or permits(twin, command):
+                return True
+            endpoint.gate.deny_durable(twin, command)  # the sender gets only a code for each message, not this error
+            return False
+
+        rules = Rules(accepts, unknown)
+        network = registry.network() if hasattr(registry, "network") else None
+        super().__init__(
+            local.queue,
+            local,
+            endpoint,
+            queues.service_lists,
+            rules,
+            names.resolve,
+            journal,
+            config.metered,
+            is_cancelled=is_cancelled,
+            give_up=local.outcomes.give_up,
+            abandon=local.outcomes.abandon,
+            accounts=local.accounts,
+            readdressing=local.intake.readdressing,
+            names=names,
+            is_removed=lambda twin: network is not None and twin in network.directory.removed,
+        )
+        queues.rollbacks.listeners.append(self.note_rollback)
+        self.items = DurableItems(local, writer, journal)
+        self.cancelled = local.reports.cancelled
+        self.fail_withheld = local.reports.fail_withheld
+
+    async def run(self) -> None:
+        """Deliver waiting messages and report timeouts, until cancelled."""
+        async with TaskGroup() as tasks:
+            for work in (super().run(), self._local.outcomes.run(), self._local.reports.run()):
+                tasks.create_task(work)
+
+    async def sent_copies(self, uid: str) -> list[Outcome]:
+        """Return the copies of a request that its destinations may have."""
+        return [*await super().sent_copies(uid), *await self._local.outcomes.delivered_copies(uid)]
+
+    async def withdraw(self, uid: str) -> list[Outcome]:
+        """Cancel a request at each destination for which it is queued or awaited, and return the outcomes."""
+        return [*await super().withdraw(uid), *await self._local.outcomes.cancel(uid)]

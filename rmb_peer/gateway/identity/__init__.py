@@ -1,0 +1,1 @@
+"""Which site this gateway is: its twin, name, registry record and database."""

@@ -1,0 +1,1 @@
+"""The gateway's status, metrics, health checks and status page."""

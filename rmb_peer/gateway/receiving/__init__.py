@@ -1,0 +1,1 @@
+"""The inbound path: from relays to the lists of services and callers."""

@@ -1,0 +1,219 @@
+"""Watches the requests in the services' lists: removes expired ones, and fails those that need an absent worker."""
+
+import asyncio
+import re
+import time
+from collections.abc import Callable, Iterator, Sequence
+
+from rmb_peer.durable.local_messages import may_be_durable
+from rmb_peer.gateway.builtin_commands.offered_commands import read_offered
+from rmb_peer.protocol.envelope import NEED_WORKER, Envelope
+from rmb_peer.queues import keys
+from rmb_peer.queues.base import Delivery
+from rmb_peer.queues.cancel_search import mark_of, twin_of
+from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.leases import ONE_WAY_SPARE_S, LeaseList
+from rmb_peer.queues.messages import OutgoingResponse
+from rmb_peer.queues.overdue_search import OverdueSearch
+from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.queues.service_lists import ServiceLists
+from rmb_peer.queues.unanswered import RETURN_S, Unanswered
+from rmb_peer.runtime.lru import Lru
+from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.tasks import is_set_within
+
+OVERRUN_S = 1800
+"""Seconds after a request's expiry for which the worker that took it still counts as busy."""
+
+CHECK_EVERY_S, TIDY_EVERY_S = 0.25, 5.0
+
+STORED_SPARE_S = 60
+"""Added to the times in `keys.BUSY`, so that a command in constant use needs one write a minute."""
+
+RECOUNTED_MAX = 100
+"""Maximum requests of the last run that are read from one list. With more, a busy worker is assumed."""
+
+UNSERVED_S, UNSERVED_MAX = 25.0, 10
+"""A command is reported once its requests have been removed for this long, without a gap of this length."""
+
+_HEAD = re.compile(rb'\{"ver":1,"ref":"([^"]*)","src":"([^"]*)"')
+
+
+class WaitingRequests:
+    """Follows each received request from its push until its response or removal."""
+
+    def __init__(
+        self,
+        store: RetryingStore,
+        lists: ServiceLists,
+        journal: Journal,
+        *,
+        keep_overdue: bool,
+        has_stopped: Callable[[LeaseList], bool] = lambda _: False,
+        wall_clock: Callable[[], float] = time.time,
+    ) -> None:
+        self._store, self._lists, self._journal, self._wall_clock = store, lists, journal, wall_clock
+        self.search = OverdueSearch(store, self._removed, self._need_worker, wall_clock, keep_overdue=keep_overdue)
+        self.unanswered = Unanswered()
+        self._has_stopped = has_stopped
+        """Returns whether a worker is known to have stopped, whatever its heartbeat says."""
+        self._needed_s: dict[str, float] = {}
+        """By command that may have a waiting request with `need-worker`: when to look for a worker."""
+        self._stored_s: dict[str, float] = {}
+        self._unstored: set[str] = set()
+        self._unheld: set[str] = set()
+        """The commands whose time in `keys.BUSY` is negated."""
+        self._unserved_s: Lru[str, tuple[float, float]] = Lru(UNSERVED_MAX)
+        self._has_news = SingleWaiterEvent()
+        lists.on_pushed = self._pushed
+
+    def queued(self, request: Envelope, ends_s: int) -> None:
+        """Note that a request, which expires at this Unix time, is in its service's list."""
+        self.search.expect(request.request.command, ends_s)
+        if NEED_WORKER in request.tags:
+            self._need_worker(request.request.command)
+
+    def responded(self, response: OutgoingResponse) -> None:
+        """Note a service's response."""
+        if not response.more:
+            self.unanswered.answered(mark_of(str(response.destination), response.uid), self._wall_clock())
+
+    def unserved(self) -> Iterator[str]:
+        """Yield the commands whose requests keep being removed. Their lists may never hold an old request."""
+        for command in list(self._unserved_s):
+            first_s, last_s = self._unserved_s.get(command) or (0, 0)
+            if self._wall_clock() - last_s < UNSERVED_S <= last_s - first_s:
+                yield command
+
+    async def run(self) -> None:
+        """Watch until cancelled."""
+        await self.load()
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self.search.run())
+            tidy_at_s = time.monotonic() + TIDY_EVERY_S
+            while True:
+                self._has_news.clear()
+                if self._unstored:  # they are stored as busy, which a restart must not find if it is wrong
+                    tidy_at_s = min(tidy_at_s, time.monotonic() + CHECK_EVERY_S)
+                await self.check()
+                if time.monotonic() >= tidy_at_s:
+                    tidy_at_s = time.monotonic() + TIDY_EVERY_S
+                    await self.tidy()
+                await is_set_within(self._has_news, CHECK_EVERY_S if self._needed_s else tidy_at_s - time.monotonic())
+
+    async def load(self) -> None:
+        """Read which commands had unanswered requests when the last run ended."""
+        flat = await self._store.call(("ZRANGE", keys.BUSY, 0, -1, "WITHSCORES"))
+        for name, score in zip(flat[::2], map(float, flat[1::2]), strict=True):
+            command, until_s = name.decode(errors="replace"), abs(score)
+            if score < 0:
+                self._unheld.add(command)
+            if score >= 0 or (length := (await self._lengths([command]))[command]) > RECOUNTED_MAX:
+                self.unanswered.assume(command, until_s)
+            elif length:
+                for entry in await self._store.call(("LRANGE", keys.command_list(command), -length, -1)):
+                    self._count(command, entry, until_s)
+            self._stored_s[command] = max(until_s, self._stored_s.get(command, 0))
+
+    async def check(self) -> None:
+        """Store the newly used commands, and fail the requests that have waited in vain for a worker."""
+        if unstored := [("ZADD", keys.BUSY, self._stored_s[name], name) for name in self._unstored]:
+            self._unheld -= self._unstored
+            self._unstored.clear()
+            await self._store.call_many(unstored)
+        now_s = self._wall_clock()
+        if due := [name for name, at_s in self._needed_s.items() if not now_s < at_s <= now_s + RETURN_S]:
+            for command in due:
+                del self._needed_s[command]
+            for command in await self._without_worker(due):
+                await self.search.fail_without_worker(command)
+
+    async def tidy(self) -> None:
+        """Forget the commands that have no unanswered request, and store which others have a busy plain worker."""
+        known, now_s = self.unanswered, self._wall_clock()
+        known.forget_old(now_s)
+        if idle := [name for name in self._stored_s.keys() - self._unstored if not known.is_busy(name, 0, now_s)]:
+            for command in idle:
+                del self._stored_s[command]
+            await self._store.call(("ZREM", keys.BUSY, *idle))
+        unheld = set(self._stored_s)
+        if unheld:
+            unheld -= (await self._find_workers([]))[2]
+        changed, self._unheld = (unheld ^ self._unheld) & self._stored_s.keys(), unheld
+        if scores := {name: self._stored_s[name] * (-1 if name in unheld else 1) for name in changed}:
+            await self._store.call_many([("ZADD", keys.BUSY, score, name) for name, score in scores.items()])
+
+    async def _without_worker(self, commands: list[str]) -> list[str]:
+        """Return those of `commands` that have no worker. The others are checked again while requests wait."""
+        waiting, leased, busy = await self._find_workers(commands)
+        missing = []
+        for command in filter(waiting.get, commands):
+            if command in leased or command in busy:
+                self._need_worker(command)
+            else:
+                missing.append(command)
+        return missing
+
+    async def _find_workers(self, commands: list[str]) -> tuple[dict[str, int], set[str], set[str]]:
+        """Examine these and the stored commands.
+
+        Return the lengths of their lists, those that may have a worker with a lease, and those with a busy plain one.
+        """
+        stopped = set()
+
+        def has_stopped(lease: LeaseList) -> bool:
+            if found := self._has_stopped(lease):
+                stopped.add(lease.command)
+            return found
+
+        offered = await read_offered(lambda *words: self._store.call(words), has_stopped)
+        workers, known = {offer.command: offer.workers for offer in offered.commands}, self.unanswered
+        names, now_s = list({*commands, *self._stored_s}), self._wall_clock()
+        waiting = await self._lengths(names)
+        busy = {name for name in names if not workers.get(name) and known.is_busy(name, waiting[name], now_s)}
+        busy -= stopped  # their unanswered requests are in the leases of the stopped workers
+        if busy:  # a worker without leases may pop several lists, and be busy with another of them
+            busy.update(
+                name for name in names if (workers[name] is None if name in workers else known.answered_s.get(name))
+            )
+        return waiting, {name for name in names if workers.get(name) or offered.truncated}, busy
+
+    async def _lengths(self, commands: list[str]) -> dict[str, int]:
+        lengths = await self._store.until_done(lambda: self._lists.lengths(map(keys.command_list, commands)))
+        return dict(zip(commands, lengths, strict=True))
+
+    def _need_worker(self, command: str) -> None:
+        if command not in self._needed_s:
+            self._needed_s[command] = self._wall_clock() + RETURN_S
+            self._has_news.set()
+
+    def _pushed(self, alike: Sequence[Delivery]) -> None:
+        request = alike[0]
+        if request.ending is not None:  # a surplus response
+            return
+        command = request.list_name.removeprefix(keys.COMMAND_PREFIX)
+        until_s = self._wall_clock() + request.ttl_s + OVERRUN_S
+        for delivery in alike:
+            if may_be_durable(self._count(command, delivery.value, until_s)):
+                self.search.expect(command, int(self._wall_clock()) + request.ttl_s - ONE_WAY_SPARE_S)
+        if until_s > self._stored_s.get(command, 0):
+            self._stored_s[command] = until_s + STORED_SPARE_S
+            self._unstored.add(command)
+            self._has_news.set()
+
+    def _count(self, command: str, entry: bytes, until_s: float) -> str:
+        """Count a list's entry as unanswered, and return its uid; empty if that cannot be read."""
+        if (head := _HEAD.match(entry)) is None:
+            self.unanswered.assume(command, until_s)
+            return ""
+        uid = head[1].decode("utf-8", "replace")
+        self.unanswered.add(command, mark_of(head[2].decode("utf-8", "replace"), uid), until_s)
+        return uid
+
+    def _removed(self, cause: str, command: str, source: str, uid: str, size_bytes: int) -> None:
+        name, now_s = keys.command_list(command), self._wall_clock()
+        self._lists.removed(name, twin_of(source), size_bytes)
+        self.unanswered.removed(mark_of(source, uid))
+        self._journal.note(uid, cause, source=source, list=name)
+        first_s, last_s = self._unserved_s.get(command) or (0, 0)
+        self._unserved_s.put(command, (first_s if now_s - last_s < UNSERVED_S else now_s, now_s))

@@ -1,0 +1,356 @@
+"""The outbound path: sends messages from local programs' Redis lists to relays (spec rmb 5.2, 5.4, 5.5).
+
+A batch of messages is dequeued and parsed, and its requests are recorded in Redis as awaiting responses. Then one copy
+per destination is passed to the endpoint. `send_outcomes` deletes the outbox entry when all its copies have ended.
+
+A message that cannot be sent becomes a dead letter, and its caller gets an error on the `ret` list.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+
+from rmb_peer.endpoint.drafts import SharedPayload
+from rmb_peer.endpoint.endpoint import Endpoint
+from rmb_peer.gateway.sending.deadlines import GRACE_S
+from rmb_peer.gateway.sending.durable_items import DurableItems
+from rmb_peer.gateway.sending.envelopes import (
+    LargeDat,
+    as_first_sent,
+    gateway_address,
+    large_payloads,
+    request_message,
+    response_message,
+    with_payload,
+    without_large,
+)
+from rmb_peer.gateway.sending.name_routing import NameRouting
+from rmb_peer.gateway.sending.outbox_writer import OutboxEntryTracker, OutboxWriter
+from rmb_peer.gateway.sending.outgoing import Outgoing, note_taken
+from rmb_peer.gateway.sending.pending import PendingRequests
+from rmb_peer.gateway.sending.send_outcomes import TOLD_MARK_TTL_S as TOLD_MARK_TTL_S
+from rmb_peer.gateway.sending.send_outcomes import Copy, SendOutcomes
+from rmb_peer.protocol.errors import BadRequest, MessageTooLarge, OtherError, RequestExpired, RmbError
+from rmb_peer.protocol.ids import once_id, request_uid
+from rmb_peer.protocol.names import check_command
+from rmb_peer.queues.base import UNRESOLVED, LocalQueues, PendingRequest, TakenItem
+from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.messages import (
+    MalformedMessage,
+    OutgoingRequest,
+    OutgoingResponse,
+    parse_request,
+    parse_response,
+)
+from rmb_peer.registry.group_members import GroupMembers
+from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.streaming.streams import Streams
+
+TAKE_COUNT = 256
+"""Maximum number of outgoing messages taken from Redis at once: large enough to amortise the round trip, small enough
+to keep latency low.
+"""
+
+IN_FLIGHT_ENTRIES_MAX = 4096
+"""Maximum number of messages taken from Redis whose sending has not yet succeeded or failed.
+
+It is four times the messages that one relay connection may have unacknowledged.
+"""
+
+IN_FLIGHT_BYTES_MAX = 64 * 1024 * 1024
+"""Maximum total bytes of the messages that were taken from Redis and are still being sent.
+
+This is enough for four messages of the maximum size.
+"""
+
+YIELD_EVERY, YIELD_BYTES = 128, 512 * 1024
+"""Number and bytes of the messages that are sealed in a row, in a few milliseconds, before other tasks get to run.
+
+They travel together. Each such group wakes the relay, the receiver and its Redis, which costs as much as several
+messages. Half of `TAKE_COUNT` still lets those work while the gateway seals the other half.
+"""
+
+_LOG = get_logger("gateway")
+
+
+class Outbound:
+    """The sender of messages that local programs push to Redis."""
+
+    def __init__(
+        self,
+        endpoint: Endpoint,
+        queues: LocalQueues,
+        remembered: PendingRequests,
+        writer: OutboxWriter,
+        uid_key: bytes,
+        journal: Journal,
+        names: SiteNames | None = None,
+        tasks: asyncio.TaskGroup | None = None,
+        *,
+        streams: Streams | None = None,
+        durable: DurableItems | None = None,
+        groups: GroupMembers | None = None,
+        on_response: Callable[[OutgoingResponse], None] = lambda _: None,
+    ) -> None:
+        """Create the sender of local programs' messages; `run` starts it.
+
+        Args:
+            endpoint: seals, signs and sends.
+            queues: the local programs' Redis lists.
+            remembered: the in-memory cache of requests that await responses.
+            writer: records in Redis whether each message was sent or failed.
+            uid_key: the key from which the correlation ids (uids) of requests are derived; see `LocalQueues.uid_key`.
+            journal: the log of what happens to each message.
+            names: resolves the site names in `dst`; without it, requests to names are rejected.
+            tasks: owns the tasks that resolve names; required with `names`.
+            streams: takes over the responses that are parts of a stream.
+            durable: takes over durable messages and the responses to them.
+            groups: expands a group in `dst`.
+            on_response: gets each response of a local service.
+        """
+        self._endpoint = endpoint
+        self._queues = queues
+        self._pending = remembered
+        self._writer = writer
+        self._uid_key = uid_key
+        self._journal = journal
+        self._names = (
+            None
+            if names is None or tasks is None
+            else NameRouting(names, tasks, queues, remembered, writer, uid_key, journal, self._resolved, groups)
+        )
+        self.streams = streams
+        self.durable = durable
+        self._on_response = on_response
+        self.last_handled = "0-0"
+        """The id of the last outbox entry that was read and, if it is a request, recorded."""
+        self._outcomes = SendOutcomes(endpoint, writer, uid_key, journal, IN_FLIGHT_ENTRIES_MAX, IN_FLIGHT_BYTES_MAX)
+        self._valid_command: str | None = None
+
+    @property
+    def in_flight(self) -> int:
+        """The number of messages taken from Redis whose sending has not yet succeeded or failed."""
+        return self._outcomes.in_flight
+
+    async def run(self) -> None:
+        """Dequeue and send messages until cancelled."""
+        while True:
+            if self._outcomes.is_full:
+                await self._outcomes.room()
+            items = await self._queues.take(TAKE_COUNT)
+            await self.handle(items)
+            self.last_handled = items[-1].entry
+            await asyncio.sleep(0)  # let them be sent before the next dequeue
+
+    async def handle(self, items: Sequence[TakenItem]) -> None:
+        """Parse requests and responses that local programs pushed to Redis, and send the valid ones to relays."""
+        large = await large_payloads(items)
+        plans, is_resumed, needs_split = [], False, False
+        for taken in items:
+            if (plan := self._read(taken, large.get(taken.entry))) is not None:
+                plans.append(plan)
+                is_resumed = is_resumed or taken.remembered
+                needs_split = needs_split or plan.envelope.destination.twin == UNRESOLVED
+        # An item without a plan was rejected, or collected for a stream or a durable message.
+        if len(plans) < len(items):
+            if self.durable is not None:
+                others = await self.durable.hand_over()
+                plans += filter(None, (self._read(taken, large.get(taken.entry), again=True) for taken in others))
+            # Write the rejections first. Every entry up to the last recorded request counts as recorded, so after a
+            # crash the next run would otherwise expect a deadline to report a rejected entry.
+            await self._writer.flush()
+        names = self._names if needs_split else None
+        if names is not None:
+            plans = await names.expand(plans)
+        if is_resumed:
+            plans = await self._still_open(plans)
+        # Do not send a request or report an error until its pending-request record is in Redis.
+        if requests := [plan.waiting for plan in plans if plan.waiting is not None and not plan.taken.remembered]:
+            await self._queues.remember(requests)
+            self._pending.keep(requests)
+        await self._submit(plans, {} if names is None else names.shared_trackers(plans))
+
+    async def _submit(self, plans: Sequence[Outgoing], trackers: dict[str, OutboxEntryTracker]) -> None:
+        outcomes, names = self._outcomes, self._names
+        count = size_bytes = 0
+        for plan in plans:
+            tracker = trackers[plan.taken.entry] if plan.is_part else None
+            if len(plan.indices) > 1:
+                plan.shared = SharedPayload()
+                tracker = tracker or OutboxEntryTracker(plan.taken.entry, len(plan.indices), self._writer)
+            for index in plan.indices:
+                if count == YIELD_EVERY or size_bytes >= YIELD_BYTES:
+                    count = size_bytes = 0
+                    await asyncio.sleep(0)
+                count += 1
+                if plan.large is None and not (plan.shared and plan.shared.sealed):  # it is encrypted in this step
+                    size_bytes += len(plan.taken.raw)
+                if outcomes.is_full:  # build copies lazily: `dst` and the payload may both be large
+                    await outcomes.room()
+                if names is not None and names.must_wait(plan):
+                    outcomes.enter(plan)
+                    names.hold(
+                        replace(plan, indices=(index,)),
+                        tracker or OutboxEntryTracker(plan.taken.entry, 1, self._writer),
+                    )
+                else:
+                    self._endpoint.start(self._copy(plan, index, tracker))
+
+    def _copy(self, plan: Outgoing, index: int, tracker: OutboxEntryTracker | None) -> Copy:
+        message = plan.envelope
+        # A message with one known destination is addressed already, and needs no copy.
+        if message.destination.twin == UNRESOLVED:
+            once = once_id(self._uid_key, plan.taken.entry, plan.first_index + index)
+            message = message.copy_for(plan.uid, gateway_address(plan.twin(index)), once)
+        return Copy(self._outcomes, plan, message, index, tracker)
+
+    def _resolved(self, plan: Outgoing, tracker: OutboxEntryTracker, error: RmbError | None) -> None:
+        """Send a request that waited for a site name, or report the lookup's error to its caller."""
+        # The request counted as in flight while it was held, and its `Copy` counts it again.
+        self._outcomes.leave(plan, plan.indices[0])
+        copy = self._copy(plan, plan.indices[0], tracker)
+        if error is None:
+            self._endpoint.start(copy)
+        else:
+            copy.failed(error)
+
+    async def _still_open(self, outgoing: list[Outgoing]) -> list[Outgoing]:
+        """Return the messages that still have to be sent, omitting work that was finished before a restart.
+
+        A request recovered from the outbox keeps only the destinations that have no response or error yet. If none is
+        left, it is deleted from the outbox.
+        """
+        again = [(plan, plan.waiting) for plan in outgoing if plan.taken.remembered and plan.waiting is not None]
+        if not again:
+            return outgoing
+        if self._names is not None:
+            await self._names.restore_twins(outgoing)
+        # `restore_twins` may have replaced the records.
+        again = [(plan, plan.waiting or waiting) for plan, waiting in again]
+        still_open = await self._queues.still_open([waiting for _, waiting in again])
+        for (plan, waiting), twins in zip(again, still_open, strict=True):
+            plan.indices = [index for index, twin in enumerate(waiting.destinations) if twin in twins]
+        unfinished = {plan.taken.entry for plan, _ in again if plan.indices}
+        self._writer.acknowledge({plan.taken.entry for plan, _ in again} - unfinished)
+        return [plan for plan in outgoing if plan.indices]
+
+    def _read(self, taken: TakenItem, large: LargeDat | None, *, again: bool = False) -> Outgoing | None:
+        """Parse an item. `again` is set for a response that has turned out not to belong to a durable message."""
+        try:
+            if taken.kind == "request":
+                return self._read_request(taken, large)
+            return self._read_response(taken, large, again)
+        except MalformedMessage as error:
+            if error.responds_to is None or error.responds_to[0].twin == 0:
+                self._outcomes.reject(taken, error, error.reply_to, error.reference, error.sites)
+                return None
+            receiver, uid = error.responds_to
+            problem = OtherError(f"the service's answer was unusable: {error}")
+            if not again:
+                self._outcomes.add_dead_letter(taken, error, uid)
+                self._journal.note(uid, "refused", code=error.code, why=str(error))
+                failure = OutgoingResponse(uid, b"", receiver, None, 0, (problem.code, str(problem)))
+                if self.durable is not None and self.durable.add_response(taken, failure, None):
+                    return None
+            if self.streams is not None:
+                self.streams.sent.end(receiver, uid, problem.code, str(problem))
+            return self._outcomes.error_response(taken, receiver, uid, problem)
+
+    def _read_request(self, taken: TakenItem, large: LargeDat | None) -> Outgoing | None:
+        request = parse_request(taken.raw) if large is None else without_large(parse_request, large)
+        uid = request_uid(self._uid_key, taken.entry)
+        if request.durability is not None:
+            if self.durable is None:
+                self._outcomes.reject(
+                    taken, BadRequest("durable messages are disabled"), request.reply_to or None, request.reference
+                )
+            else:
+                self.durable.add_request(taken, uid, request, large)
+            return None
+        if _LOG.isEnabledFor(logging.DEBUG):
+            event(
+                _LOG,
+                logging.DEBUG,
+                "taken",
+                uid=uid,
+                ref=request.reference,
+                command=request.command,
+                destinations=list(request.destinations),
+            )
+        twins, names, name = request.destinations, request.names, None
+        note_taken(self._journal, uid, taken, request, twins or names[:1])
+        twin = twins[0] if len(twins) == 1 and not names else UNRESOLVED
+        # A request that is already recorded must go to the recorded twin, even if its name has a new holder.
+        if not twins and len(names) == 1 and self._names is not None and not taken.remembered and not request.group:
+            twin = self._names.twin_of(names[0])
+            if twin != UNRESOLVED:  # otherwise `NameRouting.expand` takes over, as for several destinations
+                name, twins = names[0], (twin,)
+        if taken.remembered and taken.found_since_s is not None:
+            request = as_first_sent(request, taken.found_since_s)
+        try:
+            self._check(request, len(request.payload) if large is None else large.payload_bytes)
+            began_s, once = request.now_s or taken.found_since_s or 0, once_id(self._uid_key, taken.entry, 0)
+            message = request_message(request, uid, began_s, twin, once)
+        except RmbError as error:
+            self._reject_request(taken, request, error)
+            return None
+        ttl_s = message.expiration
+        waiting = PendingRequest(
+            uid, request.reference, request.reply_to, ttl_s, twins, message.timestamp + ttl_s + GRACE_S, taken.entry,
+            request.wants_json, request.command, request.stream, name or "",
+        )  # fmt: skip
+        plan = Outgoing(taken, request, message, large, waiting, (0,) if twin else range(len(twins)))
+        plan.name = name
+        return plan
+
+    def _check(self, request: OutgoingRequest, payload_bytes: int) -> None:
+        if self._names is None and request.names:
+            raise BadRequest("this gateway does not resolve site names: use twin ids in `dst`")
+        # Consecutive requests usually have the same command, which is then checked once.
+        if request.command != self._valid_command:
+            check_command(request.command)
+            self._valid_command = request.command
+        if payload_bytes > (bytes_max := self._endpoint.message_bytes_max):
+            raise MessageTooLarge(
+                f"payload of {payload_bytes} bytes is too large: relays carry at most {bytes_max} bytes"
+            )
+
+    def _reject_request(self, taken: TakenItem, request: OutgoingRequest, error: RmbError) -> None:
+        outcomes = self._outcomes
+        if isinstance(error, RequestExpired) and taken.remembered:
+            self._writer.acknowledge((taken.entry,))  # its deadline reports the open destinations
+        elif isinstance(error, RequestExpired) and taken.found_since_s is not None:
+            # An earlier run may have reported some destinations; the same deduplication keys prevent duplicates.
+            for index, site in enumerate(request.labels):
+                outcomes.report_error(request.reply_to, request.reference, error, f"told:{taken.entry}:{index}", site)
+            outcomes.reject(taken, error, None, None)
+        else:
+            outcomes.reject(taken, error, request.reply_to, request.reference, request.labels)
+
+    def _read_response(self, taken: TakenItem, large: LargeDat | None, again: bool) -> Outgoing | None:
+        response = parse_response(taken.raw) if large is None else without_large(parse_response, large)
+        self._on_response(response)
+        if response.error is not None:
+            large = None  # an error has no payload
+        if not again and self.durable is not None and self.durable.add_response(taken, response, large):
+            return None
+        if self.streams is not None and self.streams.sent.owns(response):
+            self.streams.sent.add(taken.entry, response if large is None else with_payload(response, large))
+            return None
+        receiver = response.destination.twin
+        if _LOG.isEnabledFor(logging.DEBUG):
+            event(_LOG, logging.DEBUG, "taken", uid=response.uid, destinations=[receiver])
+        self._journal.note(
+            response.uid,
+            "reply-taken" if taken.found_since_s is None else "resumed",
+            twin=receiver,
+            err=response.error[0] if response.error else None,
+        )
+        try:
+            envelope = response_message(response, once_id(self._uid_key, taken.entry, 0))
+        except RmbError as error:
+            self._outcomes.reject(taken, error, None, None)
+            return None
+        return Outgoing(taken, None, envelope, large)
