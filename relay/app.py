@@ -193,11 +193,15 @@ class RelayApp:
         certificates = read_certificates(config)
         raise_open_files()
         up, listener, in_network = await self._start_storage(stack)
-        config, port = self._config, listener.getsockname()[1]
+        config = self._config
+        port = listener.getsockname()[1]
         self.url = f"ws://{local_address_of(listener)}"
         keys = await open_own_keys(config, up.client, up.domains, port, up.run, self._now_s)
-        self.identity, self.tls_pin, certificates = keys.identity, keys.about.tls_pin, keys.certificates or certificates
-        invitations, connect = Invitations(up.client, self._now_s), partial(self._redis.connect, stack, up.store_url)
+        self.identity = keys.identity
+        self.tls_pin = keys.about.tls_pin
+        certificates = keys.certificates or certificates
+        invitations = Invitations(up.client, self._now_s)
+        connect = partial(self._redis.connect, stack, up.store_url)
         setup = SignInSetup(up, config, admission, invitations, keys, self._lookup, self.metrics, connect, self._now_s)
         sign_in = await setup.start(in_network=in_network)
         self.network = sign_in.network
@@ -252,12 +256,16 @@ class RelayApp:
         return Startup(stack, tasks, app, domains, own_name, url, client, self.process), listener, in_network
 
     async def _start_delivery(self, up: Startup, sign_in: SignIn) -> Delivering:
-        config, stack, url, stored = self._config, up.stack, up.store_url, self.mailboxes
+        config = self._config
+        stack = up.stack
+        url = up.store_url
+        stored = self.mailboxes
         sessions = Sessions(config.sessions_max, config.limits.sessions_per_twin)
         self.metrics.sessions = lambda: len(sessions)
         epochs = SenderEpochs()
         self.presence = await self._redis.open_presence(stack, up.tasks, url, self.process, sessions, epochs)
-        border, routes = sign_in.border, sign_in.routes
+        border = sign_in.border
+        routes = sign_in.routes
         senders = Senders(lookup=sign_in.lookup, border=border)
         up.run(senders.run())
         payers = senders.payers if config.retention.sender_share < 100 else no_payers
@@ -285,7 +293,9 @@ class RelayApp:
 
     async def _start_federation(self, up: Startup, sign_in: SignIn, parts: Delivering) -> PostGate:
         """Start the forwarding to other relays, and return the gate for envelopes from them."""
-        config, client, lookup = self._config, up.client, sign_in.lookup
+        config = self._config
+        client = up.client
+        lookup = sign_in.lookup
         awaited = ExpectedResponses(client, self._now_s)
         places = address_policy(config, up.domains, sign_in.relays, sign_in.border)
         if config.federation.enabled:
@@ -318,8 +328,11 @@ class RelayApp:
         occupancy: Occupancy[str],
         certificates: Certificates | None,
     ) -> Server:
-        config, sessions = self._config, parts.sessions
-        lookup, provisional, enforcement = sign_in.lookup, sign_in.provisional, sign_in.enforcement
+        config = self._config
+        sessions = parts.sessions
+        lookup = sign_in.lookup
+        provisional = sign_in.provisional
+        enforcement = sign_in.enforcement
         admission = sign_in.membership.rule
         absent_twins_max = 2 * config.sessions_max  # spec rmb 6.9
         limiter = RateLimiter(config.rate_limit, absent_twins_max)
@@ -387,7 +400,8 @@ class RelayApp:
         if self.network is not None:
             invitations = self.network.members.invitations
         guests = invitations if self._config.limits.admission == "ticket" else None
-        readiness.is_retired, readiness.is_displaced = sign_in.is_retired, sign_in.is_displaced
+        readiness.is_retired = sign_in.is_retired
+        readiness.is_displaced = sign_in.is_displaced
         up.run(readiness.watch(up.client))
         self.metrics.notices = self._problem_notices
         source = relay_source(
@@ -456,7 +470,8 @@ class RelayApp:
         expiry = sign_in.expiry(age_s, earlier_ms)
         expiry_filter = partial(ExpiryFilter, stored, expiry, self._dropping.gone, self._now_s)
         client = self._redis.connect(stack, url, timeout_s=None)
-        sieve, report = expiry_filter(partial(is_forged, sign_in.lookup)), self.metrics.set_stored
+        sieve = expiry_filter(partial(is_forged, sign_in.lookup))
+        report = self.metrics.set_stored
         self._janitor = janitor_for(client, stored.usage_changes, sieve, report, self._now_s, self._found_mail)
         sign_in.on_removal(lambda twin: self._scan_soon(Address(twin), "mailboxes"))
         return ExpiringMailboxes(stored, expiry_filter()), self._janitor

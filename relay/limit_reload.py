@@ -62,7 +62,8 @@ def watched_files(
     reloads: Reloads[RelayConfig], server: "Server", certificates: Certificates | None
 ) -> list[WatchedFiles]:
     """Return the watchers that apply changed admission lists and certificates without a reload."""
-    limits, loop = reloads.config.limits, asyncio.get_running_loop()
+    limits = reloads.config.limits
+    loop = asyncio.get_running_loop()
 
     def read_again() -> None:
         loop.call_soon_threadsafe(server.admit, admission_of(reloads.config))

@@ -30,7 +30,8 @@ if TYPE_CHECKING:
 LOOK_S = 5.0
 """Seconds between two checks of whether Redis was emptied. In a network, the directory notices that sooner."""
 
-PING_S_MAX, RESTORE_S_MAX = 1.0, 20.0
+PING_S_MAX = 1.0
+RESTORE_S_MAX = 20.0
 """Seconds for which a stopping relay waits for a sign of life from Redis, and then for storing what Redis has lost."""
 
 _LOG = get_logger("relay")
@@ -140,7 +141,8 @@ async def open_own_keys(
     if config.limits.tls_own:
         try:
             own = await open_own_certificate(config.data_folder, store, domains, now_s)
-            tls_pin, certificates = pin_of_file(own.file), Certificates(own.file, own.key_file)
+            tls_pin = pin_of_file(own.file)
+            certificates = Certificates(own.file, own.key_file)
         except CertificateBad as error:
             raise StartFailed(f"--tls own: {error}") from None
         run(own.run())

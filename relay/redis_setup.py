@@ -63,7 +63,8 @@ class RedisSetup:
     async def start_embedded(self, stack: AsyncExitStack, tasks: asyncio.TaskGroup) -> str:
         """Start the embedded Valkey server and return its URL."""
         try:
-            folder, bytes_max = self._config.data_folder, self._config.redis_bytes_max
+            folder = self._config.data_folder
+            bytes_max = self._config.redis_bytes_max
             valkey = await EmbeddedValkey.start(folder, fsync=self._config.redis_fsync, memory_bytes_max=bytes_max)
         except (EmbeddedServerFailed, OSError) as error:
             raise StartFailed(f"cannot start the embedded Redis: {error}") from None
@@ -163,7 +164,8 @@ class RedisSetup:
 
     def open_outboxes(self, stack: AsyncExitStack, tasks: asyncio.TaskGroup, url: str, process: str) -> Outboxes:
         """Start the queues of envelopes for other relays; they are closed with `stack`."""
-        config, client = self._config, self.connect(stack, url, once=True)
+        config = self._config
+        client = self.connect(stack, url, once=True)
         outboxes = Outboxes(
             client,
             process=process,

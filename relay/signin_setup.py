@@ -160,7 +160,10 @@ class SignInSetup:
         from relay.network.peers.rivals import Process
         from relay.network.setup import open_network
 
-        up, config, keys, metrics = self.up, self.config, self.keys, self.metrics
+        up = self.up
+        config = self.config
+        keys = self.keys
+        metrics = self.metrics
         try:
             process = Process(up.process, int(self.now_s() * 1000))
             network = await open_network(
@@ -178,7 +181,8 @@ class SignInSetup:
         except NameInUse:
             await keys.describe_for_repair(self.invitations)
             raise
-        keys.live, network.live.restore_keys = network.live, partial(keys.restore, self.invitations)
+        keys.live = network.live
+        network.live.restore_keys = partial(keys.restore, self.invitations)
         network.start_monitor(up.client, up.run, metrics, self.now_s)
         listed = network.peers.listed  # the other relays know this one's key by its name in the directory
         domains = up.domains | {listed.name, *listed.aliases}

@@ -146,10 +146,12 @@ def _everything(restored: Access) -> list[str]:
 def _difference(restored: Access, replaced: Access) -> list[str]:
     withdrawn = [name for digest, name in restored.invitations.items() if digest not in replaced.invitations]
     revoked = [signer for signer in restored.signers.keys() - replaced.signers.keys() if signer[0] in replaced.twins]
-    unsuspended, undeleted = replaced.suspended - restored.suspended, restored.twins - replaced.twins
+    unsuspended = replaced.suspended - restored.suspended
+    undeleted = restored.twins - replaced.twins
     # By account, because a twin that registered after the backup has no id in it.
     freed = {twin: account for account, twin in replaced.deleted.items() if account not in restored.deleted}
-    unsuspended, undeleted = unsuspended - freed.keys(), undeleted - freed.keys()
+    unsuspended = unsuspended - freed.keys()
+    undeleted = undeleted - freed.keys()
     accounts = [f"twin {twin}: {encode_account(account)}" for twin, account in sorted(freed.items())]
     if not (withdrawn or revoked or unsuspended or undeleted or freed):
         return ["No revocation, suspension or withdrawal in the replaced data was undone."]

@@ -11,7 +11,8 @@ def exposures(config: RelayConfig) -> list[str]:
     host = config.listen_host
     if is_at_home(host, ()) and all(is_at_home(host, [normalize_relay(name)]) for name in config.domains):
         return []
-    limits, found = config.limits, []
+    limits = config.limits
+    found = []
     is_open = limits.admission == "open"
     if is_open:
         found.append(

@@ -23,7 +23,9 @@ from rmb_peer.runtime.arguments import SuggestingParser
 from rmb_peer.runtime.relay_values import relay_name
 from rmb_peer.runtime.settings import flag_type
 
-EXIT_OK, EXIT_FAILED, EXIT_USAGE = 0, 1, 2
+EXIT_OK = 0
+EXIT_FAILED = 1
+EXIT_USAGE = 2
 
 _COLUMNS = ("relay", "waiting", "bytes", "oldest", "state", "next try", "last error")
 _NUMBERS = ("waiting", "bytes", "oldest")
@@ -162,7 +164,8 @@ def fields_of(name: str, view: OutboxView, now_s: float) -> dict[str, Any]:
 
 def _texts(row: dict[str, Any]) -> list[str]:
     """Format the state of one remote relay's outbox (`row`) as table cells, replacing control characters."""
-    oldest, retry = row["oldest_s"], row["retry_in_s"]
+    oldest = row["oldest_s"]
+    retry = row["retry_in_s"]
     cells = [
         row["relay"],
         str(row["waiting"]),

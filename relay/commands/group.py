@@ -76,7 +76,8 @@ async def _similar(network: OpenNetwork, group: str) -> str | None:
 async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
     if flags.command == "list":
         return await _list(flags, network)
-    group, directory = flags.group, network.writer.store
+    group = flags.group
+    directory = network.writer.store
     is_new = not await has_members(directory, group)
     if flags.command == "remove":
         outcomes = await network.changes.regroup(group, flags.site, is_member=False)
@@ -94,7 +95,8 @@ async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
 
 
 async def _list(flags: argparse.Namespace, network: OpenNetwork) -> int:
-    directory, listing = network.writer.store, SiteListing(network.store)
+    directory = network.writer.store
+    listing = SiteListing(network.store)
     groups = await group_names(directory)
     sizes = {group: sum([len(ids) async for ids in members_of(directory, group)]) for group in groups}
     if flags.json:

@@ -215,7 +215,8 @@ async def _run(flags: argparse.Namespace) -> int:
 async def _invite(flags: argparse.Namespace, store: Store, invitations: Invitations) -> int:
     if (about := await invitations.about()) is None:
         raise _Unfit("no relay of this release has run on this Redis: start it first, or give its --data or --redis")
-    network, site = await read_network(store), None if flags.names else site_name_for(flags.name or "")
+    network = await read_network(store)
+    site = None if flags.names else site_name_for(flags.name or "")
     if network is None:
         _check_without_network(flags, about)
     elif await DirectoryStore(store).get([Retirement(bytes.fromhex(about.key)).place]):
@@ -227,7 +228,9 @@ async def _invite(flags: argparse.Namespace, store: Store, invitations: Invitati
         if await store.exists(keys.AGREED_POSITION):
             raise _Unfit("the relays of this network share a px log: add one with `rmb-peer px members`")
         return await invite_relay(flags, store, TICKET_BYTES)
-    ticket, name, groups = None, flags.name or flags.names or UNNAMED, tuple(dict.fromkeys(flags.group or ()))
+    ticket = None
+    name = flags.name or flags.names or UNNAMED
+    groups = tuple(dict.fromkeys(flags.group or ()))
     now_s = int(time.time())
     until_s = None if flags.expires is None else now_s + flags.expires
     if not flags.address and (network is not None or about.admission == "ticket"):
@@ -246,11 +249,14 @@ async def _invite(flags: argparse.Namespace, store: Store, invitations: Invitati
     url = flags.relay or about.url
     if network and urlsplit(url).path.strip("/"):
         complain(NAME, _PATH_WARNING)
-    pin, key = about.tls_pin if url.lower().startswith("wss:") else None, network.key if network else None
-    relay_key, directory = bytes.fromhex(about.key), Directory()
+    pin = about.tls_pin if url.lower().startswith("wss:") else None
+    key = network.key if network else None
+    relay_key = bytes.fromhex(about.key)
+    directory = Directory()
     if network and ticket:
         await DirectoryStore(store).catch_up(directory, COMMON)
-    others, known = other_relays(directory, relay_key), network.known if network else None
+    others = other_relays(directory, relay_key)
+    known = network.known if network else None
     text = Invitation(
         url,
         relay_key,

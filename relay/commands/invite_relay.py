@@ -23,11 +23,16 @@ async def invite_relay(flags: argparse.Namespace, store: Store, ticket_bytes: in
     network = await network_in(store)
     assert network is not None
     await (writer := network.writer).store.catch_up(directory := Directory(), COMMON)
-    own, ticket, name = directory.relays[writer.relay_key], secrets.token_urlsafe(ticket_bytes), flags.name or UNNAMED
-    now_s, with_key = int(time.time()), not flags.without_key
+    own = directory.relays[writer.relay_key]
+    ticket = secrets.token_urlsafe(ticket_bytes)
+    name = flags.name or UNNAMED
+    now_s = int(time.time())
+    with_key = not flags.without_key
     until_s = None if flags.expires is None else now_s + flags.expires
     await RelayInvitations(store, writer).add(ticket, name, now_s, until_s, with_key=with_key)
-    key, known, others = writer.network.key, writer.network.known, other_relays(directory, own.key)
+    key = writer.network.key
+    known = writer.network.known
+    others = other_relays(directory, own.key)
     text = Invitation(
         own.url, own.key, tls_pin=own.tls_pin, network_key=key, known=known, relay_ticket=ticket, others=others
     ).text()

@@ -45,7 +45,8 @@ class NetworkPart:
 
     def print(self) -> None:
         """Print the status for a person."""
-        fields, status = self.fields, self._status
+        fields = self.fields
+        status = self._status
         print()
         print_fields(
             [
@@ -84,7 +85,8 @@ async def _read(flags: argparse.Namespace, relay_key: object) -> NetworkStatus |
     async with opened_store(flags) as store:
         if (network := await network_in(store)) is None or network.writer.relay_key.hex() != relay_key:
             return None
-        writer, common = network.writer, Directory()
+        writer = network.writer
+        common = Directory()
         await writer.store.catch_up(common, COMMON)
         status = await read_status(store, writer.network.name, common, writer.relay_key, time.time(), SITES_MAX)
         return replace(status, displaced=await writer.store.displaced())

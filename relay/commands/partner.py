@@ -66,7 +66,8 @@ def build_parser() -> argparse.ArgumentParser:
         name: commands.add_parser(name, help=text, description=text[0].upper() + text[1:] + ".")
         for name, text in _HELP.items()
     }
-    name, named = flag_type(read_name), "the partner's name in this network"
+    name = flag_type(read_name)
+    named = "the partner's name in this network"
     actions["invite"].add_argument("partner", metavar="NAME", type=name, help=named)
     actions["invite"].add_argument(
         "--expires",
@@ -136,12 +137,14 @@ async def _join(flags: argparse.Namespace, changes: PartnerChanges) -> None:
 
 
 async def _share(flags: argparse.Namespace, changes: PartnerChanges) -> None:
-    name, is_shared = flags.partner, flags.command == "share"
+    name = flags.partner
+    is_shared = flags.command == "share"
     results, count = await changes.share(name, flags.what, is_shared=is_shared)
     texts = (f"is now shared with {name}", f"was shared with {name} already")
     if not is_shared:
         texts = (f"is no longer shared with {name}", f"was not shared with {name}")
-    lines, listed = [], []
+    lines = []
+    listed = []
     for one in results:
         is_site = isinstance(one.what, int)
         listed.append({"twin" if is_site else "group": one.what, "changed": one.is_changed})

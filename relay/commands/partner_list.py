@@ -54,7 +54,8 @@ def _print_details(status: PartnerStatus, own_key: bytes, now_s: float) -> None:
     fields.append(("own key", own_key.hex()))
     print_fields([(name, text, "") for name, text in (*fields, *(("relay", relay) for relay in status.relays))])
     _print_throttling([status], now_s)
-    state, partner = status.state, status.partner.name
+    state = status.state
+    partner = status.partner.name
     rows = [(f"@{group}", "", f"shared with {partner}") for group in status.groups]
     rows += [(name, "", "dormant") for name in status.dormant]
     for twin, name in status.exported.items():

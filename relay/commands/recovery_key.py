@@ -51,15 +51,18 @@ def build_parser() -> argparse.ArgumentParser:
 
 async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
     await check_not_shared(network.store)
-    writer, path = network.writer, flags.file
-    name, keys = writer.network.name, writer.network.keys
+    writer = network.writer
+    path = flags.file
+    name = writer.network.name
+    keys = writer.network.keys
     if (recovery := keys.recovery) is None:
         await writer.check_primary()
         await endorse(writer, signer := _first_key(flags))
         recovery = signer.account
     else:
         _check_copy(path, name, recovery)
-    is_new, directory = keys.recovery is None, Directory()
+    is_new = keys.recovery is None
+    directory = Directory()
     if not flags.json:
         print(f"{path} holds the {'new ' * is_new}recovery key of {name}; its public key is {recovery.hex()}")
     if is_new:

@@ -46,7 +46,8 @@ def find_relay(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> Re
     else:
         config = _read_config(parser, flags)
     config = replace(config, data_folder=_folder_in_use(config.data_folder, flags))
-    flags.data, flags.redis = config.data_folder, redis or next(iter(config.redis_cluster), config.redis_url)
+    flags.data = config.data_folder
+    flags.redis = redis or next(iter(config.redis_cluster), config.redis_url)
     return config
 
 

@@ -74,10 +74,12 @@ async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
 
 async def _list(flags: argparse.Namespace, network: OpenNetwork) -> None:
     await network.writer.store.catch_up(directory := Directory(), COMMON)
-    report, now_s = await PeerStates(network.store).read(), time.time()
+    report = await PeerStates(network.store).read()
+    now_s = time.time()
     rows: list[dict[str, Any]] = []
     for relay in sorted(directory.relays.values(), key=lambda relay: relay.name):
-        state, is_own = report.peers.get(relay.key, PeerState()), relay.key == network.writer.relay_key
+        state = report.peers.get(relay.key, PeerState())
+        is_own = relay.key == network.writer.relay_key
         is_primary = directory.is_primary(relay.key)
         row = {"name": relay.name, "url": relay.url, "aliases": relay.aliases, "has_key": relay.has_key}
         row |= {"role": "primary" if is_primary else "relay", "this": is_own, "contact_s": state.contact_s or None}
@@ -126,7 +128,8 @@ def _is_confirmed(hand_on: bool) -> bool:
 
 
 async def _remove(flags: argparse.Namespace, network: OpenNetwork) -> None:
-    writer, risk = network.writer, AtRisk([], [])
+    writer = network.writer
+    risk = AtRisk([], [])
     await writer.check_primary()
     await writer.store.catch_up(directory := Directory(), COMMON)
     try:

@@ -50,7 +50,8 @@ async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
 
 async def after_removal(network: OpenNetwork, twins: list[int]) -> list[str]:
     """Return what the operator may still have to do after removing sites."""
-    invitations, advice = NetworkInvitations(network.store, network.writer), []
+    invitations = NetworkInvitations(network.store, network.writer)
+    advice = []
     if (about := await invitations.about()) is not None and about.admission == "open":
         advice.append("this relay is open, so anyone can still join with a new key (see --admission)")
     listed = await invitations.listed()

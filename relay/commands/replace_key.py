@@ -137,10 +137,12 @@ async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
 async def _replace(flags: argparse.Namespace, network: OpenNetwork) -> dict[str, Any]:
     """Show the review, replace the keys unless this is a dry run, and return the result for `--json`."""
     redis, writer = network
-    own_key, recovery = writer.relay_key, None if flags.dry_run else read_recovery_key(flags.recovery_key)
+    own_key = writer.relay_key
+    recovery = None if flags.dry_run else read_recovery_key(flags.recovery_key)
     file_key = identity_in_file(flags.new_key_file).public_key if flags.new_key_file else None
     await (latest_keys(writer.store) if recovery is None else check_ready(redis, own_key, recovery, file_key))
-    seen, arrivals = await writer.store.position(), await read_arrivals(redis)
+    seen = await writer.store.position()
+    arrivals = await read_arrivals(redis)
     choices = dict.fromkeys(flags.keep, True) | dict.fromkeys(flags.drop, False)
     decide = partial(Review, arrivals, flags.since, choices, own_key, writer.network.seed)
     _check_choices(review := decide(), arrivals, flags.since, choices)

@@ -74,7 +74,8 @@ def main(argv: list[str]) -> int:
         parser.error(f"--replace deletes data: confirm the directory with --data {printable(str(arguments.data))}")
 
     def work(redis: "Redis") -> tuple[CopyResult, list[str]]:
-        before, merged = None, []
+        before = None
+        merged = []
         if arguments.replace:
             _check_stopped(redis)
             if any(RELAY.keys(redis)) and not redis.hexists(RELAY.format_key, RESTORING):
@@ -105,7 +106,8 @@ def main(argv: list[str]) -> int:
             *review_network(network.name, after, before, is_merged=bool(is_kept)),
         ]
 
-    url, data = arguments.redis, arguments.data
+    url = arguments.redis
+    data = arguments.data
     place = "" if url else printable(f"The relay's data directory is {data.absolute()}")
     return restore_command(f"rmb-relay {NAME}", RELAY, arguments.file, url, data, place, work=work)
 

@@ -26,7 +26,8 @@ async def settle_invitations(redis: Any, network: NetworkIdentity, unrevoked: Co
     and partners end: the only party that knows of their use may be missing from the backup.
     """
     await (store := DirectoryStore(redis)).catch_up(directory := Directory(), COMMON)
-    held, signer = await InvitationSlots(store, network).read(), network.signer()
+    held = await InvitationSlots(store, network).read()
+    signer = network.signer()
     kept, ended = await _unmigrated(redis, unrevoked, is_shared=directory.is_shared)
     ended = [terms for terms in ended if terms.digest not in held]
     for one in held.values():
@@ -61,7 +62,8 @@ async def _unmigrated(
     redis: Any, unrevoked: Container[bytes] | None, *, is_shared: bool
 ) -> tuple[list[Terms], list[Terms]]:
     """Return the invitations of a backup of 0.4.0 that stay, and those that this function has deleted."""
-    kept, ended = list[Terms](), list[Terms]()
+    kept = list[Terms]()
+    ended = list[Terms]()
     with suppress(ResponseError):  # `read_access` reports what is unreadable
         used = set(await redis.hkeys(keys.INVITED_ONCE))
         for digest, value in (await redis.hgetall(keys.INVITATIONS)).items():

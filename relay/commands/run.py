@@ -90,7 +90,8 @@ def _subcommands() -> str:
 async def _run(config: RelayConfig, words: Sequence[str]) -> None:
     from relay.app import RelayApp
 
-    stop, started = asyncio.Event(), asyncio.Event()
+    stop = asyncio.Event()
+    started = asyncio.Event()
     relay = RelayApp(config)
     _watch(relay, stop_or_give_up(stop, started), lambda: parse_arguments(words, raises=True))
     async with relay:
@@ -106,7 +107,8 @@ async def _run(config: RelayConfig, words: Sequence[str]) -> None:
 async def _run_worker(config: RelayConfig, words: Sequence[str], worker: WorkerInfo) -> None:
     from relay.app import RelayApp
 
-    stop, started = asyncio.Event(), asyncio.Event()
+    stop = asyncio.Event()
+    started = asyncio.Event()
     relay = RelayApp(worker.configure(config), probe_seed=worker.probe_seed)
     _watch(relay, stop_or_give_up(stop, started), lambda: worker.configure(parse_arguments(words, raises=True)))
     async with relay:

@@ -90,9 +90,12 @@ def get(url: str, path: str) -> tuple[int, bytes]:
     """
     try:
         parts = urlsplit(url if "://" in url else f"http://{url}")
-        host, port = parts.hostname, parts.port
+        host = parts.hostname
+        port = parts.port
     except ValueError:
-        host, port, parts = None, None, urlsplit("")
+        host = None
+        port = None
+        parts = urlsplit("")
     if parts.scheme not in ("http", "https") or not host:
         raise Unreachable(f"invalid relay address {url!r}: expected http://host:port")
     connection = http.client.HTTPConnection(host, port, timeout=ANSWER_S_MAX)

@@ -61,7 +61,8 @@ async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
 
 
 async def _pages(flags: argparse.Namespace, network: OpenNetwork) -> AsyncIterator[list[ListedSite]]:
-    listing, pattern = SiteListing(network.store), flags.name or "*"
+    listing = SiteListing(network.store)
+    pattern = flags.name or "*"
     if flags.removed:
         pages = listing.removed()
     elif flags.group:

@@ -101,12 +101,15 @@ def main(argv: list[str]) -> int:
         admin_url = arguments.admin_url or location.admin_url
         with _trust(location).applied():
             code, ready = get_json(admin_url, "/readyz")  # first, since its probe would count as a message
-            first, first_at_s = get_samples(admin_url), time.monotonic()
+            first = get_samples(admin_url)
+            first_at_s = time.monotonic()
             _, well_known = get_json(location.url, "/.well-known/rmb")
-            second, span_s = None, 0.0
+            second = None
+            span_s = 0.0
             if arguments.interval_s:
                 time.sleep(max(0.0, arguments.interval_s - (time.monotonic() - first_at_s)))
-                second, span_s = get_samples(admin_url), time.monotonic() - first_at_s
+                second = get_samples(admin_url)
+                span_s = time.monotonic() - first_at_s
     except (Unreachable, CertificateBad) as error:
         complain(NAME, str(error))
         return EXIT_USAGE
@@ -149,7 +152,8 @@ def _locate(parser: argparse.ArgumentParser, arguments: argparse.Namespace) -> L
     Raises:
         Unreachable: `--data` names a directory in which no relay has recorded its location.
     """
-    url, named = arguments.url, arguments.config or arguments.data
+    url = arguments.url
+    named = arguments.config or arguments.data
     if url and not named:
         return Location(url, url)
     config = find_relay(parser, arguments)
@@ -254,7 +258,8 @@ def _remote(samples: Samples, remote: str, row: dict[str, float], now_s: float) 
 
 
 def _rate(first: Samples, second: Samples, way: Literal["in", "out"], span_s: float) -> float | None:
-    before, after = carried(first.total, way), carried(second.total, way)
+    before = carried(first.total, way)
+    after = carried(second.total, way)
     if before is None or after is None or after < before:  # the relay restarted in between
         return None
     return round((after - before) / span_s, 1)
@@ -280,7 +285,9 @@ def _short(name: str) -> str:
 
 
 def _print(status: dict[str, Any], notices: list[Notice]) -> None:
-    ready, rates, totals = status["ready"], status["rates"] or {}, status["totals"]
+    ready = status["ready"]
+    rates = status["rates"] or {}
+    totals = status["totals"]
     good = ready.get("status") == "ready"
     if good:
         state = f"ready: a message travelled through it in {ready.get('latency_ms')} ms"

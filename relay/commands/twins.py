@@ -114,7 +114,8 @@ async def _run(flags: argparse.Namespace) -> int:
             from relay.commands.network_twins import run_twins
 
             return await run_twins(flags, await open_network(store))
-        registry, suspensions = RegistryStore(store), Suspensions(store)
+        registry = RegistryStore(store)
+        suspensions = Suspensions(store)
         if flags.command == "list":
             return await _list(flags, registry, suspensions)
         if flags.command == "detach":
@@ -243,7 +244,8 @@ async def _list(flags: argparse.Namespace, registry: RegistryStore, suspensions:
         twins = [SignedTwin.from_json(orjson.loads(record)).twin for record in records]
         names = await registry.signed_names([twin.id for twin in twins])
         for twin in twins:
-            account, relays = encode_account(twin.account), sorted(twin.relays)
+            account = encode_account(twin.account)
+            relays = sorted(twin.relays)
             row = {"twin": twin.id, "account": account, "relays": relays, "suspended": twin.id in suspended}
             rows.append(row | {"name": names[twin.id].name} if twin.id in names else row)
     listed = {row["twin"] for row in rows}

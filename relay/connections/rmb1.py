@@ -214,7 +214,8 @@ class Rmb1(LinkProtocol):
                 uid = self._written_uids.pop(entry_id)
                 if self._written_ids.get(uid) == entry_id:
                     del self._written_ids[uid]
-            metrics, now_ms = self._exchange.metrics, int(self._exchange.now_s() * 1000)
+            metrics = self._exchange.metrics
+            now_ms = int(self._exchange.now_s() * 1000)
             metrics.confirmations += len(confirmed)
             for entry_id in confirmed:
                 metrics.confirmed.add(now_ms - entry_id[0])
@@ -226,7 +227,8 @@ class Rmb1(LinkProtocol):
     # --- writing ------------------------------------------------------------------------------------------------------
 
     async def _write(self) -> None:
-        written, now_s = self._exchange.metrics.written, self._exchange.now_s
+        written = self._exchange.metrics.written
+        now_s = self._exchange.now_s
         while True:
             while self._connection.heartbeat.unconfirmed >= UNCONFIRMED_MAX:
                 self._ponged.clear()

@@ -27,7 +27,8 @@ from rmb_peer.runtime.logs import event, get_logger
 
 keep_former_names(__name__)
 
-READ_RETRY_S_FIRST, READ_RETRY_S_MAX = 0.05, 2.0
+READ_RETRY_S_FIRST = 0.05
+READ_RETRY_S_MAX = 2.0
 """Initial and maximum seconds between attempts to read the mailbox while Redis fails.
 
 Both values were chosen by estimate.
@@ -157,7 +158,8 @@ class ClientSession(Peer):
         The limiters keep the twin's counters for a while, so that reconnecting does not reset them. `end` is the
         reason, and `unconfirmed` the number of envelopes that the client has not acknowledged.
         """
-        exchange, session = self._exchange, self._session
+        exchange = self._exchange
+        session = self._session
         if exchange.limiter is not None:
             exchange.limiter.disconnect(self.owner.twin)
         if exchange.rates is not None:

@@ -50,7 +50,8 @@ FRAME_OVERHEAD_BYTES = 100
 """Estimated bytes of memory that a received frame takes in the queue besides its payload: two objects and a list slot.
 """
 
-LOST, BROKEN = -1, -2
+LOST = -1
+BROKEN = -2
 """Values that `ClientSocket.receive` returns in place of a frame's first header byte when the connection has ended.
 
 `LOST` means that the connection was lost, `BROKEN` that it was closed for a protocol violation.
@@ -168,7 +169,8 @@ class ClientSocket:
             subprotocol: the selected subprotocol, if any (RFC 6455, 4.2.2).
             envelope_bytes_max: the limit to report in a 1009 Close frame, if it differs from `message_bytes_max`.
         """
-        protocol, transport = request.protocol, request.transport
+        protocol = request.protocol
+        transport = request.transport
         if transport is None:
             raise ConnectionResetError("the client left during the handshake")
         await _SwitchingProtocols(request.headers[hdrs.SEC_WEBSOCKET_KEY].strip(), subprotocol).prepare(request)
@@ -217,7 +219,8 @@ class ClientSocket:
                 return await self._close_on_violation(self._broken)
             if self._lost:
                 return LOST, b""
-            self._waiter, self._take = asyncio.get_running_loop().create_future(), take
+            self._waiter = asyncio.get_running_loop().create_future()
+            self._take = take
             try:
                 await self._waiter
             finally:
@@ -316,7 +319,8 @@ class ClientSocket:
 
     def feed_data(self, data: bytes) -> tuple[bool, bytes]:
         """Parse received bytes. Always return `(False, b"")`, which tells aiohttp to keep reading."""
-        frames, waiter = self._splitter.feed(data), self._waiter
+        frames = self._splitter.feed(data)
+        waiter = self._waiter
         if self._take is None or waiter is None or waiter.done() or len(frames) != 1 or frames[0][0] != BINARY:
             self._queue(frames)
         else:
@@ -335,7 +339,8 @@ class ClientSocket:
     # --- internals ----------------------------------------------------------------------------------------------------
 
     def _queue(self, frames: list[Heard]) -> None:
-        heard, before = self._received, len(self._received)
+        heard = self._received
+        before = len(self._received)
         for frame in frames:
             if frame[0] != RAW:
                 heard.append(frame)

@@ -239,7 +239,8 @@ class Handover:
             return False
         data = envelope.data
         size_bytes = len(data)
-        outgoing, metrics = self._outgoing, self._metrics
+        outgoing = self._outgoing
+        metrics = self._metrics
         if not self._waiting and outgoing.has_room(size_bytes):
             outgoing.put(envelope, data)
             metrics.message_tx += 1
@@ -312,8 +313,10 @@ class Handover:
         rule 5).
         """
         ids: list[EntryId] = []
-        held, add = self._held, self._metrics.confirmed.add
-        now_s, now_ms = self._loop.time(), int(self._now_s() * 1000)
+        held = self._held
+        add = self._metrics.confirmed.add
+        now_s = self._loop.time()
+        now_ms = int(self._now_s() * 1000)
         for entry, _ in entries:
             if isinstance(entry, DirectEnvelope):
                 entry.ended = True

@@ -90,10 +90,12 @@ class Members:
             Awaitable[Any], self._store.eval(_BEAT, 2, PROCESSES, JOINS, *arguments, *last)
         )
         rolled_back = joins < self._joins or 0 < found_ms < self._until_ms
-        self._joins, self._until_ms = self._joins + 1 if joins < self._joins else joins, until_ms
+        self._joins = self._joins + 1 if joins < self._joins else joins
+        self._until_ms = until_ms
         others = frozenset(name.decode() for name in living) - {self._process}
         if is_saved:
-            self._saved_ms, self._file_end = until_ms, b""
+            self._saved_ms = until_ms
+            self._file_end = b""
             if not others:
                 with suppress(*STORE_ERRORS):  # the next heartbeat is then saved too
                     self._file_end = await self._store.eval(FILE_END, 1, PROCESSES)

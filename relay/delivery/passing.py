@@ -60,7 +60,9 @@ OUTCOME_DELAY_S = 0.005
 CLOSE_S_MAX = 1.0
 """Seconds that `close` waits for the outcomes that this process owes."""
 
-_AT_PEER, _SAFE, _RETURNED = Outcome(AT_PEER), Outcome(SAFE), Outcome(RETURNED)
+_AT_PEER = Outcome(AT_PEER)
+_SAFE = Outcome(SAFE)
+_RETURNED = Outcome(RETURNED)
 
 _LOG = get_logger("relay.passing")
 
@@ -187,7 +189,8 @@ class Passing:
 
     def on_stripes(self) -> None:
         """Keep one link for each other process and each stripe that works."""
-        processes, stripes = self._presence.processes, self._channels.stripes
+        processes = self._presence.processes
+        stripes = self._channels.stripes
         wanted = {(process, stripe) for process in processes for stripe in stripes}
         if wanted == self._all.keys():
             return
@@ -259,7 +262,8 @@ class Passing:
             self._links_changed()
 
     def _links_changed(self) -> None:
-        before, self.links = self.links.keys(), {}
+        before = self.links.keys()
+        self.links = {}
         for (process, _), link in sorted(self._all.items()):
             if link.up:
                 self.links.setdefault(process, []).append(link)

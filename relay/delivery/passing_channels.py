@@ -44,7 +44,8 @@ PROBE_S = 1.0
 SILENT_S = 3.0
 """Seconds without a reply or a publication after which a connection is replaced."""
 
-RETRY_S, DENIED_RETRY_S = 0.25, 30.0
+RETRY_S = 0.25
+DENIED_RETRY_S = 30.0
 """Seconds before the next attempt to subscribe after a failure, and after Redis has denied a channel or a command."""
 
 _LOG = get_logger("relay.passing")
@@ -173,7 +174,8 @@ class Channels:
         channel = passing_channel(self._process, _tags()[stripe])
         client = StoreClient(self._address(node), answer_s_max=SILENT_S)
         news: Any = connect_for_news(self._store, self._urls, node)
-        subscription, loop = news.pubsub(), asyncio.get_running_loop()
+        subscription = news.pubsub()
+        loop = asyncio.get_running_loop()
         probing: list[asyncio.Task[None]] = []
         try:
             async with asyncio.timeout(SILENT_S) as silence:
@@ -184,7 +186,8 @@ class Channels:
                 if not await client.call(probe):
                     raise StoreConnectionError("the subscription is on another server")
                 probing.append(asyncio.create_task(_repeat(client, probe)))
-                self._open[stripe], self._denied = (client, f"{prefix}PUBLISH"), False
+                self._open[stripe] = (client, f"{prefix}PUBLISH")
+                self._denied = False
                 listener.on_stripes()
                 while True:
                     kind, _, data = await subscription.parse_response()

@@ -145,7 +145,8 @@ class Lanes(Generic[Item]):
         """Pass or route an envelope of `size` bytes for `owner`, now or when the older ones allow it."""
         traffic = self.busy.get(owner)
         if traffic is None:
-            lanes, key = self._process.lanes, (self._number, owner)
+            lanes = self._process.lanes
+            key = (self._number, owner)
             if self._sender.stays(owner) or len(owner.session or "") > SESSION_CHARS_MAX:
                 lanes.drop(key)
                 self._sender.route(item)
@@ -160,12 +161,14 @@ class Lanes(Generic[Item]):
         self._advance(traffic)
 
     def _advance(self, traffic: _Traffic[Item]) -> None:
-        lane, held = traffic.lane, traffic.held
+        lane = traffic.lane
+        held = traffic.held
         while held and not traffic.locating:
             _, size, item = first = held[0]
             if lane.way is not None and lane.way.generation != lane.way.link.generation:
                 lane.way = None
-            way, stays = lane.way, self._sender.stays(traffic.owner)
+            way = lane.way
+            stays = self._sender.stays(traffic.owner)
             fits = not stays and size < ENVELOPE_BYTES_MAX
             if way is not None and fits and traffic.open < OPEN_MAX and way.link.has_room(size):
                 traffic.open += 1
@@ -188,10 +191,13 @@ class Lanes(Generic[Item]):
             del self.busy[traffic.owner]
 
     def _stop(self, lane: Lane, reason: Fallback | None, for_s: float) -> None:
-        lane.way, lane.reason, lane.retry_s = None, reason, self._process.now_s() + for_s
+        lane.way = None
+        lane.reason = reason
+        lane.retry_s = self._process.now_s() + for_s
 
     def _on_located(self, traffic: _Traffic[Item], place: Place | None) -> None:
-        lane, traffic.locating = traffic.lane, False
+        lane = traffic.lane
+        traffic.locating = False
         if place is None:
             self._stop(lane, None, RETRY_S)
         elif lane.declined == (place.process, place.registration):

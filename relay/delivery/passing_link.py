@@ -56,7 +56,8 @@ class PeerLink:
         self._process = process
         self._wake = wake
         self._epochs = epochs
-        self._epoch, self._peer_epoch = next(epochs), 0
+        self._epoch = next(epochs)
+        self._peer_epoch = 0
         self._items: list[Passed | str] = []
         self._outcomes: list[tuple[int, Outcome]] = []
         self._open: dict[int, tuple[int, Ended]] = {}
@@ -99,7 +100,10 @@ class PeerLink:
             return None
         frame = Frame(self._process, self._epoch, self._peer_epoch, self.up, self._sent, self._items, self._outcomes)
         self._sent += len(self._items) + len(self._outcomes)
-        self._items, self._outcomes, self.urgent, self._idle_ticks = [], [], False, 0
+        self._items = []
+        self._outcomes = []
+        self.urgent = False
+        self._idle_ticks = 0
         return frame
 
     def received(self, frame: Frame) -> list[tuple[int, Passed | str]]:
@@ -115,7 +119,8 @@ class PeerLink:
         if frame.before != self._received:
             self.end()
             return []
-        self.up, self._silent_ticks = True, 0
+        self.up = True
+        self._silent_ticks = 0
         if not frame.up:
             self._send_now()
         first = self._items_received

@@ -167,7 +167,8 @@ class RedisPresence:
 
     def links_changed(self, linked: frozenset[str]) -> None:
         """Record that a link to another process has come up or ended, and which processes have one now."""
-        self._linked, self._links_changed = linked, True
+        self._linked = linked
+        self._links_changed = True
 
     def notified(self, data: bytes) -> None:
         """Process a notification that came over a link; see `_on_notification`."""
@@ -373,7 +374,8 @@ class RedisPresence:
     # --- notifications from other processes ---------------------------------------------------------------------------
 
     async def _listen(self) -> None:
-        backoff, level = _new_backoff(), logging.WARNING
+        backoff = _new_backoff()
+        level = logging.WARNING
         while True:
             client: Any = self._news()
             channels = client.pubsub()
@@ -410,7 +412,8 @@ class RedisPresence:
         try:
             what, registration, foreign, owner_text = data.decode().split(" ", 3)
             session = self._sessions.get(Address.parse(owner_text))
-            number, count = int(registration), int(foreign)
+            number = int(registration)
+            count = int(foreign)
         except ValueError:
             event(_LOG, logging.WARNING, "ignored a malformed notification from another process")
             return
@@ -434,7 +437,8 @@ class RedisPresence:
                 if not in_doubt and self._now_s() - checked_s < self._quiet_check_s:
                     continue
             self._check_soon.clear()
-            checked_s, self._links_changed = self._now_s(), False
+            checked_s = self._now_s()
+            self._links_changed = False
             await self._check()
 
     async def _check(self) -> None:

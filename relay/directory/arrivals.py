@@ -10,7 +10,9 @@ from relay.store import keys
 from relay.store.answers import answer_of
 from rmb_peer.protocol.directory.entry import Entry, Place, Version
 
-OWN, RECEIVED, UNKNOWN = "own", "received", "unknown"
+OWN = "own"
+RECEIVED = "received"
+UNKNOWN = "unknown"
 
 
 class Arrival(NamedTuple):
@@ -39,7 +41,10 @@ class Arrivals(NamedTuple):
 
 async def read_arrivals(redis: Any) -> Arrivals:
     """Return the whole directory with its notes, or raise `RegistryUnavailable`."""
-    store, places, after, more = DirectoryStore(redis), dict[Place, list[Arrival]](), 0, True
+    store = DirectoryStore(redis)
+    places = dict[Place, list[Arrival]]()
+    after = 0
+    more = True
     while more:
         numbered, after, more = await store.page(EVERY_CHANNEL, after)
         start, *stored = await answer_of(redis.hmget(keys.ARRIVALS, ["start", *(str(e.place) for _, e in numbered)]))

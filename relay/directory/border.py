@@ -209,7 +209,8 @@ class Border:
         """Record the state of this relay's limit ("in") or of the partner's ("out"), after traffic has used it."""
         if not is_at_limit(allowance):
             return
-        now_s, name = time.monotonic(), self.partners.known[partner].name
+        now_s = time.monotonic()
+        name = self.partners.known[partner].name
         pause_s = self.bucket(partner).wait_s(0, now_s) if direction == "in" else 0.0
         fields = {"partner": name, "setting": PARTNER_RATE, "per_s": allowance.per_s}
         if self._throttling[partner, direction].note(now_s, pause_s, _THROTTLED[direction], **fields):

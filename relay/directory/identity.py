@@ -58,7 +58,8 @@ async def read_network(store: Store) -> NetworkIdentity | None:
 def parse_network(stored: bytes, stated: bytes | None = None) -> NetworkIdentity:
     """Parse the value of `keys.NETWORK`. `stated` is that of `KEYS_PLACE` in `keys.DIRECTORY_ENTRIES`."""
     fields = orjson.loads(stored)
-    key, known = bytes.fromhex(fields["key"]), None
+    key = bytes.fromhex(fields["key"])
+    known = None
     if generation := fields.get("generation"):
         known = NetworkKeys(key, bytes.fromhex(fields["recovery"]), generation, bytes.fromhex(fields["signing"]))
     network = NetworkIdentity(fields["name"], key, bytes.fromhex(fields["seed"]) or None, known)

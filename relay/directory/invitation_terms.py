@@ -7,7 +7,9 @@ import orjson
 
 from relay.directory.sealing import decrypt, encrypt
 
-SITE, RELAY, PARTNER = "site", "relay", "partner"
+SITE = "site"
+RELAY = "relay"
+PARTNER = "partner"
 
 KNOWN_LIMITS = frozenset({"uses", "names"})
 """The values in `Terms.needs` that this release enforces."""

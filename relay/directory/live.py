@@ -219,7 +219,9 @@ class LiveDirectory:
     async def _reset(self, stored: NetworkIdentity) -> None:
         entries, self._after = await self.store.catch_up(Directory(), COMMON)
         self.network = self.writer.network = stored
-        self.later, self._spare, self._compared = None, _Spare(), None
+        self.later = None
+        self._spare = _Spare()
+        self._compared = None
         self.directory.clear()
         for entry in entries:
             self.directory.merge(entry)

@@ -45,7 +45,8 @@ class NetworkRelays:
     def _update(self, _: Sequence[Entry]) -> None:
         self._leaving = leaving_relays(self._directory)
         if (relays := list(self._directory.relays.values())) != self._relays:
-            self._relays, self._contexts = relays, {}
+            self._relays = relays
+            self._contexts = {}
             self._named = {name: relay for relay in relays for name in names_of(relay)}
             self._named |= {relay.name: relay for relay in relays}
             self.trust.learn(relays)

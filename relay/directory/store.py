@@ -345,7 +345,8 @@ class DirectoryStore:
 
     async def displaced(self) -> list[Site]:
         """Return the sites whose name a later site has. This reads all names."""
-        found, last = dict[int, Site](), None
+        found = dict[int, Site]()
+        last = None
         async for page in self.names():
             names = [name for name, _ in page]
             repeated = {name for before, name in zip([last, *names], names, strict=False) if name == before}
@@ -373,7 +374,8 @@ def _arguments(
     ranks = " ".join(f"{_order_of(entry)}={rank(entry)}" for entry in (*held, *entries) if is_final(entry.place))
     arguments: list[str | bytes] = ["" if seen is None else str(seen.merges), ranks, generation]
     for entry in entries:
-        fact, text = fact_of(entry), orjson.dumps(entry.to_json())
+        fact = fact_of(entry)
+        text = orjson.dumps(entry.to_json())
         arguments += [*entry.place, _order_of(entry), " ".join(labels_of(fact)), text, _effect_of(fact)]
     return arguments
 

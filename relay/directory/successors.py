@@ -40,7 +40,8 @@ class SuccessorLookup:
         return self._routed(await self._lookup.refresh(twin_id))
 
     def _routed(self, twin: Twin | None) -> Twin | None:
-        relays, is_retired = self._relays, self._live.is_retired()
+        relays = self._relays
+        is_retired = self._live.is_retired()
         if twin is None or not twin.relays or not (is_retired or all(map(relays.is_retired, twin.relays))):
             return twin
         listed = set(map(relays.present_name, twin.relays))

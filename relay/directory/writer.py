@@ -73,7 +73,8 @@ class DirectoryWriter:
         """Make this relay the primary, in a new epoch unless the directory has no primary yet."""
 
         async def plan() -> Sequence[Fact]:
-            part, latest = Directory(await self.store.get([PRIMARY_PLACE])), (await self.store.position()).latest
+            part = Directory(await self.store.get([PRIMARY_PLACE]))
+            latest = (await self.store.position()).latest
             return [Primary(self.network.name, self.relay_key, latest.sequence, part.invitations_from)]
 
         return await self._commit(plan, new_epoch=bool(await self.store.get([PRIMARY_PLACE])))
@@ -103,7 +104,8 @@ class DirectoryWriter:
             facts = await plan()
             if (seed := self.network.seed) is None or (signer := self.network.signer()) is None:
                 raise NotPrimary(f"this relay runs without the key of {self.network.name}: use another relay")
-            version, entries = seen.latest.promoted(self._now_s()) if new_epoch else seen.latest, []
+            version = seen.latest.promoted(self._now_s()) if new_epoch else seen.latest
+            entries = []
             version = version._replace(sequence=max(version.sequence, above))
             for fact in facts:
                 version = version.next(self._now_s())

@@ -58,7 +58,8 @@ class OwnCertificate:
         self, folder: Path, key: ec.EllipticCurvePrivateKey, domains: Collection[str], now_s: Callable[[], float]
     ) -> None:
         """Use `key` for a certificate in `folder` that names the hosts of `domains`; `now_s` returns Unix seconds."""
-        self.file, self.key_file = folder / OWN_CERTIFICATE, folder / KEY_FILE
+        self.file = folder / OWN_CERTIFICATE
+        self.key_file = folder / KEY_FILE
         self._key = key
         hosts = sorted({urlsplit(f"//{name}").hostname or name for name in domains})
         self._names = x509.SubjectAlternativeName(map(_general_name, hosts))

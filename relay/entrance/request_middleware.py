@@ -19,7 +19,8 @@ from relay.limits.settings import LimitSettings
 from relay.monitoring.metrics import Metrics
 from rmb_peer.runtime.logs import event, get_logger
 
-FORWARDED_FOR, FORWARDED_PROTO = "X-Forwarded-For", "X-Forwarded-Proto"
+FORWARDED_FOR = "X-Forwarded-For"
+FORWARDED_PROTO = "X-Forwarded-Proto"
 
 _LOG = get_logger("relay")
 

@@ -53,7 +53,8 @@ class TwoRoutes:
 
     async def connect(self, new: Callable[[], P], tls: ssl.SSLContext | None) -> P:
         """Return the first connection that is established, with TLS; or raise `AddressForbidden` or `OSError`."""
-        attempts, chosen = [asyncio.create_task(self._direct(new, tls))], None
+        attempts = [asyncio.create_task(self._direct(new, tls))]
+        chosen = None
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._limit_s):
@@ -77,11 +78,13 @@ class TwoRoutes:
         return [one["host"] for one in await self._resolver.resolve(self._host, self._port)]
 
     async def _direct(self, new: Callable[[], P], tls: ssl.SSLContext | None) -> P:
-        sock, name = await connect_tcp(await self._addresses(), self._port), self._host if tls else None
+        sock = await connect_tcp(await self._addresses(), self._port)
+        name = self._host if tls else None
         return (await asyncio.get_running_loop().create_connection(new, sock=sock, ssl=tls, server_hostname=name))[1]
 
     async def _proxied(self, new: Callable[[], P], tls: ssl.SSLContext | None) -> P:
-        host, port = self._host, self._port
+        host = self._host
+        port = self._port
         proxy = proxy_for(host, port, secure=tls is not None)
         assert proxy is not None
         failure: OSError = ProxyFailed("it is not used for a loopback address")
@@ -136,7 +139,8 @@ class RelayConnector(aiohttp.TCPConnector):
     async def _create_connection(
         self, req: aiohttp.ClientRequest, traces: Any, timeout: aiohttp.ClientTimeout
     ) -> ResponseHandler:
-        host, port = req.url.raw_host or "", req.port or 0
+        host = req.url.raw_host or ""
+        port = req.port or 0
         if not has_proxy(host, port, secure=req.is_ssl()):
             return await super()._create_connection(req, traces, timeout)
         routes = TwoRoutes(self._checked, host, port, 0.9 * timeout.connect if timeout.connect else CONNECT_S_MAX)

@@ -340,7 +340,9 @@ class Server:
         A client that uses rmb.2 (`acknowledged`) may send the token in the `Authorization` header, which keeps it out
         of proxy logs. `proven` is called with the twin's record and the key that signed the token.
         """
-        lookup, names, now_s = self._admits, self._exchange.domains, int(self._exchange.now_s())
+        lookup = self._admits
+        names = self._exchange.domains
+        now_s = int(self._exchange.now_s())
         scheme, _, token = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")
         place = block_of(request.remote or "")
         if place and not self._authenticating.enter(place):
@@ -354,7 +356,8 @@ class Server:
                 self._authenticating.leave(place)
 
     async def _accept(self, request: web.Request, owner: Address, acknowledged: bool) -> Connection:
-        common, size_max = self._common, self._message_bytes_max
+        common = self._common
+        size_max = self._message_bytes_max
         if acknowledged:
             socket = await ClientSocket.accept(request, frame_bytes_max(size_max), SUBPROTOCOL, size_max)
         else:

@@ -94,7 +94,9 @@ def failing_relays(remotes: Sequence[RelayStatus]) -> list[FailingRelay]:
 def _guests(guests: Sequence[InvitationUsage], now_s: float) -> Table:
     rows = []
     for guest in guests:
-        ticket, twins, connected = guest.ticket, guest.twins, guest.connected
+        ticket = guest.ticket
+        twins = guest.twins
+        connected = guest.connected
         until = _open_for(guest, now_s) or ("no longer: used" if ticket.is_used_up(twins) else "no longer")
         if not twins:
             state = Cell("not used yet", "wait")

@@ -75,7 +75,8 @@ class AddressRates:
 
     def _limits_of(self, address: str) -> list[tuple[str, Rate]]:
         """Return the name and rate of each token bucket that limits a client address: its own, and its IPv6 /48's."""
-        site, block = site_of(address), ipv6_block_of(address)
+        site = site_of(address)
+        block = ipv6_block_of(address)
         return [(site, self._rate)] if block is None else [(site, self._rate), (block, self._block_rate)]
 
     def _bucket(self, name: str, rate: Rate) -> Bucket:

@@ -142,12 +142,11 @@ def add_limit_flags(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument_group(
         "limits for untrusted clients ('none' disables a rate, session or per-address limit)"
     ).add_argument
-    rate, count, seconds = (
-        flag_type(parse_rate),
-        flag_type(read_positive),
-        flag_type(read_duration, 0, _TIMEOUT_S_MAX, positive=True),
-    )
-    networks, path = list_type(parse_network), path_type
+    rate = flag_type(parse_rate)
+    count = flag_type(read_positive)
+    seconds = flag_type(read_duration, 0, _TIMEOUT_S_MAX, positive=True)
+    networks = list_type(parse_network)
+    path = path_type
     add(
         "--rate-messages",
         type=_or_none("rate", rate),

@@ -89,7 +89,9 @@ class RateLimiter:
         counters = self._counters[twin]
         window = int(now_s // WINDOW_S)
         if window != counters.window:
-            counters.window, counters.frames, counters.bytes = window, 0, 0
+            counters.window = window
+            counters.frames = 0
+            counters.bytes = 0
         counters.frames += 1
         counters.bytes += size
         return counters.frames <= self._frames_max and counters.bytes <= self._bytes_max

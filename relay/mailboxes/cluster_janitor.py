@@ -145,7 +145,8 @@ class ClusterJanitor:
             await end_tasks([self._shards.pop(name).task])
             self._totals.pop(name, None)
         for name in names - self._shards.keys():
-            lease, upkeep = Lease(self._client, name), ShardUpkeep(self._client, self._topology, name, self._changes)
+            lease = Lease(self._client, name)
+            upkeep = ShardUpkeep(self._client, self._topology, name, self._changes)
             janitor = self._new_janitor(upkeep, lease=lease, on_sums=partial(self._set_total, name))
             self._shards[name] = _Shard(janitor, lease, tasks.create_task(janitor.run()))
 

@@ -73,7 +73,8 @@ class Expiry:
             ends_at_s = min(ends_at_s, self.unsigned_until_s(entry))
         own_end_s = envelope.timestamp + envelope.expiration
         if own_end_s < ends_at_s:
-            ends_at_s, why = own_end_s, "expired"
+            ends_at_s = own_end_s
+            why = "expired"
         return ends_at_s, envelope if ends_at_s <= now_s else None, why
 
 

@@ -153,10 +153,12 @@ class Janitor:
         """Scan one mailbox: drop its expired entries, recount the rest, and schedule its next scan."""
         now_s = int(self._now_s())
         step = await self._upkeep.walk(owner, now_s + LOOK_THROUGH_S)
-        again_s, seen = now_s + LOOK_THROUGH_S, 0
+        again_s = now_s + LOOK_THROUGH_S
+        seen = 0
         while True:
             kept, earliest_s = await self._expiry_filter.sift(owner, step.entries)
-            again_s, seen = min(again_s, earliest_s), seen + step.seen
+            again_s = min(again_s, earliest_s)
+            seen = seen + step.seen
             event(_LOG, logging.DEBUG, "mailbox scanned", session=printable(owner), seen=step.seen, kept=len(kept))
             await self._sleep(step.seen * ENTRY_S)
             if step.ended:

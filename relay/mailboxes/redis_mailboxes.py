@@ -85,7 +85,8 @@ The limit exists because the script reads each deleted entry to get its size. It
 which is the most that a client can leave unacknowledged.
 """
 
-_READ, _REMOVE = KeyedScript(READ), KeyedScript(REMOVE)
+_READ = KeyedScript(READ)
+_REMOVE = KeyedScript(REMOVE)
 
 _LOG = get_logger("mailboxes")
 
@@ -241,7 +242,8 @@ class RedisMailboxes(Mailboxes):
                 complete, raw = await self._reads.run(_READ, [self._layout.mailbox(owner)], arguments)
         except STORE_ERRORS as error:
             return failed(error)
-        entries, poison = [], []
+        entries = []
+        poison = []
         for id_bytes, fields in raw:
             if len(fields) == 2 and fields[0] == FIELD:
                 entries.append(StoredEnvelope(read_id(id_bytes), fields[1]))
@@ -323,7 +325,8 @@ class RedisMailboxes(Mailboxes):
         return [refused(answer) if answer.startswith(b"!") else None for answer in answers]
 
     async def _send_removals(self, items: Sequence[_Delete]) -> list[bytes]:
-        keys, arguments = [self._layout.sums(items[0].owner.twin)], list[str | int]()
+        keys = [self._layout.sums(items[0].owner.twin)]
+        arguments = list[str | int]()
         for item in items:
             keys += (self._layout.mailbox(item.owner), stored_key(item.owner.twin), shares_key(item.owner))
             arguments += (mailbox_field(item.owner), len(item.ids), *map(id_text, item.ids))

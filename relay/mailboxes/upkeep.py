@@ -115,7 +115,8 @@ class Upkeep:
                 owners = (owner_of_field(twin, field) for field in fields)
                 found.setdefault(twin, set()).update(owner for owner in owners if owner is not None)
                 total = fields.get(b"t", b"0 0 0").split(b" ")
-                count, size = count + int(total[0]), size + int(total[1])
+                count = count + int(total[0])
+                size = size + int(total[1])
             yield found, StorageUsage(count, size)
 
     async def _keys_by_step(self) -> AsyncIterator[list[bytes]]:

@@ -78,7 +78,8 @@ def copy_status(total: Callable[[str], float | None]) -> dict[str, Any] | None:
     if (number := total("relay_registry_copy_state")) not in list(Condition):
         return None
     condition = Condition(int(number or 0))
-    twins, age_s = int(total("relay_registry_copy_twins") or 0), total("relay_registry_copy_age_seconds")
+    twins = int(total("relay_registry_copy_twins") or 0)
+    age_s = total("relay_registry_copy_age_seconds")
     age = "not complete yet" if age_s is None else f"current {span_text(age_s)} ago"
     summary = f"{twins} twins, {age}"
     text = "; ".join(filter(None, [summary, ADVICE[condition]]))

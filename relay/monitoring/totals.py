@@ -34,7 +34,8 @@ def read_totals(text: str) -> Totals:
         if not sample or line.startswith("#"):
             continue
         name, _, labels = sample.partition("{")
-        name, value = name.removesuffix("_total"), float(number)
+        name = name.removesuffix("_total")
+        value = float(number)
         totals.sums[name] = totals.sums.get(name, 0.0) + value
         if name == "relay_refusals" and (reason := _REASON.search(labels)):
             totals.refusals[reason[1]] = totals.refusals.get(reason[1], 0.0) + value

@@ -198,7 +198,9 @@ class DirectoryRoutes:
                 pass
             case _:
                 raise BadRequest(f"the body must be an object with `entries`, a list of at most {PAGE}")
-        added, network, entries = 0, self._network, list(map(Entry.from_json, listed))
+        added = 0
+        network = self._network
+        entries = list(map(Entry.from_json, listed))
         keys = NetworkKeys(network.key) if network.learn is None else await network.learn(entries)
         # A client that has no entry of this network must not learn which entries this relay holds.
         is_genuine = not listed or bool(self._genuine(keys, entries[:1]))

@@ -74,7 +74,8 @@ async def all_changes(writer: DirectoryWriter) -> tuple[list[Change], bool]:
     until = (await writer.store.position()).latest
     channels = by_channel(held := await writer.history.entries())
     kept = latest((one for own in channels.values() for one in own), len(held))
-    is_cut, is_missing = any(len(own) == KEPT[name] for name, own in channels.items()), lacks_record(held, seed)
+    is_cut = any(len(own) == KEPT[name] for name, own in channels.items())
+    is_missing = lacks_record(held, seed)
     others = await _stated(writer.store, lambda version: version <= until and is_missing(version), seed)
     return sorted([*_recorded(kept, seed), *others], key=lambda one: one.at_s), is_cut
 
@@ -88,10 +89,12 @@ async def recent_changes(writer: DirectoryWriter, count: int) -> list[Change] | 
 
 async def log_changes(redis: Any, writer: DirectoryWriter) -> None:
     """Log each record that arrives, and first those since the last one logged, until cancelled."""
-    digests, seen = None, None
+    digests = None
+    seen = None
     while True:
         with suppress(RegistryUnavailable):  # the registry logs the outage
-            seed, generation = writer.network.seed, writer.network.keys.generation
+            seed = writer.network.seed
+            generation = writer.network.keys.generation
             if seed and (now := await writer.store.digests(list(KEPT))) != digests:
                 held = set(await writer.history.entries())
                 if seen is None:
@@ -99,7 +102,8 @@ async def log_changes(redis: Any, writer: DirectoryWriter) -> None:
                     seen = {one for one in held if [generation, *one.version] <= last}
                 _log(latest(held - seen, len(held)), seed)
                 if held:  # an emptied Redis gets the same entries again
-                    seen, last = held, [generation, *max(one.version for one in held)]
+                    seen = held
+                    last = [generation, *max(one.version for one in held)]
                     await answer_of(redis.set(keys.NETWORK_LOGGED, orjson.dumps(last)))
                 digests = now
         await next_tick(LOG_S)
@@ -126,7 +130,10 @@ def _without_record(entry: Entry, line: Line) -> Change:
 
 async def _stated(store: DirectoryStore, is_wanted: Callable[[Version], bool], seed: bytes) -> list[Change]:
     """Describe the present entries that have certain versions, apart from those that may lack a record."""
-    found, names, after, more = dict[Entry, Fact](), Directory(), 0, True
+    found = dict[Entry, Fact]()
+    names = Directory()
+    after = 0
+    more = True
     while more:
         numbered, after, more = await store.page(EVERY_CHANNEL, after)
         facts = [(one, fact) for _, one in numbered if is_wanted(one.version) and (fact := fact_of(one))]

@@ -94,8 +94,11 @@ async def migrate_invitations(redis: Any, writer: DirectoryWriter) -> None:
     """
     if not (stored := await answer_of(redis.hgetall(keys.INVITATIONS))):
         return
-    used, salt = set(await answer_of(redis.hkeys(keys.INVITED_ONCE))), await answer_of(redis.get(keys.REGISTRY_FEED))
-    seed, entries, dropped = writer.network.seed, [], []
+    used = set(await answer_of(redis.hkeys(keys.INVITED_ONCE)))
+    salt = await answer_of(redis.get(keys.REGISTRY_FEED))
+    seed = writer.network.seed
+    entries = []
+    dropped = []
     epoch = (await writer.store.position()).latest.epoch
     try:
         await writer.check_primary()
@@ -122,7 +125,8 @@ async def migrate_invitations(redis: Any, writer: DirectoryWriter) -> None:
 def stored_terms(digest: bytes, value: bytes, *, was_used: bool) -> Terms:
     """Parse a field of `keys.INVITATIONS`, or raise `ValueError`, `KeyError` or `TypeError`."""
     fields = orjson.loads(value)
-    name, once = str(fields["for"]), bool(fields.get("once"))
+    name = str(fields["for"])
+    once = bool(fields.get("once"))
     # Of the unused invitations, only a relay's lacks the site name that its text gives.
     is_for_relay = once and not was_used and "site" not in fields and name != UNNAMED and site_name_for(name)
     kind = PARTNER if fields.get("partner") else RELAY if is_for_relay else SITE

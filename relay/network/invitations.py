@@ -74,7 +74,8 @@ class InvitationSlots:
                     if held and max(held.version.epoch, held.terms.epoch) < epoch:
                         self.slots[slot] = None
                 self._by_digest = {one.terms.digest: one for one in self.slots.values() if one}
-                self._digest, self._epoch = digest, epoch
+                self._digest = digest
+                self._epoch = epoch
         return self._by_digest
 
     async def _read_after(self, after: int, seed: bytes) -> None:
@@ -104,7 +105,8 @@ class NetworkInvitations(Invitations):
 
     async def add(self, ticket: str, about: InvitationRecord) -> None:
         """Store an invitation for sites."""
-        digest, times = ticket_digest(ticket, once=about.once).hex(), (about.made_at_s, about.until_s)
+        digest = ticket_digest(ticket, once=about.once).hex()
+        times = (about.made_at_s, about.until_s)
         terms = Terms(digest, SITE, about.name, *times, about.once, about.site, about.groups)
         needs = tuple(limit for limit in sorted(KNOWN_LIMITS) if getattr(about, limit) is not None)
         await self.put(terms._replace(needs=needs, uses=about.uses, names=about.names))
@@ -118,7 +120,8 @@ class NetworkInvitations(Invitations):
 
         async def plan() -> Sequence[Fact]:
             await self._copy.read()
-            slots, now_s = self._copy.slots, self._now_s()
+            slots = self._copy.slots
+            now_s = self._now_s()
             free = [slot for slot, held in slots.items() if held is None or held.terms.is_over(now_s)]
             if len(slots) - len(free) >= TICKETS_MAX:
                 raise RegistryRefused(f"there are {TICKETS_MAX} invitations: use `rmb-relay invite --revoke NAME`")
@@ -178,7 +181,8 @@ class NetworkInvitations(Invitations):
         """Return the latest version at the last restore, and the relays that have not been copied since."""
         if (stored := await answer_of(self._store.get(keys.NETWORK_RESTORED))) is None:
             return Version(0, 0), []
-        fields, states = orjson.loads(stored), (await PeerStates(self._store).read()).peers
+        fields = orjson.loads(stored)
+        states = (await PeerStates(self._store).read()).peers
         others = set(map(bytes.fromhex, fields["relays"])) - {self._writer.relay_key}
         unheard = [key for key in others if not states.get(key, PeerState()).current_s]
         places = (fact.place for key in unheard for fact in (Relay(key, ""), Retirement(key)))
@@ -208,7 +212,9 @@ class NetworkInvitations(Invitations):
 
     async def listed(self) -> list[tuple[InvitationRecord, list[int]]]:
         """Return all invitations, oldest first, each with the sites that have joined with it."""
-        found, earlier = await super().listed(), await self._guests_by_digest()  # as 0.4.0 stored them
+        # as 0.4.0 stored them
+        found = await super().listed()
+        earlier = await self._guests_by_digest()
         held = await self._copy.read()
         for (_, _, one), twins in zip(held.values(), await self._writer.store.invited(list(held)), strict=True):
             record = InvitationRecord(

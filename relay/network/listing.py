@@ -73,7 +73,8 @@ class ListedSite(NamedTuple):
 
 async def facts_in(directory: DirectoryStore, channel: str) -> AsyncIterator[list[Fact | None]]:
     """Yield the facts of a channel in pages."""
-    after, more = 0, True
+    after = 0
+    more = True
     while more:
         numbered, after, more = await directory.page(channel, after)
         yield [fact_of(entry) for _, entry in numbered]
@@ -142,13 +143,12 @@ class SiteListing:
             site = fact_of(entry) if (entry := part.get(site_place(twin))) else None
             record = records.get(twin)
             if twin in part.removed:
-                name, state, account = (
-                    site.name if isinstance(site, Site) else None,
-                    "removed",
-                    part.removed[twin].keys[0],
-                )
+                name = site.name if isinstance(site, Site) else None
+                state = "removed"
+                account = part.removed[twin].keys[0]
             elif isinstance(site, Site):
-                name, state = part.name_of(twin), "suspended" if twin in part.suspended else "member"
+                name = part.name_of(twin)
+                state = "suspended" if twin in part.suspended else "member"
                 account = record.account if record else site.account
             else:
                 continue

@@ -37,8 +37,10 @@ class Excluded(Container[int | None]):
     """The excluded sites. If the relay `relay_key` is retired, all: it no longer learns of removals."""
 
     def __init__(self, directory: Directory, relay_key: bytes | None = None) -> None:
-        self._retired, self._relay_key = directory.retired, relay_key
-        self._removed, self._suspended = directory.removed, directory.suspended
+        self._retired = directory.retired
+        self._relay_key = relay_key
+        self._removed = directory.removed
+        self._suspended = directory.suspended
 
     def __contains__(self, twin: Any) -> bool:
         return twin in self._removed or twin in self._suspended or self._relay_key in self._retired

@@ -28,7 +28,8 @@ async def _announce(live: LiveDirectory) -> None:
     """
     if not live.is_primary or (signer := live.network.signer()) is None:
         return
-    names, removed = set[str](), list(live.directory.removed)
+    names = set[str]()
+    removed = list(live.directory.removed)
     for start in range(0, len(removed), PAGE):
         facts = map(fact_of, await live.store.get(map(site_place, removed[start : start + PAGE])))
         names |= {fact.name for fact in facts if isinstance(fact, Site) and fact.name}

@@ -141,7 +141,8 @@ class NetworkRelay:
 
     def expiry(self, retain_age_s: int, earlier_ms: int) -> Expiry:
         """Return the rule for mailboxes that also drops what is from an excluded site, or for a removed one."""
-        excluded, removed = Excluded(self.live.directory), self.live.directory.removed
+        excluded = Excluded(self.live.directory)
+        removed = self.live.directory.removed
         return Expiry(retain_age_s, earlier_ms, excluded=excluded, removed=removed)
 
     def routes(self, lookup: RefreshingLookup) -> RefreshingLookup:

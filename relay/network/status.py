@@ -179,13 +179,16 @@ async def read_status(
         if key == relay_key or not common.is_shared  # px reports on its other members
     ]
     relays.sort(key=lambda relay: (not relay.is_primary, relay.name))
-    count, sites = await DirectoryStore(store).count_sites(common.removed), list[ListedSite]()
-    listing, flagged = SiteListing(store, lambda: now_s), (await read_clones(store, now_s)).keys() - common.removed
+    count = await DirectoryStore(store).count_sites(common.removed)
+    sites = list[ListedSite]()
+    listing = SiteListing(store, lambda: now_s)
+    flagged = (await read_clones(store, now_s)).keys() - common.removed
     cloned = await listing.described(sorted(flagged)[:CLONED_SHOWN]) if flagged else []
     pages = listing.current(limit=sites_max)
     while len(sites) < min(count, sites_max) and (page := await anext(pages, None)) is not None:
         sites += page
-    is_primary, partners = common.is_primary(relay_key), await read_partners(store, common.partners, now_s)
+    is_primary = common.is_primary(relay_key)
+    partners = await read_partners(store, common.partners, now_s)
     keys = fact if (entry := common.get(KEYS_PLACE)) and isinstance(fact := fact_of(entry), Keys) else None
     return NetworkStatus(
         name,

@@ -176,7 +176,8 @@ class Supervisor:
                 await server_of(self._config.redis_cluster or (self._config.redis_url or "",), STORE_TIMEOUT_S)
             return next(iter(self._config.redis_cluster), self._config.redis_url or "")
         try:
-            folder, bytes_max = self._config.data_folder, self._config.redis_bytes_max
+            folder = self._config.data_folder
+            bytes_max = self._config.redis_bytes_max
             valkey = await EmbeddedValkey.start(folder, fsync=self._config.redis_fsync, memory_bytes_max=bytes_max)
         except (EmbeddedServerFailed, OSError) as error:
             raise StartFailed(f"cannot start the embedded Redis: {error}") from None
@@ -260,7 +261,9 @@ class Supervisor:
         finally:
             theirs.close()
         reader, writer = await asyncio.open_connection(sock=ours, limit=LINE_BYTES_MAX)
-        child.process, child.writer, child.heard_s = process, writer, self._now_s()
+        child.process = process
+        child.writer = writer
+        child.heard_s = self._now_s()
         if self._stopping.is_set():  # it was being started when the signal came
             child.send_signal(signal.SIGTERM)
         event(_LOG, logging.INFO, "process started", number=child.number, pid=process.pid)

@@ -313,7 +313,8 @@ class _RegistryApi:
         record = None if twin_id is None else await self._store.record(twin_id)
         if record is not None:
             return raw_json_response(200, record)
-        pool, access = self._provisional, self._access
+        pool = self._provisional
+        access = self._access
         if pool and access and (twin_id := await pool.id_of(account)) and (own := await pool.record(twin_id)):
             if access.account_of(request) == account:
                 return await self._provisional_record(request, own, 200)

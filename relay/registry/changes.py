@@ -99,7 +99,8 @@ async def read_changes(redis: Any, after: int | None, limit: int, *, excluded: b
     if feed is None:  # a full Redis would reject even a write that changes nothing
         await answer_of(redis.set(keys.REGISTRY_FEED, secrets.token_hex(8), nx=True))
         return await read_changes(redis, after, limit, excluded=excluded)
-    name, last_change = feed.decode() if isinstance(feed, bytes) else str(feed), int(last or 0)
+    name = feed.decode() if isinstance(feed, bytes) else str(feed)
+    last_change = int(last or 0)
     if after is None:
         return Changes(name, last_change, [])
     if after > last_change:

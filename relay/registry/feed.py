@@ -73,7 +73,9 @@ class ChangeFeed:
         self._store = store
         self._name = ""
         self._last = 0
-        self._all, self._essential, self._excluded = _Recent(), _Recent(), _Recent()
+        self._all = _Recent()
+        self._essential = _Recent()
+        self._excluded = _Recent()
         self._outdated = asyncio.Event()
         self._outdated.set()
         self._failed = False
@@ -201,7 +203,8 @@ class ChangeFeed:
             raise RegistryUnavailable(error.detail)
 
     async def _try_read(self) -> RegistryUnavailable | None:
-        self._outdated, self._failed = self._store.next_change, False
+        self._outdated = self._store.next_change
+        self._failed = False
         try:
             await self._read()
         except RegistryUnavailable as error:
@@ -233,7 +236,8 @@ class ChangeFeed:
             changes = await self._store.changes(changes.next, _PAGE, excluded=True)
         if self._name:  # the feed was reset, or too much has changed
             changes = await self._store.changes(None, _PAGE)
-        self._name, self._last = changes.feed, changes.next
+        self._name = changes.feed
+        self._last = changes.next
         for recent in (self._all, self._essential, self._excluded):
             recent.restart(self._last)
         if self._entries is not None:

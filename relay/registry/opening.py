@@ -160,9 +160,12 @@ def _open_copy(
     from relay.registry.mirror.follower import Follower
     from relay.registry.mirror.serving import CopyAccess, MirroredRegistry, count_rejected, pass_on, show_state
 
-    url, copy, limits = parse_registry_url(config.registry), RegistryCopy(redis), config.limits
+    url = parse_registry_url(config.registry)
+    copy = RegistryCopy(redis)
+    limits = config.limits
     with RelayTrust([f"{url.audience}={config.registry_pin}"] if config.registry_pin else []).applied():
-        registry, source = MirroredRegistry(url.base, copy), JsonClient(url.base)
+        registry = MirroredRegistry(url.base, copy)
+        source = JsonClient(url.base)
     stack.push_async_callback(source.close)
     add_registry_routes(
         app,

@@ -31,7 +31,8 @@ BODY_WAIT_S_MAX = 10.0
 IDS_MAX = 100
 """Maximum number of twins in an `ids=` list: a URL of about 1 KiB, which every proxy accepts."""
 
-UNFINISHED_BYTES_MAX, ADDRESS_BYTES_MAX = 32 * 1024 * 1024, 4 * 1024 * 1024
+UNFINISHED_BYTES_MAX = 32 * 1024 * 1024
+ADDRESS_BYTES_MAX = 4 * 1024 * 1024
 """Maximum total size of the bodies that a process is reading, and of those from one address.
 
 A body of up to `BODY_BYTES_MAX` is always read, so that large ones cannot keep sites from joining.
@@ -45,7 +46,8 @@ async def read_json(request: web.Request, bytes_max: int = BODY_BYTES_MAX) -> An
     """Read and parse a JSON request body, enforcing the size limit regardless of the request's headers."""
     if request.headers.get(hdrs.CONTENT_ENCODING, "identity").lower() != "identity":
         raise BadRequest("the body must not be compressed: send it without Content-Encoding")
-    body, address = bytearray(), site_of(request.remote or "")
+    body = bytearray()
+    address = site_of(request.remote or "")
     try:
         async with asyncio.timeout(BODY_WAIT_S_MAX):
             while piece := await request.content.readany():

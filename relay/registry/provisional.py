@@ -107,7 +107,8 @@ class ProvisionalIds:
         Return a `Refusal` on failure, otherwise `None`. The twin needs a valid ticket even if its id is on the
         operator's allow list, because any client could have been given that id.
         """
-        twin, membership = record.twin, self._membership
+        twin = record.twin
+        membership = self._membership
         admitted = await membership.admit(
             twin.id if membership.rule.is_shut_out(twin.id) else None, ticket, twin.account
         )

@@ -64,7 +64,9 @@ class RegistryReader:
             self.watched = False
 
     async def _watch(self) -> AsyncIterator[Twin]:
-        feed, after, latest = "", None, 0
+        feed = ""
+        after = None
+        latest = 0
         failed = False
         while True:
             next_change = self.next_change
@@ -73,7 +75,8 @@ class RegistryReader:
             except RegistryUnavailable as error:
                 if not failed:
                     event(_LOG, logging.WARNING, "changes of twins cannot be read", reason=error.detail)
-                failed, self.watched = True, False
+                failed = True
+                self.watched = False
                 await asyncio.sleep(self._watch_poll_s)
                 continue
             failed = False
@@ -81,11 +84,14 @@ class RegistryReader:
                 self.watched = True
                 self.stir()  # other processes may have changed records meanwhile
             if feed not in ("", changes.feed):
-                feed, after = changes.feed, 0
+                feed = changes.feed
+                after = 0
                 self.stir()  # long-polling gateways then write their records again
                 continue
             has_changed = changes.records or changes.excluded or changes.latest > latest  # the last: a directory entry
-            feed, after, latest = changes.feed, changes.next, changes.latest or changes.next
+            feed = changes.feed
+            after = changes.next
+            latest = changes.latest or changes.next
             if has_changed and not next_change.is_set():
                 self.stir()
             for record in changes.twins:

@@ -307,7 +307,8 @@ class RegistryStore(RegistryReader, Registry):
 
         Return `None` if `prekey` is not newer than the stored prekey.
         """
-        stored, now_s = await self.record(twin_id), int(self._clock())
+        stored = await self.record(twin_id)
+        now_s = int(self._clock())
         record = read_stored(stored, twin_id)
         if stored is None or record is None:
             raise IdNotYours(f"twin {twin_id} has no record here")

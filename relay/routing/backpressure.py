@@ -109,7 +109,8 @@ class Backpressure:
         if self.turn_left <= 0:
             is_busy = exchange.now_s() - self._turn_began_s < SPARSE_S
             self.turn_left = await exchange.turns.take(exchange.delivery.unstored) if is_busy else SHORT_TURN
-            self._turn_began_s, self._checked_at = exchange.now_s(), None
+            self._turn_began_s = exchange.now_s()
+            self._checked_at = None
 
     async def _slow_down(self, debt_s: float, held_since_s: float | None) -> None:
         """Pause reading from a sender that is over its rate limit.

@@ -57,7 +57,8 @@ class Deferrals:
                 return True
             if len(self._paused) >= QUEUES_MAX:
                 return False
-        exchange, now_s = self._exchange, time.monotonic()
+        exchange = self._exchange
+        now_s = time.monotonic()
         session = exchange.delivery.session(destination)
         if session is None and exchange.federation is not None:
             twin = exchange.lookup.peek(destination.twin)
@@ -76,15 +77,20 @@ class Deferrals:
 
     def _uncounted(self, receiver: Handover) -> tuple[int, int]:
         """Return the most envelopes and bytes that can take space in a receiver's mailbox unknown to the estimate."""
-        (count, size_bytes), (left, left_bytes), limit = receiver.backlog, receiver.leftovers, self._loads.uncounted
+        (count, size_bytes) = receiver.backlog
+        (left, left_bytes) = receiver.leftovers
+        limit = self._loads.uncounted
         return left + min(count, limit.messages), left_bytes + min(size_bytes, limit.size_bytes)
 
     def _defers_for_outbox(self, twin: Twin, destination: Address, size_bytes: int, number: int, source: int) -> bool:
         """Admit an envelope to the twin's share of an outbox and to the whole outbox, or return true."""
-        exchange, now_s = self._exchange, time.monotonic()
+        exchange = self._exchange
+        now_s = time.monotonic()
         assert exchange.federation is not None
-        flow, processes = (id(self), destination), exchange.presence.others + 1
-        is_guest, uses_reserve = exchange.border is not None and twin.id in exchange.border.guests, False
+        flow = (id(self), destination)
+        processes = exchange.presence.others + 1
+        is_guest = exchange.border is not None and twin.id in exchange.border.guests
+        uses_reserve = False
         for parts in (OUTBOX_PARTS, 1):
             if (load := self._loads.of(exchange.federation, twin, parts, now_s, source if is_guest else 0)) is None:
                 continue

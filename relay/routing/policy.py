@@ -135,7 +135,9 @@ class ClientPolicy:
 
 def place_absent(exchange: Exchange, envelope: Envelope, twin: LookupResult) -> Forward | Refusal | None:
     """Decide the route of an envelope for a twin of the own registry; see `ClientPolicy.place`."""
-    admission, domains, federation = exchange.admission, exchange.domains, exchange.federation
+    admission = exchange.admission
+    domains = exchange.domains
+    federation = exchange.federation
     if admission.has_directory and admission.is_shut_out(envelope.destination.twin):
         return no_place(envelope.destination.twin)
     if isinstance(twin, RegistryUnavailable):

@@ -34,9 +34,11 @@ class QueueLoad:
         self.parts = parts
         self.used_s = 0.0
         self.in_flight = 0
-        self._count_max, self._bytes_max = count_max / parts, bytes_max / parts
+        self._count_max = count_max / parts
+        self._bytes_max = bytes_max / parts
         self._notable = int(self._count_max * MEASURED_FRACTION), int(self._bytes_max * MEASURED_FRACTION)
-        self._burst_count, self._burst_bytes = self._count_max * BURST_FRACTION, self._bytes_max * BURST_FRACTION
+        self._burst_count = self._count_max * BURST_FRACTION
+        self._burst_bytes = self._bytes_max * BURST_FRACTION
         self._count = self._bytes = 0
         self._added = self._added_bytes = 0
         self._in_flight_bytes = 0
@@ -105,7 +107,8 @@ class QueueLoad:
             return False
         self._stalled_at_s = min(self._stalled_at_s, now_s + STALLED_S)
         if int(now_s) != self._light_second:
-            self._light, self._light_second = set(), int(now_s)
+            self._light = set()
+            self._light_second = int(now_s)
         if used >= LIGHT_FRACTION or flow in self._light:
             return True
         self._light.add(flow)
@@ -123,6 +126,8 @@ class QueueLoad:
         """Apply a measurement. `stored` is the value of that property when the measurement began."""
         if count < self._count:
             self._stalled_at_s = math.inf
-        self._count, self._bytes, self._has_reader = count, size_bytes, has_reader
+        self._count = count
+        self._bytes = size_bytes
+        self._has_reader = has_reader
         self._added -= stored[0]
         self._added_bytes -= stored[1]

@@ -94,7 +94,9 @@ class Rmb2Intake:
         if passing is not None and passing.links and self._routing.lanes is None:
             self._routing.pass_for(self._sender)
         now_s = self._exchange.now_s()
-        now, allowance, route = int(now_s), self._allowance, self._routing.take
+        now = int(now_s)
+        allowance = self._allowance
+        route = self._routing.take
         size_bytes = 0
         for _, data in envelopes:
             size_bytes += len(data)

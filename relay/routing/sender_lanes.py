@@ -87,7 +87,8 @@ class SenderLanes:
         while not self.has_room:
             self._moved = asyncio.Event()
             await is_set_within(self._moved, STALL_S)
-            self._stalled, self._moved = not self._moved.is_set(), None
+            self._stalled = not self._moved.is_set()
+            self._moved = None
 
     def take(self, envelope: Envelope, data: bytes, destination: Address, ticket: int) -> None:
         """Pass or route an envelope that the sender may send."""
@@ -114,7 +115,8 @@ class SenderLanes:
         envelope, data, destination, _ = item
         if self._moved is not None:
             self._moved.set()
-        expires_at_s, payers = envelope.timestamp + envelope.expiration, self._passing.payers(data, self._via)
+        expires_at_s = envelope.timestamp + envelope.expiration
+        payers = self._passing.payers(data, self._via)
         return Passed(destination, place.registration, place.foreign, expires_at_s, payers, data)
 
     def ended(self, item: Routed, outcome: Outcome) -> None:

@@ -127,7 +127,9 @@ def config_of(parser: SettingsParser, flags: argparse.Namespace) -> RelayConfig:
     Raises:
         SystemExit, WrongSetting: some values conflict; see `parse_arguments`.
     """
-    workers, users, frames_and_bytes = flags.workers, flags.user_per_worker, flags.limit
+    workers = flags.workers
+    users = flags.user_per_worker
+    frames_and_bytes = flags.limit
     host, port = flags.listen
     if flags.substrate and flags.registry is not None:
         parser.error("give either --substrate or --registry, not both")

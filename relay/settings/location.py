@@ -35,7 +35,8 @@ class Location:
 
 def location_of(config: RelayConfig, port: int, admin_port: int) -> Location:
     """Return the location of a relay that has these settings and listens on these ports."""
-    limits, admin_host = config.limits, config.operating.admin_host
+    limits = config.limits
+    admin_host = config.operating.admin_host
     certificate = config.data_folder / OWN_CERTIFICATE if limits.tls_own else limits.tls_certificate
     url = f"{'https' if certificate else 'http'}://{local_address(config.listen_host, port)}"
     admin_url = url if admin_host is None else f"http://{local_address(admin_host, admin_port)}"

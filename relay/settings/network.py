@@ -93,7 +93,8 @@ def network_variables() -> list[str]:
 
 def apply_network_defaults(settings: Settings) -> None:
     """Change the values that the operator has not set to the defaults of a network, if one is asked for."""
-    flags, unset = settings.values, {name for name, origin in settings.origins.items() if origin == DEFAULT}
+    flags = settings.values
+    unset = {name for name, origin in settings.origins.items() if origin == DEFAULT}
     flags.is_tls_unset = "tls" in unset and not (flags.tls_cert or flags.trusted_proxy)
     if not (flags.network or flags.join or flags.join_file):
         return
@@ -112,7 +113,8 @@ def network_of(parser: argparse.ArgumentParser, flags: Any) -> NetworkSettings:
         SystemExit, WrongSetting: another flag contradicts them.
     """
     given = [flag for flag in ("network", "join", "join_file") if getattr(flags, flag)]
-    is_tls_unset, ports = getattr(flags, "is_tls_unset", False), getattr(flags, "default_ports", None)
+    is_tls_unset = getattr(flags, "is_tls_unset", False)
+    ports = getattr(flags, "default_ports", None)
     key = getattr(flags, "network_key", None)
     if not given:
         return NetworkSettings(None, None, is_tls_unset, ports, key, is_blank=flags.join == "")

@@ -99,7 +99,8 @@ def read_settings(
 def _read_file(parser: SettingsParser, path: Path) -> dict[str, Any]:
     """Return the settings in a configuration file. Errors go to `parser.error`, prefixed with the path."""
     raises, parser.raises = parser.raises, True
-    problem, given = "", dict[str, Any]()
+    problem = ""
+    given = dict[str, Any]()
     try:
         given = read_flags(parser, _words(parser, read_toml(path)))
     except OSError as error:

@@ -43,7 +43,8 @@ def reserve(host: str, port: int) -> socket.socket:
         OSError: the address cannot be used.
     """
     with listen(host, port) as probe:
-        family, taken = probe.family, probe.getsockname()
+        family = probe.family
+        taken = probe.getsockname()
         dual = family == socket.AF_INET6 and not probe.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY)
     reserved = socket.socket(family, socket.SOCK_STREAM)
     try:

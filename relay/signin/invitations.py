@@ -145,7 +145,8 @@ class Invitations:
         digests = ticket_digest(ticket, once=False), ticket_digest(ticket, once=True)
         try:
             shared, single = await self._store.hmget(INVITATIONS, [digest.hex() for digest in digests])
-            found, digest = read_ticket(shared or single), digests[shared is None]
+            found = read_ticket(shared or single)
+            digest = digests[shared is None]
             if found is None:
                 return UNKNOWN
             if twin is None or not await self._store.hexists(INVITED, _guest(digest, twin)):

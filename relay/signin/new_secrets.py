@@ -25,7 +25,8 @@ async def finish_replacement(redis: Any) -> bool:
     """Put the new secrets in place if the directory has been swapped, and return whether there were any."""
     if (stored := await redis.hget(keys.REPLACED_KEYS, PENDING)) is None:
         return False
-    pending, network = orjson.loads(stored), await read_network(redis)
+    pending = orjson.loads(stored)
+    network = await read_network(redis)
     if network is None or Ed25519Signer(seed := bytes.fromhex(pending["seed"])).account != network.keys.signing:
         return False
     await reset_directory(redis, replace(network, seed=seed), [])

@@ -59,7 +59,8 @@ class Suspensions:
             return set(), False
         if logged := await changed_twins(self._store, SUSPENSION_LOG, self._seen, number):
             found = await self._store.smismember(SUSPENDED, logged)
-            changed, suspended = set(logged), frozenset(compress(logged, found))
+            changed = set(logged)
+            suspended = frozenset(compress(logged, found))
         else:
             suspended = await self.twins()
             changed = self.current ^ suspended

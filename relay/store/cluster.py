@@ -90,7 +90,8 @@ class Cluster(RedisCluster):
         return _Pipeline(self)  # type: ignore[abstract]
 
     async def execute_command(self, *args: Any, **kwargs: Any) -> Any:
-        name, slot = args[0], _slot_of_command(args)
+        name = args[0]
+        slot = _slot_of_command(args)
         if name in self.command_flags and name not in _ANY_SERVER:  # redis-py's list of commands without keys
             try:
                 return await super().execute_command(*args, **kwargs)

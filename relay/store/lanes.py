@@ -144,7 +144,8 @@ class Lanes(Batcher[Item, Result]):
 
     def _set_stalled(self, lane: _Lane[Item, Result], stalled: bool) -> None:
         if stalled != lane.stalled:
-            items, size = lane.items, lane.size
+            items = lane.items
+            size = lane.size
             self._add(lane, -items, -size)
             lane.stalled, lane.server = stalled, self._topology.owner(lane.slot)
             self._add(lane, items, size)

@@ -79,7 +79,8 @@ class RoutedCalls(ScriptCalls):
         self, script: KeyedScript, keys: Sequence[str], arguments: Sequence[str | bytes | int], *, large: bool = False
     ) -> Any:
         if len(keys) > 1:
-            script, keys = _without_last_key(script), (*keys, f"{keys[0]}:absent")
+            script = _without_last_key(script)
+            keys = (*keys, f"{keys[0]}:absent")
         packed = script.packed(tuple(keys), tuple(arguments), large)
         return await self._client.run_packed(slot_of(keys[0]), packed, script.load)
 

@@ -27,12 +27,14 @@ class CommandFilter:
 
     def __init__(self) -> None:
         self.holds_all = True
-        self._data, self._at = b"", 0
+        self._data = b""
+        self._at = 0
         self._words_left = self._bytes_left = 0
 
     def feed(self, data: bytes) -> None:
         """Add received bytes."""
-        self._data, self._at = self._data[self._at :] + data, 0
+        self._data = self._data[self._at :] + data
+        self._at = 0
 
     def take(self) -> bytes | list[bytes]:
         """Return bytes that may pass, or the words of a command that is held back; empty if more input is needed.
@@ -40,15 +42,19 @@ class CommandFilter:
         Raises:
             ValueError: the input is malformed.
         """
-        data, at = self._data, self._at
+        data = self._data
+        at = self._at
         while at < len(data):
             if self._bytes_left:
                 step = min(self._bytes_left, len(data) - at)
-                at, self._bytes_left = at + step, self._bytes_left - step
+                at = at + step
+                self._bytes_left = self._bytes_left - step
             elif self._words_left:
                 if (size := _SIZE.match(data, at) or _wait(_SIZE_BEGUN, data, at)) is None:
                     break
-                at, self._bytes_left, self._words_left = size.end(), int(size[1]) + 2, self._words_left - 1
+                at = size.end()
+                self._bytes_left = int(size[1]) + 2
+                self._words_left = self._words_left - 1
             elif data.startswith(b"\r\n", at):  # `redis-cli --pipe` sends an empty line
                 if at > self._at:
                     break
@@ -58,16 +64,19 @@ class CommandFilter:
             elif int(head[3]) != len(head[4]):
                 raise ValueError(_MALFORMED)
             elif not self.holds_all and head[4].upper() not in _CHANGES_USER:
-                at, self._words_left = head.end(), int(head[1]) - 1
+                at = head.end()
+                self._words_left = int(head[1]) - 1
             elif at > self._at:
                 break
             else:
                 return self._words(int(head[1]), head.start(2))
-        passed, self._at = data[self._at : at], at
+        passed = data[self._at : at]
+        self._at = at
         return passed
 
     def _words(self, count: int, at: int) -> list[bytes]:
-        data, words = self._data, []
+        data = self._data
+        words = []
         for _ in range(count):
             if (size := _SIZE.match(data, at) or _wait(_SIZE_BEGUN, data, at)) is None:
                 return []
@@ -104,12 +113,16 @@ def read_greeting(words: list[bytes]) -> Greeting | None:
     """Parse a command; `None` unless it is a well-formed AUTH or HELLO."""
     if words[0].upper() != b"HELLO":
         return Greeting(words[1:], []) if words[0].upper() == b"AUTH" and len(words) in (2, 3) else None
-    credentials, hello, rest = words[:0], words[:2], words[2:]
+    credentials = words[:0]
+    hello = words[:2]
+    rest = words[2:]
     while rest:
         if rest[0].upper() == b"AUTH" and len(rest) >= 3:
-            credentials, rest = rest[1:3], rest[3:]
+            credentials = rest[1:3]
+            rest = rest[3:]
         elif rest[0].upper() == b"SETNAME" and len(rest) >= 2:
-            hello, rest = hello + rest[:2], rest[2:]
+            hello = hello + rest[:2]
+            rest = rest[2:]
         else:
             return None
     return Greeting(credentials, hello)

@@ -29,7 +29,11 @@ STRANGERS_MAX = 512
 CONNECTIONS_MAX = 8000
 """Maximum connections of all applications. Redis accepts 10,000, and the gateway needs some."""
 
-RETRY_S, RECONNECT_S, START_S_MAX, LAST_REPLIES_S_MAX, WARN_EVERY_S = 5.0, 0.2, 5.0, 1.0, 60.0
+RETRY_S = 5.0
+RECONNECT_S = 0.2
+START_S_MAX = 5.0
+LAST_REPLIES_S_MAX = 1.0
+WARN_EVERY_S = 60.0
 
 _LOG = get_logger("apps")
 
@@ -43,14 +47,16 @@ class Entrance:
 
     def __init__(self, data: Path) -> None:
         self.problems: dict[str, str] = {}
-        self._data, self._url = data, url_in(data)
+        self._data = data
+        self._url = url_in(data)
         self._logins: list[Login] = []
         self._stored: dict[bytes, bytes] = {}
         self._servers: dict[tuple[str, int | None], asyncio.Server] = {}
         self._sessions: dict[Session, asyncio.Task[None]] = {}
         self._strangers: dict[Session, None] = {}
         self._applied = asyncio.Event()
-        self._rejected, self._warn_at_s = 0, 0.0
+        self._rejected = 0
+        self._warn_at_s = 0.0
 
     @asynccontextmanager
     async def opened(self) -> AsyncIterator[None]:
@@ -89,7 +95,9 @@ class Entrance:
             await asyncio.sleep(RECONNECT_S)
 
     async def _apply(self, logins: list[Login]) -> None:
-        self._logins, wanted, problems = logins, {(one.address, one.group) for one in logins}, {}
+        self._logins = logins
+        wanted = {(one.address, one.group) for one in logins}
+        problems = {}
         for session in self._sessions:
             if session.login is not None and session.login not in logins:
                 session.abort()

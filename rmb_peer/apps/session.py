@@ -10,7 +10,8 @@ from rmb_peer.apps.logins import Login, digest_of
 from rmb_peer.apps.rights import acl_rules
 from rmb_peer.runtime.tasks import end_tasks
 
-LOGIN_S_MAX, LOGIN_COMMANDS_MAX = 30.0, 64
+LOGIN_S_MAX = 30.0
+LOGIN_COMMANDS_MAX = 64
 """Limits on a connection that has not logged in."""
 
 READ_BYTES = 64 * 1024
@@ -32,7 +33,8 @@ class Session:
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.login: Login | None = None
-        self._reader, self._writer = reader, writer
+        self._reader = reader
+        self._writer = writer
         self._filter = CommandFilter()
         self._to_redis: asyncio.StreamWriter | None = None
         self._failure = ""
@@ -54,7 +56,8 @@ class Session:
                 admit()
                 replies, self._to_redis = await asyncio.open_unix_connection(redis_socket)
                 await _become(self.login, greeting.credentials[-1], replies, self._to_redis)
-            self._failure, self._filter.holds_all = "", False
+            self._failure = ""
+            self._filter.holds_all = False
             self._to_redis.write(_harmless(greeting, self.login))
             sending = asyncio.create_task(self._pass_commands(self.login, self._to_redis))
             try:

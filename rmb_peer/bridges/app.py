@@ -82,7 +82,8 @@ class Bridge:
         Raises:
             BadSetting: a subscription names this bridge's own key, or `standby` has no server for its lease.
         """
-        self.settings, self.reload_failure = settings, ""
+        self.settings = settings
+        self.reload_failure = ""
         self.name_problems: Callable[[], list[str]] = list
         self._identity = identity
         self._health_is_liveness = health_is_liveness
@@ -98,7 +99,8 @@ class Bridge:
         self._rules_digest = rules_digest(settings.canonical_access())
         self._term: Term | None = None
         self._is_closed = False
-        self._requests, self._readers = OpenRequests(self._ask), RecentReaders()
+        self._requests = OpenRequests(self._ask)
+        self._readers = RecentReaders()
         self._admission = Admission(lambda: self.settings)
         self._groups = settings.rules.live
         self._groups.use(settings.rules.groups)
@@ -137,7 +139,8 @@ class Bridge:
         if settings.without_entries() != self.settings.without_entries():
             event(_LOG, logging.WARNING, "only entries, rules and logins are reloaded: restart for the other changes")
         with self._admission.reloading():
-            self.settings, self.reload_failure = self.settings.with_entries_of(settings), ""
+            self.settings = self.settings.with_entries_of(settings)
+            self.reload_failure = ""
             self._groups.use(settings.rules.groups)
         self._rules_digest = rules_digest(self.settings.canonical_access())
         self._changed.set()
@@ -170,7 +173,8 @@ class Bridge:
                 await self._standby.run(self._stop, self._serve_term, self.status)
 
     async def _serve_term(self, term: Term) -> None:
-        self._term, self._is_closed = term, False
+        self._term = term
+        self._is_closed = False
         try:
             await self._serve(term.positions)
             await self._close_entries()

@@ -22,7 +22,8 @@ from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import Stopped, until_stopped
 
-RETRY_S_FIRST, RETRY_S_MAX = 0.5, 10.0
+RETRY_S_FIRST = 0.5
+RETRY_S_MAX = 10.0
 REQUEST_TIMEOUT_S = 20.0
 
 CHECK_EVERY_S = 1.0
@@ -47,7 +48,8 @@ class Authors:
 
         Requests to other twins go through `carrier`, and the keys found are saved in the store `positions`.
         """
-        self._carrier, self._positions = carrier, positions
+        self._carrier = carrier
+        self._positions = positions
 
     async def follow(
         self,

@@ -341,8 +341,10 @@ def of_rhio(top: Fields, publish: Fields, subscribe: Fields, author: Callable[[s
     Raises:
         BadSetting: a setting is invalid; the message names its key and line.
     """
-    buckets, wanted = publish.texts("s3_buckets"), list(subscribe.tables("s3_buckets"))
-    s3, relay_bytes = top.table("s3"), _size(top, "relay_bytes", RELAY_BYTES)
+    buckets = publish.texts("s3_buckets")
+    wanted = list(subscribe.tables("s3_buckets"))
+    s3 = top.table("s3")
+    relay_bytes = _size(top, "relay_bytes", RELAY_BYTES)
     if "s3" not in top:
         return None
     credentials = s3.table("credentials")

@@ -25,7 +25,8 @@ class ClosedRules:
 
     def update(self, rules: Rules) -> None:
         """Apply reloaded rules."""
-        self._rules, self._own = rules, rules.allow and rules.allow.for_own_sites()
+        self._rules = rules
+        self._own = rules.allow and rules.allow.for_own_sites()
         self._closed.update(_named_by(self._own), _named_by(rules.allow))
 
     def denies(self, twin: int, command: str) -> bool:

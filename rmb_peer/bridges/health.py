@@ -25,7 +25,8 @@ def health(status: Status, *, liveness: bool = False) -> tuple[int, dict[str, An
 
     Any problem but a warning gives an error status; with `liveness`, only a lost connection to NATS or the relay does.
     """
-    buckets, troubles = status["buckets"], problems(status)
+    buckets = status["buckets"]
+    troubles = problems(status)
     is_down = bool(status["nats"] or status["relay"] is False) if liveness else bool(troubles)
     checked_ms = int(status["time_s"] * 1000)
     document: dict[str, Any] = {

@@ -45,7 +45,8 @@ Beyond that, the twin with the most sessions loses its least recently used one, 
 request.
 """
 
-ALIKE_FLOWS_MAX, UNUSED_S_MAX = 4, 90.0
+ALIKE_FLOWS_MAX = 4
+UNUSED_S_MAX = 90.0
 """Limits on the NATS stream readers that stay open between subscribers' requests.
 
 `ALIKE_FLOWS_MAX` is the most readers for the same subscriber, stream and subject filters. Retries cause such
@@ -165,7 +166,8 @@ class MessageServer:
                 question.stream, at.incarnation_ns, through=at.sequence, through_time_ns=at.time_ns, moved=True
             )
         except (NatsUnavailable, StreamGone, JetStreamRefused) as error:
-            self.last_errors[question.stream], self._failed_s[question.stream] = str(error), time.monotonic()
+            self.last_errors[question.stream] = str(error)
+            self._failed_s[question.stream] = time.monotonic()
             raise OriginAway(f"the publisher's stream cannot be read now: {error}") from None
         self.last_errors.pop(question.stream, None)
         self.counts["messages sent"] += reply.count
@@ -207,7 +209,8 @@ class MessageServer:
         clock = asyncio.get_running_loop().time
         arrived_s = clock()
         key = (twin, question.stream, question.author, question.flow)
-        flow, abandoned = self._flows.get(key), list[_Flow]()
+        flow = self._flows.get(key)
+        abandoned = list[_Flow]()
         if flow is None or flow.filters != filters:
             flow, abandoned = self._new_flow(key, filters)
         else:
@@ -224,7 +227,8 @@ class MessageServer:
                 self._confirm(twin, question, flow)
                 after = flow.through
                 records, packed = await self._gather(cursor, source, flow.batching, question, arrived_s)
-                flow.through, flow.turn = source.through(cursor), flow.turn + 1
+                flow.through = source.through(cursor)
+                flow.turn = flow.turn + 1
                 if removed := cursor.take_missed() if question.author == self.author else 0:
                     self.counts[REMOVED] += removed
                 self.counts += source.dropped

@@ -68,7 +68,8 @@ def with_ids(table: Any, id_of: IdOf, *, groups: Groups | None = None, earlier_i
             elif key in (_READERS, _ALSO_ASK):
                 given = value if isinstance(value, list) else [value]
                 words = [word for item in given for word in (several(item) if isinstance(item, str) else [item])]
-                is_required, may_be_live = key == _READERS and is_durable, key == _READERS and not is_durable
+                is_required = key == _READERS and is_durable
+                may_be_live = key == _READERS and not is_durable
                 setting = f"{name} of a durable publication" if is_required else name
                 copy[name] = ids(setting, words, is_required, may_be_live) if any(map(_is_named, words)) else value
                 if is_required:  # an id alone does not let a partner's site read

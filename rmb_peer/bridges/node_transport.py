@@ -31,7 +31,9 @@ class NodeBridgeTransport:
             answer: returns the response to each request from another bridge.
             socket: the local socket for direct links.
         """
-        self._nodes, self._answer, self._socket = nodes, answer, socket
+        self._nodes = nodes
+        self._answer = answer
+        self._socket = socket
         self._peers = tuple(map(peer_of_key, nodes))
         self.links: Links | None = None
 

@@ -91,7 +91,9 @@ class Slot:
     """The buffer space held for one response from a peer, from sending the request until the response is stored."""
 
     def __init__(self, window: ReceiveWindow, reserved_bytes: int) -> None:
-        self._window, self._reserved_bytes, self._buffered_bytes = window, reserved_bytes, 0
+        self._window = window
+        self._reserved_bytes = reserved_bytes
+        self._buffered_bytes = 0
         self._lapse = asyncio.get_running_loop().call_later(RESERVE_S_MAX, self.release) if reserved_bytes else None
         window._reserved_bytes += reserved_bytes
 
@@ -114,5 +116,6 @@ class Slot:
         if self._lapse is not None:
             self._lapse.cancel()
         change = -self._reserved_bytes, size_bytes - self._buffered_bytes
-        self._reserved_bytes, self._buffered_bytes = 0, size_bytes
+        self._reserved_bytes = 0
+        self._buffered_bytes = size_bytes
         self._window._change(*change)

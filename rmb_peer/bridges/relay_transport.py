@@ -45,7 +45,8 @@ from rmb_peer.runtime.tasks import end_tasks
 SESSION = "bridge"
 """Session name under which a bridge connects, so that it can run beside a gateway with the same identity."""
 
-RETRY_S_FIRST, RETRY_S_MAX = 0.5, 30.0
+RETRY_S_FIRST = 0.5
+RETRY_S_MAX = 30.0
 SEARCH_PAUSE_S_PER_TWIN = 0.3
 
 _LOG = get_logger("bridge")
@@ -71,8 +72,12 @@ class RelayBridgeTransport:
         ticket_of: Callable[[str], str | None],
         admission: Admission | None = None,
     ) -> None:
-        self._settings, self._identity, self._registry, self._answer = settings, identity, registry, answer
-        self._socket, self._may_know = socket, may_know
+        self._settings = settings
+        self._identity = identity
+        self._registry = registry
+        self._answer = answer
+        self._socket = socket
+        self._may_know = may_know
         self._relays = Relays(
             settings.relays, ticket_of=ticket_of, metered=settings.metered, holds_lease=settings.standby
         )
@@ -268,6 +273,7 @@ class RelayBridgeTransport:
         """
         arrival.settle()
         UNSENT_BYTES.set(self._unsent_bytes)
-        twin, command = arrival.source.twin, arrival.envelope.request.command
+        twin = arrival.source.twin
+        command = arrival.envelope.request.command
         with self._admission.held(twin, arrival.size_bytes):
             return Answer(await self._answer(twin, command, arrival.payload))

@@ -48,8 +48,11 @@ class RequestPipeline:
         `ask(payload, timeout_s)` sends a request and returns its response. `window` limits the buffered response bytes.
         The argument `timeout_s` is the minimum timeout of a request.
         """
-        self._ask, self._window, self._timeout_s = ask, window, timeout_s
-        self.plain_bytes, self.waited_s = plain_bytes, 0.0
+        self._ask = ask
+        self._window = window
+        self._timeout_s = timeout_s
+        self.plain_bytes = plain_bytes
+        self.waited_s = 0.0
         self._pacing = Pacing(window.path)
         self._clock = asyncio.get_running_loop().time
         self._requests: list[_Request] = []
@@ -95,7 +98,8 @@ class RequestPipeline:
         return min(ANSWER_BYTES, max(SMALL_BYTES, 4 * self.plain_bytes)) if is_spare else ANSWER_BYTES
 
     def _send(self, question: MessagesRequest, bytes_max: int, slot: Slot) -> None:
-        pacing, path = self._pacing, self._window.path
+        pacing = self._pacing
+        path = self._window.path
         zstd = question.zstd and link_gains(path.bytes_per_s)
         question = replace(question, bytes_max=bytes_max, gap_s=pacing.gap_s, zstd=zstd, wire_bytes=pacing.wire_bytes)
         wire_bytes = max(question.wire_bytes, self._wire_bytes)  # a single message may be larger
@@ -176,9 +180,11 @@ class RequestPipeline:
         while (request := self._next()) is None:
             await self.wait(None)
         self._requests.remove(request)
-        self._taken, self.waited_s = request.slot, self._clock() - request.sent_s
+        self._taken = request.slot
+        self.waited_s = self._clock() - request.sent_s
         reply = request.response.result()
-        self._turn, self._has_backlog = reply.turn, bool(reply.pending)
+        self._turn = reply.turn
+        self._has_backlog = bool(reply.pending)
         return reply
 
     async def close(self) -> None:

@@ -9,7 +9,8 @@ from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.printable import printable
 
-RETRY_S_FIRST, RETRY_S_MAX = 0.5, 30.0
+RETRY_S_FIRST = 0.5
+RETRY_S_MAX = 30.0
 
 REASON_CHARACTERS_MAX = 500
 

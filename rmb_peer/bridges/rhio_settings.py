@@ -191,7 +191,8 @@ def read(values: Mapping[str, Any], lines: Mapping[str, int]) -> tuple[BridgeSet
         BadSetting: a setting is invalid; the message names its key and line.
     """
     top = Fields(values, lines=lines)
-    publish, subscribe = top.table("publish"), top.table("subscribe")
+    publish = top.table("publish")
+    subscribe = top.table("subscribe")
     relays = distinct_relays(map(relay_url, top.texts("relay")))
     notes = []
     direct = _direct(top, has_relays=bool(relays))

@@ -31,7 +31,8 @@ class WatchedBridge:
     """
 
     def __init__(self, bridge: Bridge, watch: Callable[[Bridge], Coroutine[Any, Any, None]]) -> None:
-        self._bridge, self._watch = bridge, watch
+        self._bridge = bridge
+        self._watch = watch
 
     def stop(self) -> None:
         """Request a graceful shutdown."""
@@ -71,7 +72,8 @@ class RunningBridge(WatchedBridge):
             self._bridge.name_problems = names.problems
 
     async def _watch_file(self, _bridge: Bridge) -> None:
-        seen, resolved_s = self._file_signature(), time.monotonic()
+        seen = self._file_signature()
+        resolved_s = time.monotonic()
         while True:
             await asyncio.sleep(LOOK_EVERY_S)
             now = self._file_signature()
@@ -79,7 +81,8 @@ class RunningBridge(WatchedBridge):
             if now != seen or is_due:
                 if await self._resolve_names() or now != seen:
                     self.reload()
-                seen, resolved_s = now, time.monotonic()
+                seen = now
+                resolved_s = time.monotonic()
 
     async def _resolve_names(self) -> bool:
         """Look up the site names in the settings, and return whether a twin id has changed."""

@@ -155,7 +155,8 @@ class BridgeSettings:
 
         This applies a reload. NATS and S3 credentials are taken only if the server address is unchanged.
         """
-        buckets, others = self.buckets, other.buckets
+        buckets = self.buckets
+        others = other.buckets
         if buckets is None or others is None:
             buckets = others or (None if buckets is None else replace(buckets, publish=(), subscribe=()))
         else:

@@ -87,11 +87,17 @@ class OwnStream:
         The message at `after` is not included. `network` is the name of the bridge network, `facts` describes the
         stream, and `transforms` means that the stream has a subject transform.
         """
-        self._last, self.time_ns = after.sequence, after.time_ns
-        self.dropped, self._transforms = Counter[str](), transforms
+        self._last = after.sequence
+        self.time_ns = after.time_ns
+        self.dropped = Counter[str]()
+        self._transforms = transforms
         self._verifier = b"", Verifier(b"")
-        self.name, self.incarnation_ns, self.first = facts.name, facts.incarnation_ns, facts.first
-        self._key, self._requested, self.signing = key, signing, signing
+        self.name = facts.name
+        self.incarnation_ns = facts.incarnation_ns
+        self.first = facts.first
+        self._key = key
+        self._requested = signing
+        self.signing = signing
         self._origin = Origin(network, bytes(key.verify_key), facts.name, facts.incarnation_ns)
 
     def records(self, messages: Sequence[StreamMessage]) -> list[tuple[bytes, bytes]]:
@@ -102,7 +108,8 @@ class OwnStream:
         own = [one for one in messages if not (one.headers and came_from_elsewhere(one.headers) and self._is_copy(one))]
         records = self._origin.encode(own)
         if messages:
-            self._last, self.time_ns = messages[-1].sequence, messages[-1].timestamp_ns
+            self._last = messages[-1].sequence
+            self.time_ns = messages[-1].timestamp_ns
             self.dropped[LOOPS] += len(messages) - len(records)
         if self._requested == Signing.LARGE_GROUPS:
             are_small = max(map(len, records), default=0) <= SMALL_RECORD_BYTES
@@ -131,7 +138,8 @@ class OwnStream:
         consumer) may have moved beyond that message. In that case, return `cursor.position`.
         """
         if isinstance(cursor, Peeker) and cursor.position > self._last:  # it has passed the end of the stream
-            self._last, self.time_ns = cursor.position, cursor.newest_ns
+            self._last = cursor.position
+            self.time_ns = cursor.newest_ns
         return self._last
 
 
@@ -158,7 +166,9 @@ class MirroredStream:
         Serving starts after the sequence number `after`; `time_ns` is that message's timestamp. Only subjects that
         match `filters` are served. `position` returns how far this bridge has replicated the stream.
         """
-        self.time_ns, self.dropped, self._filters = time_ns, Counter[str](), filters
+        self.time_ns = time_ns
+        self.dropped = Counter[str]()
+        self._filters = filters
         self._verifier = Verifier(author)
         self._went_back = False
         self.name = name
@@ -191,7 +201,8 @@ class MirroredStream:
                 self.dropped[UNSIGNED if len(signature) == DIGEST_BYTES else ALTERED] += 1
             elif is_next:
                 found.append((encode(record), signature))
-                self._last, self.time_ns = record.sequence, record.timestamp_ns
+                self._last = record.sequence
+                self.time_ns = record.timestamp_ns
             else:  # the author's stream was restored, and only the author can tell the reader where to continue
                 self._went_back = True
         if not messages and not self._went_back:  # everything up to the last known position has been sent

@@ -85,7 +85,8 @@ class Standby:
         self, settings: Callable[[], BridgeSettings], author: bytes, *, candidate: Candidate | None = None
     ) -> None:
         """Prepare to compete with the other processes that have the public key `author`."""
-        self._settings, self._author = settings, author
+        self._settings = settings
+        self._author = author
         self._nats: NatsConnection | None = None
         self.candidate = candidate or Candidate()
         self.epoch: int | None = None
@@ -139,7 +140,9 @@ class Standby:
         self, lease: FencedLease | NatsLease, stop: asyncio.Event, local: Positions, status: Callable[[], Any]
     ) -> bool:
         """Wait for the lease and return true, or return false when `stop` is set."""
-        now_s, save_s, is_reported = asyncio.get_running_loop().time, 0.0, False
+        now_s = asyncio.get_running_loop().time
+        save_s = 0.0
+        is_reported = False
         try:
             while True:
                 if await is_set_within(stop, POLL_S):
@@ -149,7 +152,8 @@ class Standby:
                 if not is_reported and not self.error:
                     event(_LOG, logging.INFO, "this bridge is a standby: another process holds the lease")
                     tell("STATUS=standby")
-                    save_s, is_reported = 0.0, True
+                    save_s = 0.0
+                    is_reported = True
                 if now_s() >= save_s:
                     save_s = now_s() + STATUS_EVERY_S
                     with suppress(OSError):  # `/health` still shows it
@@ -169,7 +173,8 @@ class Standby:
         except CannotFence as error:
             raise OtherError(str(error)) from None
         except AWAY as error:
-            is_held, trouble = False, str(error) or "Redis does not respond"
+            is_held = False
+            trouble = str(error) or "Redis does not respond"
         before, self.error = self.error, f"cannot check the lease: {trouble}" if trouble else ""
         if self.error and self.error != before:
             event(_LOG, logging.WARNING, "cannot check the lease; retrying", reason=trouble)
@@ -223,7 +228,8 @@ class _NatsPositions:
     """Positions in NATS, with a copy in the data directory, so that `--standby` can be turned on and off."""
 
     def __init__(self, shared: NatsLease, local: Positions) -> None:
-        self._shared, self._local = shared, local
+        self._shared = shared
+        self._local = local
 
     async def load(self, name: str) -> str | None:
         text = await self._shared.load(name)

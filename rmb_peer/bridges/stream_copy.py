@@ -42,8 +42,12 @@ class StreamCopy:
         counts: Counter[str],
         wall_clock: Callable[[], float],
     ) -> None:
-        self._subscription, self._stream, self._target = subscription, stream, target
-        self._positions, self._counts, self._wall_clock = positions, counts, wall_clock
+        self._subscription = subscription
+        self._stream = stream
+        self._target = target
+        self._positions = positions
+        self._counts = counts
+        self._wall_clock = wall_clock
         self._name = subscription.position_name(stream)
         self._saved: str | None = None
         self.progress = Progress()
@@ -75,10 +79,12 @@ class StreamCopy:
         if self._saved is None:
             text = await self._positions.load(self._name)
             self.progress = Progress.from_text(text)
-            self._saved, self.confirmed = self.progress.to_text(), self.progress.position.sequence
+            self._saved = self.progress.to_text()
+            self.confirmed = self.progress.position.sequence
             if text is None:
                 self.progress.start = self._subscription.options.start
-        progress, targets = self.progress, await self._targets()
+        progress = self.progress
+        targets = await self._targets()
         went_back = [await self._check(facts) for facts in targets]
         progress.overflowed = False
         for facts in targets:
@@ -150,7 +156,8 @@ class StreamCopy:
         text = self.progress.to_text()
         if text != self._saved and self.progress.is_used:
             await self._positions.save(self._name, text)
-            self._saved, self.confirmed = text, self.progress.position.sequence
+            self._saved = text
+            self.confirmed = self.progress.position.sequence
 
     async def move(self, position: Position) -> None:
         """Continue copying from `position` in the source stream, as its publisher instructs. Save the new position.
@@ -194,7 +201,8 @@ class StreamCopy:
         Raises:
             NotStored: the local server did not store a message; the position stays before that message.
         """
-        progress, generation = self.progress, self.progress.generation
+        progress = self.progress
+        generation = self.progress.generation
         try:
             new = progress.new_of_author(made.records) if from_author else progress.new_of_holder(made.records)
             wanted = self._admitted(new, signatures)
@@ -220,7 +228,9 @@ class StreamCopy:
             await self.save()
 
     async def _publish(self, wanted: Sequence[tuple[Record, bytes]], *, from_author: bool) -> None:
-        progress, subscription, done = self.progress, self._subscription, 0
+        progress = self.progress
+        subscription = self._subscription
+        done = 0
         storing = self._target.store(
             wanted,
             Placement(
@@ -248,7 +258,8 @@ class StreamCopy:
                 progress.wrote(ends.items())
                 progress.written.update(ends)
                 self._counts["stored"] += len(confirmed)
-                self.last_message_s, self.last_written_s = self._wall_clock(), last.timestamp_ns / 1e9
+                self.last_message_s = self._wall_clock()
+                self.last_written_s = last.timestamp_ns / 1e9
 
     def _expect(self, stream: str, created_ns: int) -> None:
         """Raise `NotStored` if the local NATS `stream` was recreated: its creation time `created_ns` is not the saved
@@ -259,7 +270,8 @@ class StreamCopy:
 
     def _admitted(self, records: Sequence[Record], signatures: Mapping[int, bytes]) -> list[tuple[Record, bytes]]:
         """Return the messages to publish, with their signatures. Without headers, the subject alone decides."""
-        admitted, subjects = [], set[str]()
+        admitted = []
+        subjects = set[str]()
         for record in records:
             signature = signatures[record.sequence]
             if (record.subject in subjects and not record.headers) or self._admit(record, signature):

@@ -77,7 +77,10 @@ class Streams:
     ) -> None:
         self._ask = ask or carrier.ask
         self._settings = settings
-        self._nats, self._carrier, self._authors, self._positions = nats, carrier, authors, positions
+        self._nats = nats
+        self._carrier = carrier
+        self._authors = authors
+        self._positions = positions
         self._server = MessageServer(settings.network, key, nats, settings.publish, compression=settings.compression)
         self._server.is_guest = settings.rules.live.is_guest
         self._windows: dict[int, ReceiveWindow] = {}
@@ -183,7 +186,8 @@ class Streams:
         wanted, left_to_others = running.entry
 
         def waits(why: str) -> None:
-            running.follower, running.last_error = None, why
+            running.follower = None
+            running.last_error = why
             self._serve()
 
         async def run(author: bytes, peers: tuple[int, ...]) -> None:
@@ -226,7 +230,8 @@ class Streams:
         return status
 
     def _status_of(self, running: _RunningSubscription, now_s: float) -> dict[str, Any]:
-        follower, wanted = running.follower, running.entry.wanted
+        follower = running.follower
+        wanted = running.entry.wanted
         last_s = 0.0 if follower is None else follower.last_message_s
         pending = 0 if follower is None else sum(follower.pending.values())
         return {
@@ -253,6 +258,7 @@ class Streams:
         links = self._carrier.links
         if links is None or follower is None:
             return None
-        peer, paths = follower.subscription.twins[0], self._carrier.paths
+        peer = follower.subscription.twins[0]
+        paths = self._carrier.paths
         choice = {} if paths is None else dict(zip(("carrier", "carrier_reason"), paths.in_use(peer), strict=True))
         return links.state(peer)._asdict() | choice

@@ -58,7 +58,8 @@ RESPONSE_TIMEOUT_S = 20.0
 PATIENCE_S = RESPONSE_TIMEOUT_S
 """Compatibility alias of `RESPONSE_TIMEOUT_S`: seconds to wait for a response beyond the long-poll duration."""
 
-OVERDUE_S, SILENCE_S = 3.0, 25.0
+OVERDUE_S = 3.0
+SILENCE_S = 25.0
 """Two timeouts, in seconds, for a long-poll request to the publishing bridge.
 
 If the response is late by `OVERDUE_S`, a test request checks whether that bridge is alive. If the total wait reaches
@@ -71,7 +72,8 @@ CHECK_TARGET_EVERY_S = 5.0
 After such a change, the subscription copies lost messages again or reports an error.
 """
 
-RETRY_S_FIRST, RETRY_S_MAX = 0.25, 5.0
+RETRY_S_FIRST = 0.25
+RETRY_S_MAX = 5.0
 """First and maximum delay, in seconds, before a subscription retries after a failure to list or copy streams."""
 
 LOOK_FOR_STREAMS_EVERY_S = 60.0
@@ -344,8 +346,10 @@ class Follower:
         Return when reading must restart: a response was lost, the publisher told this bridge to continue from another
         position, or the local stream may have lost messages.
         """
-        copy, clock = self.copies[stream], asyncio.get_running_loop().time
-        progress, checked_s = copy.progress, clock()
+        copy = self.copies[stream]
+        clock = asyncio.get_running_loop().time
+        progress = copy.progress
+        checked_s = clock()
         async with aclosing(self._steps(self.subscription.twins[0], stream, progress.position)) as steps:
             async for made, signatures, pending in steps:
                 first = made.start.sequence + made.missed + 1
@@ -457,7 +461,9 @@ class Follower:
         signatures by sequence, and the number of messages still to come. Stop if a response is lost or out of order, or
         the publisher reports another position to continue from.
         """
-        copy, peer, is_author = self.copies[stream], peer_name(twin), twin == self.subscription.twins[0]
+        copy = self.copies[stream]
+        peer = peer_name(twin)
+        is_author = twin == self.subscription.twins[0]
         question = self._first_request(stream, cursor)
         if is_metered := self._metered and is_author:  # mirrors are read in turn, so a longer poll would delay the next
             question = replace(question, wait_s=WAIT_S_MAX)
@@ -503,7 +509,8 @@ class Follower:
                 yield made, signatures, answer.pending
                 if is_author and reply.removed:
                     self.counts[REMOVED] += reply.removed
-                cursor, is_idle = made.end, not made.records
+                cursor = made.end
+                is_idle = not made.records
                 del reply, answer, signatures, made
                 await requests.ensure_one(question)
                 if is_idle and requests.waited_s < WAIT_S / 2:

@@ -59,7 +59,9 @@ def read(values: Mapping[str, Any]) -> BridgeSettings:
     """
     top = Fields(values)
     bridge = top.table("bridge")
-    nats, publish, subscribe = bridge.table("nats"), bridge.table("publish"), bridge.table("subscribe")
+    nats = bridge.table("nats")
+    publish = bridge.table("publish")
+    subscribe = bridge.table("subscribe")
     most_format = top.number("most-format", 2, least=1, most=2)
     settings = BridgeSettings(
         network=bridge.text("network", NETWORK),
@@ -92,7 +94,8 @@ def read(values: Mapping[str, Any]) -> BridgeSettings:
 
 
 def _redis(top: Fields) -> str | None:
-    url, replicas = top.text("redis", "embedded"), top.number("redis-replicas", -1, most=REPLICAS_MAX)
+    url = top.text("redis", "embedded")
+    replicas = top.number("redis-replicas", -1, most=REPLICAS_MAX)
     try:
         url = with_replicas(url, None if replicas < 0 else replicas)
     except ValueError as error:
@@ -108,7 +111,8 @@ def _direct(bridge: Fields) -> DirectLinks | None:
 
 
 def _publication(entry: Fields) -> Publication:
-    subject, stream = entry.checked("subject", check_filter), entry.checked("stream", check_stream)
+    subject = entry.checked("subject", check_filter)
+    stream = entry.checked("stream", check_stream)
     made = Publication(subject, stream, _readers(entry), entry.switch("durable", False))
     if made.durable and (not made.readers or EVERYBODY in entry.several("readers")):
         raise entry.wrong("durable", "messages wait for each reader, so `readers` must be a list of twins")

@@ -96,7 +96,8 @@ def main(argv: list[str]) -> int:
 
 
 def _add(redis: Any, arguments: argparse.Namespace, data: Path, is_alone: bool) -> None:
-    others, password = read_logins(redis.hgetall(LOGINS)), secrets.token_hex(24)
+    others = read_logins(redis.hgetall(LOGINS))
+    password = secrets.token_hex(24)
     login = Login(arguments.name, digest_of(password.encode()), _choose_address(arguments, others), arguments.group)
     url = _url(login, password)
     if not redis.hsetnx(LOGINS, login.name, login.encode()):
@@ -176,7 +177,8 @@ def _apply(redis: Any) -> dict[str, str] | None:
 
 
 def _list(redis: Any, arguments: argparse.Namespace, _data: Path, _is_alone: bool) -> None:
-    problems, users = _apply(redis), Counter(client.get("user") for client in redis.client_list())
+    problems = _apply(redis)
+    users = Counter(client.get("user") for client in redis.client_list())
     heads = ("name", "address", "group", "connections", "state")
     rows = []
     for one in read_logins(redis.hgetall(LOGINS)):
@@ -210,7 +212,8 @@ def _external(url: str, arguments: argparse.Namespace) -> None:
     there = f"{public_url(url)} is not a site's embedded Redis (for one, give --config or --data)"
     if arguments.action == "list":
         raise ValueError(f"{there}. Its logins begin with {USER_PREFIX} in the output of: ACL USERS")
-    user, password = USER_PREFIX + arguments.name, secrets.token_hex(24)
+    user = USER_PREFIX + arguments.name
+    password = secrets.token_hex(24)
     if arguments.action == "remove":
         raise ValueError(f"{there}. Run this on it and on each replica: ACL DELUSER {user}")
     if arguments.listen or arguments.socket:

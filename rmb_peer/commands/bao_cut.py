@@ -61,7 +61,8 @@ def decode(arguments: argparse.Namespace) -> int:
     outcome = JsonReport(arguments, engine.name)
     selection, window = selection_of(arguments)
     decoder = Decoder(arguments.root, chunk_log=arguments.chunk_log, selection=selection, window=window, engine=engine)
-    written, damage = 0, None
+    written = 0
+    damage = None
     replaces = has_content(arguments.out)
     with ExitStack() as stack:
         if arguments.file == STREAM:

@@ -60,7 +60,8 @@ def _encode_stream(arguments: argparse.Namespace, engine: Engine, target: Binary
 def _encode_one(
     arguments: argparse.Namespace, engine: Engine, file: FileBytes, target: BinaryIO
 ) -> tuple[bytes, int, int]:
-    size, chunk_log = file.size, arguments.chunk_log
+    size = file.size
+    chunk_log = arguments.chunk_log
     written = 0
     if not arguments.combined and target.seekable():  # write pairs in place: no outboard in memory
         front = HEADER_BYTES if arguments.with_size and arguments.order == "pre" else 0
@@ -97,7 +98,9 @@ def _write_outboard(arguments: argparse.Namespace, target: BinaryIO, pairs: byte
 def hash_files(arguments: argparse.Namespace) -> int:
     """Run `bao hash`: print the BLAKE3 hash of each file. Return the exit code."""
     outcome = JsonReport(arguments, "blake3" if _blake3_is_wanted(arguments) else engine_of(arguments).name)
-    lines, total, failed = [], 0, False
+    lines = []
+    total = 0
+    failed = False
     hashes: dict[str, str] = {}
     for name in arguments.files:
         try:
@@ -151,7 +154,8 @@ def _hash_one(arguments: argparse.Namespace, name: str) -> tuple[str, int]:
             return end.root.hex(), end.size
         from blake3 import blake3
 
-        hasher, size = blake3(max_threads=threads_of(arguments)), 0
+        hasher = blake3(max_threads=threads_of(arguments))
+        size = 0
         for piece in stream_pieces(stream, PIECE_BYTES):
             hasher.update(piece)
             size += len(piece)

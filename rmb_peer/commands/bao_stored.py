@@ -59,7 +59,8 @@ def open_stored(
         Truncated: the outboard is too short to contain its size header.
         WrongArgument: the outboard was made with another leaf size (chunk log).
     """
-    log, has = arguments.chunk_log, outboard.size
+    log = arguments.chunk_log
+    has = outboard.size
     pairs_at = HEADER_BYTES if arguments.with_size and arguments.order == "pre" else 0
 
     def store(size: int, of: FileBytes = content) -> OutboardStore:

@@ -76,7 +76,8 @@ def _published(one: dict[str, Any], names: Mapping[int, str]) -> tuple[str, ...]
     hashing = f"{_amount(one['hashing'], one['hashing_bytes'])} to hash" if one["hashing"] else "nothing"
     here = [_amount(one["objects"], one["bytes"])]
     here += [f"{one[name]} {name}" for name in ("unreadable", "archived") if one.get(name)]
-    readers, listed = readers_text(one["readers"], names), _ago(one.get("listed_s_ago"))
+    readers = readers_text(one["readers"], names)
+    listed = _ago(one.get("listed_s_ago"))
     return "offers", one["bucket"], readers, "", ", ".join(here), hashing, "", listed, one["last_error"]
 
 
@@ -93,7 +94,8 @@ def _subscribed(one: dict[str, Any], names: Mapping[int, str]) -> tuple[str, ...
         to_come = f"{_amount(one['wanted'], one['wanted_bytes'])}, {one['source_hashing']} being hashed at the source"
     ages = {"source": one.get("source_listed_s_ago"), "copy": one.get("verified_s_ago")}
     verified = ", ".join(f"{side} {_ago(age_s)}" for side, age_s in ages.items() if age_s is not None)
-    place, source = f"{one['bucket']} → {one['local_bucket']}", f"from {source_text(one['source'], names)}"
+    place = f"{one['bucket']} → {one['local_bucket']}"
+    source = f"from {source_text(one['source'], names)}"
     return "wants", place, source, one["carrier"], ", ".join(here), to_come, speed, verified, one["last_error"]
 
 

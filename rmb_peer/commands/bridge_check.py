@@ -112,7 +112,8 @@ async def _compare(settings: "BridgeSettings", bucket: str | None, *, repair: bo
 
 def _wait_for_bridge(settings: "BridgeSettings", bucket: str | None) -> None:
     """Wait until the running bridge has finished replicating `bucket` (None: all buckets), has stalled, or exits."""
-    began_s, waiting = time.time(), SyncProgress()
+    began_s = time.time()
+    waiting = SyncProgress()
     with bars() as show:
         while (text := running_status(settings)) is not None:
             status = json.loads(text)

@@ -65,7 +65,8 @@ class BridgeFile:
         Raises:
             BadSecret: the secret is missing or invalid.
         """
-        file, mnemonic = Fields(self._values()), self._flags.get("mnemonic")
+        file = Fields(self._values())
+        mnemonic = self._flags.get("mnemonic")
         key_type = file.text("key-type", "sr25519").lower()
         path = self._flags.get("mnemonic_file") or (file.path("mnemonic-file") if mnemonic is None else None)
         return Identity.from_secret(read_secret(mnemonic, path), key_type, os.urandom)  # type: ignore[arg-type] # checked there
@@ -83,7 +84,8 @@ class BridgeFile:
             raise BadSetting(f"{self._path} {error}") from None
 
     def _values(self) -> dict[str, Any]:
-        read, flags = self._read(), self._flags
+        read = self._read()
+        flags = self._flags
         shared = {name: flags[name] for name in _OF_GATEWAY if flags.get(name, "") != ""}
         own = {name.replace("_", "-"): flags[name] for name in _OF_BRIDGE if name in flags}
         return read | from_environment() | shared | {"bridge": {**Fields(read).table("bridge").values, **own}}

@@ -72,7 +72,8 @@ def show_status(
         complain(PROG, "no bridge runs with this file: start `rmb-peer bridge --config FILE`")
         return EXIT_FAILED
     status = json.loads(text)
-    known, shown = asyncio.run(_site_names(settings, local_names or {})), _twins_in(status)
+    known = asyncio.run(_site_names(settings, local_names or {}))
+    shown = _twins_in(status)
     names = {twin: known[twin] for twin in known if twin in shown}
     if name and name not in known.values() and status.get("twin"):
         names.setdefault(status["twin"], name)

@@ -60,7 +60,8 @@ class SyncProgress:
             if not one["is_settled"]
         ]
         if steps != self._steps:
-            self._moved_s, self._steps = time.monotonic(), steps
+            self._moved_s = time.monotonic()
+            self._steps = steps
         return (bool(subscribed) and not steps) or time.monotonic() - self._moved_s > GIVE_UP_S
 
 

@@ -158,7 +158,9 @@ async def _call(arguments: argparse.Namespace, call: "Call") -> int:
 
     def terminate() -> None:
         nonlocal terminated
-        terminated, client.cancel_abandoned = True, False  # as after a timeout, the handler may finish
+        # as after a timeout, the handler may finish
+        terminated = True
+        client.cancel_abandoned = False
 
     with cancelled_by_sigterm(terminate):
         async with client:
@@ -346,7 +348,8 @@ def _print_on_terminal(answer: "Answer") -> None:
     if shown is None:
         print(f"({len(answer.payload)} bytes of {printable(answer.schema or 'unknown type')}; --raw writes them)")
         return
-    text, is_json = Text(shown[0]), shown[1]
+    text = Text(shown[0])
+    is_json = shown[1]
     if is_json:
         JSONHighlighter().highlight(text)
     Console().print(text, soft_wrap=True)

@@ -52,7 +52,8 @@ async def write_parts(stream: Stream, render: Callable[[Answer], bytes], descrip
 @contextlib.contextmanager
 def _while_pipe_is_open(descriptor: int) -> Iterator[None]:
     """Interrupt the block with `BrokenPipeError` when a pipe loses its reader, so that a silent stream ends too."""
-    loop, task = asyncio.get_running_loop(), asyncio.current_task()
+    loop = asyncio.get_running_loop()
+    task = asyncio.current_task()
     assert task is not None
     closed = False
 

@@ -106,7 +106,8 @@ def _cancel_waiting(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
     from rmb_peer.commands.bulk.withdrawal import Withdrawal
 
-    names, is_dry_run = store.site_names(), arguments.dry_run
+    names = store.site_names()
+    is_dry_run = arguments.dry_run
     selection = selection_of(arguments, names)
     withdrawal = Withdrawal(store, selection, arguments.ordering_key, arguments.responses)
     sites: Counter[str] = Counter()

@@ -49,7 +49,8 @@ def main(argv: list[str]) -> int:
     """Run `rmb-peer check-config` and return its exit code; the help lists the codes."""
     parser = build_parser()
     flags = read_flags(parser, argv)
-    mnemonic, _ = flags.pop("mnemonic", None), flags.pop("uploads", None)
+    mnemonic = flags.pop("mnemonic", None)
+    _ = flags.pop("uploads", None)
 
     from rmb_peer.commands.diagnostics.access import access_line, examine_rules
     from rmb_peer.commands.diagnostics.names import examine_names

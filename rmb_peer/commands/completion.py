@@ -89,7 +89,8 @@ def build_parser() -> argparse.ArgumentParser:
 def main(argv: list[str]) -> int:
     """Run `rmb-peer completion` and return its exit code; the help lists the codes."""
     if argv[:1] == [WORDS] and len(argv) > 1 and argv[1].isdecimal():
-        index, words = int(argv[1]), argv[2:]
+        index = int(argv[1])
+        words = argv[2:]
         for name, text in candidates(words[:index], words[index] if index < len(words) else ""):
             print(f"{name}\t{text}" if text else name)
         return EXIT_OK
@@ -114,7 +115,8 @@ def _offered(before: Sequence[str], current: str) -> Iterator[tuple[str, str]]:
     else:
         if not before:
             yield from COMMANDS.items()
-        parser, rest = import_module("rmb_peer.commands.run").build_parser(), [*before, ""]
+        parser = import_module("rmb_peer.commands.run").build_parser()
+        rest = [*before, ""]
     flag, given, parser = _read(parser, rest[:-1])
     if flag is not None:
         yield from ((str(choice), "") for choice in flag.choices or ())
@@ -153,7 +155,8 @@ def _read(
             given.append(word)
             for action in parser._actions:
                 if isinstance(action, argparse._SubParsersAction) and word in action.choices:
-                    parser, given = action.choices[word], []
+                    parser = action.choices[word]
+                    given = []
     return flag, given, parser
 
 

@@ -148,7 +148,8 @@ def _list(store: "StoreReader", arguments: argparse.Namespace) -> int:
         for letter in letters:
             print_json(_as_json(letter))
     else:
-        heads, rows = ("id", "time", "kind", "bytes", "reason"), map(_row, letters)
+        heads = ("id", "time", "kind", "bytes", "reason")
+        rows = map(_row, letters)
         first = list(islice(rows, TABLE_ROWS_MAX + 1))
         if len(first) > TABLE_ROWS_MAX:
             for row in chain([heads], first, rows):
@@ -230,7 +231,8 @@ def _acknowledge(store: "StoreReader", arguments: argparse.Namespace) -> int:
     if arguments.json:
         print_json({"dropped": totals.unacknowledged(), "near_limits": totals.near_limits()})
     else:
-        dropped, near = sum(totals.unacknowledged().values()), len(totals.near_limits())
+        dropped = sum(totals.unacknowledged().values())
+        near = len(totals.near_limits())
         print(f"acknowledged: {dropped} dropped, {near} of the limits nearly reached")
     return EXIT_OK if not fields or is_confirmed(PROG, store, arguments.redis) else EXIT_FAILED
 
@@ -250,7 +252,9 @@ def _chosen(
             else:
                 yield letter
 
-    selection, has_ids, is_empty = selection_of(arguments, store.site_names()), getattr(arguments, "ids", ()), True
+    selection = selection_of(arguments, store.site_names())
+    has_ids = getattr(arguments, "ids", ())
+    is_empty = True
     older_than = getattr(arguments, "older_than", None)
     until_s = float("inf") if older_than is None else store.now_s() - older_than
     with progress(label, store.call("XLEN", DEAD), bool(label) and not has_ids, counts_items=True) as advance:
@@ -268,7 +272,8 @@ def _report(
     store: "StoreReader", arguments: argparse.Namespace, what: str, ids: "Iterator[str]", total: int = 0
 ) -> int:
     """Run the work that yields `ids`, with a progress bar if their `total` is known. Print the result."""
-    count, listed = 0, []
+    count = 0
+    listed = []
     with progress(what, total, total > 0, counts_items=True) as advance:
         for name in ids:
             advance(1)

@@ -117,7 +117,8 @@ class _Dev:
         from rmb_peer.runtime.hangups import Terminal
         from rmb_peer.runtime.signals import STOPPING
 
-        loop, terminal = asyncio.get_running_loop(), Terminal()
+        loop = asyncio.get_running_loop()
+        terminal = Terminal()
         for number in STOPPING:
             loop.add_signal_handler(number, self._signalled)
         loop.add_signal_handler(signal.SIGHUP, lambda: self._signalled() if terminal.gone else None)
@@ -201,7 +202,8 @@ class _Dev:
         from rmb_peer.commands.demo.round_trip import round_trip
 
         network = self._network
-        redis_url, partners = network.redis_urls[0], self._arguments.partners
+        redis_url = network.redis_urls[0]
+        partners = self._arguments.partners
         destination: int | str = DESTINATION if partners else network.twins[1]
         shown = examples(redis_url, destination, COMMAND)
         operated = operator_examples(folder) if partners else {}

@@ -63,8 +63,10 @@ def build_parser() -> argparse.ArgumentParser:
 def main(argv: list[str]) -> int:
     """Run `rmb-peer doctor` and return its exit code; the help lists the codes."""
     flags = read_flags(build_parser(), argv)
-    mnemonic, _ = flags.pop("mnemonic", None), flags.pop("uploads", None)
-    twins, as_json = flags.pop("to", None) or [], flags.pop("json", False)
+    mnemonic = flags.pop("mnemonic", None)
+    _ = flags.pop("uploads", None)
+    twins = flags.pop("to", None) or []
+    as_json = flags.pop("json", False)
 
     from rmb_peer.protocol.errors import LocalError
 

@@ -33,7 +33,8 @@ async def _verify(arguments: argparse.Namespace) -> int:
 
     raw = sys.stdin.buffer.read(REQUEST_BYTES_MAX)
     request, signature, key = _read(raw)
-    source, command = request.source.twin, request.request.command
+    source = request.source.twin
+    command = request.request.command
     try:
         proof = check_proof(request, request.plain, signature, key)
     except InvalidSignature:

@@ -179,7 +179,8 @@ def _identity(path: Path | None) -> "Identity":
     from rmb_peer.protocol.errors import BadRequest
     from rmb_peer.protocol.identity import Identity
 
-    data, source = (variable("PRIVATE_KEY") or "").encode(), "PRIVATE_KEY"
+    data = (variable("PRIVATE_KEY") or "").encode()
+    source = "PRIVATE_KEY"
     if not data:
         path, source = path or Path(KEY_FILE), str(path or KEY_FILE)
         try:

@@ -90,7 +90,8 @@ def main(argv: list[str]) -> int:
         exit code.
     """
     flags = read_flags(build_parser(), argv)
-    mnemonic, uploads = flags.pop("mnemonic", None), flags.pop("uploads", None)
+    mnemonic = flags.pop("mnemonic", None)
+    uploads = flags.pop("uploads", None)
 
     from rmb_peer.gateway.configuration.config import config_of
     from rmb_peer.protocol.errors import BadRequest, LocalError
@@ -183,7 +184,8 @@ def with_tables(config: "GatewayConfig", file: Path | None) -> "GatewayConfig":
         return replace(config, tables=Outline())
     from rmb_peer.commands.tunnelling.entries import allowed_by, outline_of, read_entries
 
-    entries, groups = read_entries(file), replace(config, tables=Outline()).used_groups()
+    entries = read_entries(file)
+    groups = replace(config, tables=Outline()).used_groups()
     for entry in entries:
         allowed_by(replace(entry.table, allow=entry.allow), groups)  # only the gateway knows if it is in a network
     return replace(config, tables=outline_of(entries))

@@ -258,7 +258,8 @@ def parse_arguments(
     """Return the flags, and the program with its arguments. Exit on wrong usage."""
     parser = parser or build_parser()
     split = argv.index("--") if "--" in argv else len(argv)  # by hand: argparse versions differ on "--"
-    arguments, program = parser.parse_args(argv[:split]), argv[split + 1 :]
+    arguments = parser.parse_args(argv[:split])
+    program = argv[split + 1 :]
     arguments.limits_pauses = arguments.timeout is not None
     arguments.timeout = arguments.timeout or TIMEOUT_S_DEFAULT
     for name in _HTTP_ONLY:

@@ -152,7 +152,8 @@ def _install(arguments: argparse.Namespace, manager: Manager) -> None:
     program, subject = _program(arguments)
     name = _name(arguments, subject)
     program, running = find_running(program, account_of(arguments.user).pw_uid if manager.is_root else os.geteuid())
-    kind, config = program.kind, program.config
+    kind = program.kind
+    config = program.config
     if kind is RELAY and running is None and not (config or program.words):
         raise ValueError("no relay runs in this directory: give its flags, or its configuration file with --config")
     if kind is RELAY and config and program.words:
@@ -195,7 +196,9 @@ def _program(arguments: argparse.Namespace) -> tuple[Program, list[str]]:
     Raises:
         ValueError, SystemExit: the arguments are wrong.
     """
-    kind, config, words = KINDS[arguments.kind], arguments.config, list(arguments.words)
+    kind = KINDS[arguments.kind]
+    config = arguments.config
+    words = list(arguments.words)
     subject: list[str] = []
     own = ["--config", str(config), *words] if config else words
     if kind is SERVE:

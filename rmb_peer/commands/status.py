@@ -18,7 +18,10 @@ if TYPE_CHECKING:
 
 PROG = "rmb-peer status"
 
-EXIT_NOT_RUNNING, EXIT_NOT_CONNECTED, EXIT_STORE_REFUSES, EXIT_UNHEALTHY = 1, 3, 4, 6
+EXIT_NOT_RUNNING = 1
+EXIT_NOT_CONNECTED = 3
+EXIT_STORE_REFUSES = 4
+EXIT_UNHEALTHY = 6
 
 _EPILOG = f"""\
 examples:
@@ -105,7 +108,8 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
     from rmb_peer.inspection.persistence import persistence_text
     from rmb_peer.inspection.store_reader import clock_text, span_text
 
-    identity, live = status["identity"], status["live"]
+    identity = status["identity"]
+    live = status["live"]
     running = "running" if status["running"] else "cannot use Redis" if is_locked_out(status) else "not running"
     if status["seen_s_ago"] is None:
         state = f"{running}; it never published a status"
@@ -114,7 +118,8 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
         state = f"{running}, last seen {span_text(status['seen_s_ago'])} ago{stale}"
     last_error = live.get("last_error") or {}
     error_text = without_wire_prefix(str(last_error.get("text")))
-    depths, oldest_s = status["depths"], status["oldest_s"]
+    depths = status["depths"]
+    oldest_s = status["oldest_s"]
     store_problem = status["store_problem"] or live.get("store_trouble")
     fields = {
         "gateway": state,
@@ -199,7 +204,8 @@ def _durable(queues: list[dict[str, Any]]) -> dict[str, str]:
 
     if not queues:
         return {}
-    first, total = queues[0], sum(queue["entries"] for queue in queues)
+    first = queues[0]
+    total = sum(queue["entries"] for queue in queues)
     site = queue_label(first["site"], first["twin"])
     oldest = f"oldest {span_text(first['oldest_s'])}"
     if len(queues) == 1:

@@ -203,7 +203,9 @@ async def _publish_lines(topic: "Topic") -> int:
     """
     from rmb_peer.sdk.errors import NoAnswer
 
-    code, count, on_wait = EXIT_OK, 0, None
+    code = EXIT_OK
+    count = 0
+    on_wait = None
     async for lines in _lines():
         for number, line in enumerate(lines, count + 1):
             if len(line) > LINE_BYTES_MAX:
@@ -242,7 +244,8 @@ async def _read(descriptor: int) -> bytes:
 
     A thread is used only if the event loop cannot poll the descriptor, because a blocked thread delays Ctrl-C.
     """
-    loop, readable = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    readable = asyncio.Event()
     try:
         loop.add_reader(descriptor, readable.set)
     except (PermissionError, NotImplementedError):  # a file; Windows

@@ -105,7 +105,8 @@ async def join(arguments: argparse.Namespace) -> int:
     from rmb_peer.sdk.client import Client
 
     identity, peers = await _swarm(arguments)
-    name, seed = arguments.topic or identity.hex(), _seed(arguments.key_file)
+    name = arguments.topic or identity.hex()
+    seed = _seed(arguments.key_file)
     options = {"listen": arguments.direct_listen, "relays": arguments.iroh_relay, "alpn": arguments.alpn}
     async with (
         Client(arguments.redis).topic(name, durable=True) as topic,
@@ -136,7 +137,8 @@ async def _swarm(arguments: argparse.Namespace) -> tuple[bytes, list["Address"]]
     from rmb_peer.gossip.core.tickets import PREFIX
     from rmb_peer.gossip.iroh_topic import read_ticket
 
-    identity, peers = arguments.iroh, list[Address]()
+    identity = arguments.iroh
+    peers = list[Address]()
     if arguments.ticket is not None:
         text = _ticket_from_input() if arguments.ticket == "-" else arguments.ticket
         if PREFIX in text.lower():

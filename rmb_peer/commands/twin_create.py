@@ -38,7 +38,8 @@ async def _create(arguments: argparse.Namespace) -> int:
     from rmb_peer.registry.tfchain.registry import TfchainRegistry
     from rmb_peer.registry.tfchain.terms import Terms
 
-    identity, relays = read_identity(arguments), arguments.relay or default_relays()
+    identity = read_identity(arguments)
+    relays = arguments.relay or default_relays()
     registry = open_named(arguments, relays, identity)
     try:
         names = relay_names(registry, relays)

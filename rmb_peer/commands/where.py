@@ -22,7 +22,10 @@ if TYPE_CHECKING:
 
 PROG = "rmb-peer where"
 
-EXIT_ANSWERED, EXIT_ENDED_BADLY, EXIT_UNDER_WAY, EXIT_UNKNOWN = 0, 1, 3, 4
+EXIT_ANSWERED = 0
+EXIT_ENDED_BADLY = 1
+EXIT_UNDER_WAY = 3
+EXIT_UNKNOWN = 4
 
 SHOWN_MAX = 20
 """Maximum number of messages shown when several have the same caller-chosen `ref`; the newest are shown."""

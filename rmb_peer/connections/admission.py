@@ -17,7 +17,8 @@ class Admission:
 
     def enter(self, twin: int) -> None:
         """Count a new connection, or raise `ServiceError` if there is no room for it."""
-        reserve, count = self._connections_max // RESERVE, self._by_twin.total()
+        reserve = self._connections_max // RESERVE
+        count = self._by_twin.total()
         if count >= self._connections_max - (reserve if self._by_twin[twin] >= reserve else 0):
             raise ServiceError(429, f"{count} connections are open: close some, or raise --connections-max of serve")
         self._by_twin[twin] += 1

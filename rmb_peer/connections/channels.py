@@ -32,15 +32,19 @@ BACKLOG_BYTES_MAX = 32 * 2**20
 """Maximum bytes that wait for one socket, or for Redis."""
 
 TOKEN_BYTES = 16
-REDIS_S_MAX, RETRY_S = 10.0, 1.0
-ENTRIES_MAX, LIST_TTL_S = 256, 30
+REDIS_S_MAX = 10.0
+RETRY_S = 1.0
+ENTRIES_MAX = 256
+LIST_TTL_S = 30
 """Limits on a list whose reader is slow or has died. An entry holds messages up to twice `FRAME_BYTES_MAX`."""
 
 _LENGTH = struct.Struct("!I")
 _MESSAGE_BYTES_MAX = FRAME_BYTES_MAX + 4096
 _SOCKET_BYTES = 4 * FRAME_BYTES_MAX
 """The kernel's buffer. The default is smaller than a frame, which then takes two writes and a wake-up."""
-_KEY_BYTES, _BLOCK_S, _BOXES_MAX = 32, 5, 1024
+_KEY_BYTES = 32
+_BLOCK_S = 5
+_BOXES_MAX = 1024
 
 Receiver = Callable[[memoryview], None]
 """Gets a message, which is valid only during the call. It raises `ValueError` if that is malformed."""
@@ -125,7 +129,8 @@ class SocketChannel(asyncio.BufferedProtocol):
             self._unsent.append(_framed(head + frame))
 
     def _write(self, *large: bytes | memoryview) -> None:
-        pieces, self._unsent = [b"".join(self._unsent), *large] if self._unsent else large, []
+        pieces = [b"".join(self._unsent), *large] if self._unsent else large
+        self._unsent = []
         if pieces and self._transport is not None and not self._transport.is_closing():
             self._transport.writelines(pieces)
 
@@ -153,7 +158,8 @@ class SocketChannel(asyncio.BufferedProtocol):
         ):
             held = self._end - self._start
             self._buffer[:held] = self._buffer[self._start : self._end]
-            self._start, self._end = 0, held
+            self._start = 0
+            self._end = held
         return self._buffer[self._end :]
 
     def buffer_updated(self, nbytes: int) -> None:
@@ -164,7 +170,8 @@ class SocketChannel(asyncio.BufferedProtocol):
             elif self._on_token is not None and self._end == len(self._buffer):
                 if not hmac.compare_digest(bytes(self._buffer), _framed(self._token)):
                     raise ValueError("wrong token")
-                self._buffer, self._end = memoryview(bytearray(2 * _MESSAGE_BYTES_MAX)), 0
+                self._buffer = memoryview(bytearray(2 * _MESSAGE_BYTES_MAX))
+                self._end = 0
                 self.was_admitted, self._on_message = True, self._on_token()
         except ValueError:
             self._counts["local message unusable"] += 1
@@ -219,7 +226,8 @@ class ListChannel:
         """Push the messages that wait."""
         unsent, self._unsent, self._unsent_bytes = self._unsent, {}, 0
         for to, entries in unsent.items():
-            sealed, name = [self.key + self._box(to).encrypt(bytes(entry)) for entry in entries], _list_of(to)
+            sealed = [self.key + self._box(to).encrypt(bytes(entry)) for entry in entries]
+            name = _list_of(to)
             try:
                 async with asyncio.timeout(REDIS_S_MAX), self._redis.pipeline(transaction=False) as pipe:
                     pipe.rpush(name, *sealed).ltrim(name, 0, ENTRIES_MAX - 1).expire(name, LIST_TTL_S)

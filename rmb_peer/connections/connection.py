@@ -92,13 +92,15 @@ class Connection:
         """`send_later` is for messages that may wait a moment for the next one."""
         self.end = end
         self._peer = peer
-        self._send, self._send_later = send, send_later or send
+        self._send = send
+        self._send_later = send_later or send
         self._counts = counts
         self._on_close = on_close
         self._head = message_head(Kind.FRAME, end)
         self._core = Duplex(peer.budget, 1 + secrets.randbits(62), time.monotonic())
         self._loop = asyncio.get_running_loop()
-        self._readable, self._writable = SingleWaiterEvent(), SingleWaiterEvent()
+        self._readable = SingleWaiterEvent()
+        self._writable = SingleWaiterEvent()
         self._ended = asyncio.Event()
         self._unwritten = b""
         self._merged_bytes = 0
@@ -279,7 +281,8 @@ class Connection:
             self._peer.leave_queues(self)
             self._counts["sent bytes"] += size_bytes
             self._core.write(self._unwritten[:size_bytes], time.monotonic())
-            self._unwritten, self._merged_bytes = self._unwritten[size_bytes:], 0
+            self._unwritten = self._unwritten[size_bytes:]
+            self._merged_bytes = 0
             self._writable.set()
 
     def _flush(self) -> None:
@@ -299,10 +302,12 @@ class Connection:
         if at_s < self._timer_s:
             if self._timer is not None:
                 self._timer.cancel()
-            self._timer_s, self._timer = at_s, self._loop.call_later(max(0, at_s - time.monotonic()), self._on_timer)
+            self._timer_s = at_s
+            self._timer = self._loop.call_later(max(0, at_s - time.monotonic()), self._on_timer)
 
     def _on_timer(self) -> None:
-        self._timer, self._timer_s = None, math.inf
+        self._timer = None
+        self._timer_s = math.inf
         self._core.spill(time.monotonic())
         self._flush()
         self._set_timer()

@@ -105,7 +105,8 @@ class Connections:
 
     async def _ask(self, opening: Opening, call: Call, timeout_s: float) -> Answer:
         """Like `Client.call`, over the socket."""
-        tracker, began_s = ResponseTracker(call), time.monotonic()
+        tracker = ResponseTracker(call)
+        began_s = time.monotonic()
         opening.response = asyncio.get_running_loop().create_future()
         entry = request_entry(call, opening.end.id.hex(), "socket", timeout_s, None)
         self.program.link.send(frames.message_head(Kind.OPEN, opening.end), entry)
@@ -161,7 +162,8 @@ class Connections:
         try:
             id_, wanted = frames.decode_opening(request.payload if request.schema == frames.SCHEMA else b"")
         except ValueError:
-            id_, wanted = b"", ""
+            id_ = b""
+            wanted = ""
         if wanted not in (protocol, also) or (end := self.offered(request, id_.hex())) is None:
             text = f"this command offers {protocol.upper()}: use `rmb-peer {_PROGRAMS[protocol]}`"
             raise ServiceError(BAD_REQUEST, text)

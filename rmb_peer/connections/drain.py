@@ -9,14 +9,16 @@ from rmb_peer.runtime.logs import event
 from rmb_peer.runtime.service_manager import extend_stop
 from rmb_peer.runtime.tasks import is_set_within
 
-_POLL_S, _EXTEND_EVERY_S = 0.1, 5.0
+_POLL_S = 0.1
+_EXTEND_EVERY_S = 5.0
 
 
 class Drain:
     """One server's wait for its connections. The server stops accepting before it, and resets the rest after it."""
 
     def __init__(self, seconds: float, log: logging.Logger) -> None:
-        self.seconds, self._log = seconds, log
+        self.seconds = seconds
+        self._log = log
         self._aborted = asyncio.Event()
 
     def abort(self) -> None:

@@ -67,7 +67,8 @@ async def _forward(
         text = f"cannot connect: {without_wire_prefix(str(error))}"
         if isinstance(error, CallError):
             if not code:  # a relay's errors have no code
-                code, text = 502, text.replace(" (code 0)", "")
+                code = 502
+                text = text.replace(" (code 0)", "")
             if is_without_worker(error.code, error.text):
                 text += ". With --wait-for-service, clients wait for a stopped service"
             text += clock_hint(error.text, error.seconds, target.timeout_s)
@@ -85,7 +86,9 @@ async def forward_standard_streams(redis_url: str, target: Target) -> bool:
         Reset: it could not be opened, or has failed.
         StreamFailed: a standard stream is not open.
     """
-    pipe, loop, is_signalled = StandardPipe(), asyncio.get_running_loop(), False
+    pipe = StandardPipe()
+    loop = asyncio.get_running_loop()
+    is_signalled = False
 
     def give_up(number: int) -> None:
         connections.reset_all(LOCAL_RESET, f"the client has ended the connection: {signal.Signals(number).name}")
@@ -129,8 +132,11 @@ class Forwarder:
     ) -> None:
         """`run` closes `listeners` as soon as it is stopped."""
         self.drain = Drain(drain_s, _LOG)
-        self._client, self._connections = Client(redis_url), Connections(redis_url, waits=target.waits)
-        self._listeners, self._target, self._connections_max = listeners, target, connections_max
+        self._client = Client(redis_url)
+        self._connections = Connections(redis_url, waits=target.waits)
+        self._listeners = listeners
+        self._target = target
+        self._connections_max = connections_max
         self._joined: TaskSet[asyncio.Task[None]] = TaskSet()
         self._stopped = asyncio.Event()
         self.listening = asyncio.Event()
@@ -183,7 +189,8 @@ class Forwarder:
                 event(_LOG, logging.WARNING, "cannot accept a connection", reason=error.strerror)
                 await asyncio.sleep(ACCEPT_AGAIN_S)
                 continue
-            pipe, line = TcpPipe(accepted), LogLine(_LOG, self._target.site, self._target.command, client=address[0])
+            pipe = TcpPipe(accepted)
+            line = LogLine(_LOG, self._target.site, self._target.command, client=address[0])
             if len(self._joined) < self._connections_max:
                 waiting = WaitingClient(accepted)
                 self._joined.keep(asyncio.create_task(self._join(pipe, line, waiting)))

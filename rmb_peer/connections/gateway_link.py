@@ -51,7 +51,9 @@ class GatewayLink:
         self.takes_services = self.takes_openings = False
         self._on_closed = on_closed
         self._redis = open_redis(redis_url)
-        self._on_message, self._on_link, self._counts = on_message, on_link, counts
+        self._on_message = on_message
+        self._on_link = on_link
+        self._counts = counts
         self._send: Send | None = None
         self._hurry = SingleWaiterEvent()
         self._looked = asyncio.Event()
@@ -129,14 +131,16 @@ class GatewayLink:
             timer.cancel()
             self._advert = advert
             event(_LOG, logging.DEBUG, "connections use the gateway's local socket")
-            self.takes_services, self.takes_openings = advert.version > 1, bool(token)
+            self.takes_services = advert.version > 1
+            self.takes_openings = bool(token)
             if token:
                 channel.send(message_head(Kind.TRUST, NO_END), token)
             self._use(channel.send)
             return self._on_message
 
         token = await self._token_of(advert)
-        loop, channel = asyncio.get_running_loop(), SocketChannel(advert.gateway_token, admit, self._counts)
+        loop = asyncio.get_running_loop()
+        channel = SocketChannel(advert.gateway_token, admit, self._counts)
         connected = socket.socket(socket.AF_UNIX)
         connected.setblocking(False)
         try:

@@ -34,8 +34,10 @@ from rmb_peer.store.full import call_despite_full
 from rmb_peer.store.heartbeats import Renewal
 from rmb_peer.store.library import AWAY
 
-ADVERT_EVERY_S, ADVERT_TTL_S = 5.0, 30
-STRANGERS_MAX, TOKEN_S_MAX = 32, 10.0
+ADVERT_EVERY_S = 5.0
+ADVERT_TTL_S = 30
+STRANGERS_MAX = 32
+TOKEN_S_MAX = 10.0
 """Limits on the sockets that have not sent the token: their number, beyond which the oldest is closed, and time."""
 
 DROPPING_S = 30.0
@@ -58,7 +60,8 @@ class Listener:
         self._tokens = os.urandom(TOKEN_BYTES), os.urandom(TOKEN_BYTES)
         self._strangers: dict[SocketChannel, None] = {}
         self._socket_problem: str | None = None
-        self._dropped, self._dropped_s = 0, -math.inf
+        self._dropped = 0
+        self._dropped_s = -math.inf
         self._on_report = on_report
         """Gets each report of `rmb-peer tunnels`, and no bytes when any program's socket has closed."""
         self.is_known = asyncio.Event()
@@ -66,9 +69,11 @@ class Listener:
 
     def status(self) -> dict[str, Any]:
         """Return the gateway's status of connections. Drops are dated by the first call that sees them."""
-        programs, now_s = self._switch.programs(), time.monotonic()
+        programs = self._switch.programs()
+        now_s = time.monotonic()
         if (dropped := self._switch.counts[DROPPED] + self._switch.counts["frame not sent"]) > self._dropped:
-            self._dropped, self._dropped_s = dropped, now_s
+            self._dropped = dropped
+            self._dropped_s = now_s
         return {
             "open": len(programs),
             "through_lists": sum(not isinstance(program, SocketChannel) for program in programs),
@@ -104,7 +109,8 @@ class Listener:
             return None
 
     async def _advertise(self, advert: Advert) -> None:
-        call, trust = self._redis.execute_command, (advert.key + self._switch.token).hex()
+        call = self._redis.execute_command
+        trust = (advert.key + self._switch.token).hex()
         values = {CONNECTION_TRUST: trust.encode(), CONNECTION_ADVERT: advert.encode()}
         renewals = {key: Renewal(call, key, ADVERT_TTL_S) for key in values}
         while True:

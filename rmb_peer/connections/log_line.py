@@ -19,7 +19,8 @@ class LogLine:
 
     def __init__(self, log: logging.Logger, site: int | str, command: str, **fields: object) -> None:
         """`site` is the other site: its name if that is known, or else its twin id."""
-        self._log, self._fields = log, {"site": str(site), "command": command, **fields}
+        self._log = log
+        self._fields = {"site": str(site), "command": command, **fields}
         self._began_s = time.monotonic()
         self.sent_bytes = self.received_bytes = 0
 

@@ -104,7 +104,8 @@ class StandardPipe:
             raise StreamFailed("standard input is not open for reading: to send nothing, use </dev/null")
         if sys.__stdout__ is None or fcntl.fcntl(1, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY:
             raise StreamFailed("standard output is not open for writing: to discard it, use >/dev/null")
-        self._reader, self._writer = _Thread("read standard input"), _Thread("write standard output")
+        self._reader = _Thread("read standard input")
+        self._writer = _Thread("write standard output")
         self._input_may_end = asyncio.Event()
         self._input_may_end.set()
 
@@ -181,7 +182,8 @@ async def join(pipe: Pipe, connection: Connection, whose: str) -> None:
     Raises:
         Reset: either side has failed.
     """
-    sending, receiving = asyncio.create_task(_send(pipe, connection)), asyncio.create_task(_receive(pipe, connection))
+    sending = asyncio.create_task(_send(pipe, connection))
+    receiving = asyncio.create_task(_receive(pipe, connection))
     tasks = [sending, receiving, asyncio.create_task(connection.wait_ended())]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)

@@ -47,7 +47,8 @@ class ConnectionService(Service):
 
     def _slots_of(self, command: Command, heart: LeaseHeartbeat, streams: StreamConnections) -> list[Slot]:
         """Also let the socket reach the command, until the service stops."""
-        program, lease = self._connections.program, LeaseList(heart.worker, _SOCKET, command.name)
+        program = self._connections.program
+        lease = LeaseList(heart.worker, _SOCKET, command.name)
         handle = partial(self._handle, lease=lease, command=command, streams=streams)
         program.announce(self._secret, command.name, partial(self._on_opening, handle))
         self._accepting.add_done_callback(lambda _: program.withdraw(heart.worker, command.name))

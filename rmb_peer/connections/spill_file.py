@@ -70,4 +70,5 @@ class SpillFile:
         self._blocks -= 1
         if not self._blocks and self._file is not None:
             self._file.close()
-            self._file, self._free_offsets = None, []
+            self._file = None
+            self._free_offsets = []

@@ -35,10 +35,12 @@ from rmb_peer.runtime.sweeper import Sweeper
 from rmb_peer.streaming.core.limits import UID_CHARS_MAX
 from rmb_peer.streaming.wire import Wire
 
-UNSENT_MAX, UNSENT_BYTES_MAX = 8192, 48 * 2**20
+UNSENT_MAX = 8192
+UNSENT_BYTES_MAX = 48 * 2**20
 """Limits on the frames that no relay has accepted yet. Further ones are dropped and counted."""
 
-REGISTER_S, UNKNOWN_MAX = 10.0, 16_384
+REGISTER_S = 10.0
+UNKNOWN_MAX = 16_384
 """Seconds for which an unknown connection is not reset, and how many of those are remembered.
 
 Its program may yet register it: the gateway has restarted, or the frame was faster than a Redis list.
@@ -172,16 +174,19 @@ class Switch:
 
     def takes(self, arrival: Arrival) -> bool:
         """Handle and settle a response whose uid starts with `STREAM_UID_PREFIX`, if it is a connection's frame."""
-        payload, source = arrival.payload, arrival.source
+        payload = arrival.payload
+        source = arrival.source
         if (sender := _SIDES.get(payload[:1])) is None:
             return False
         arrival.settle()
         uid = arrival.envelope.uid.removeprefix(STREAM_UID_PREFIX)
-        id_, frame = payload[1:HEAD_BYTES], memoryview(payload)[HEAD_BYTES:]
+        id_ = payload[1:HEAD_BYTES]
+        frame = memoryview(payload)[HEAD_BYTES:]
         if not 0 < len(frame) <= FRAME_BYTES_MAX or len(uid) > UID_CHARS_MAX or source.session is not None:
             self.counts["frame unusable"] += 1
             return True
-        end, entry = End(sender.other, id_, source.twin), self._entries.get(key_of(sender.other, id_, source.twin))
+        end = End(sender.other, id_, source.twin)
+        entry = self._entries.get(key_of(sender.other, id_, source.twin))
         if entry is not None and entry.end.twin in (0, source.twin):
             if self._admits(entry, entry.end.twin):
                 entry.send(message_head(Kind.FRAME, end), frame)
@@ -236,7 +241,8 @@ class Switch:
             self._send(entry.end, frame)
 
     def _send(self, end: End, frame: bytes | memoryview) -> None:
-        payload, was_reset = b"".join((bytes([end.side]), end.id, frame)), is_reset(frame)
+        payload = b"".join((bytes([end.side]), end.id, frame))
+        was_reset = is_reset(frame)
         size_bytes = len(payload)
 
         def done(error: RmbError | None) -> None:

@@ -53,7 +53,8 @@ async def _connect_at_once(info: AddrInfoType) -> socket.socket:
         with suppress(OSError):
             tcp.getpeername()  # a server on this machine has usually accepted already
             return tcp
-        loop, is_done = asyncio.get_running_loop(), asyncio.Event()
+        loop = asyncio.get_running_loop()
+        is_done = asyncio.Event()
         loop.add_writer(tcp.fileno(), is_done.set)
         try:
             await is_set_within(is_done, KNOWN_ADDRESS_S)
@@ -131,7 +132,8 @@ class TcpService(ConnectionService):
 
     async def _open(self, request: Request, line: LogLine) -> Payload:
         """Connect and then accept, unless the opening is late: the caller must then show that it still waits."""
-        end, pipe = await self._connections.check(request, PROTOCOL), None
+        end = await self._connections.check(request, PROTOCOL)
+        pipe = None
         share = share_of(request.twin, request.source_name)
         self._admission.enter(share)
         turn = Turn(self._turns, request.twin)

@@ -12,7 +12,8 @@ class Turn:
     """A place in a caller's queue. `leave` must be called in every case."""
 
     def __init__(self, queues: "dict[int, dict[Turn, None]]", twin: int) -> None:
-        self._queues, self._twin = queues, twin
+        self._queues = queues
+        self._twin = twin
         self._is_first = asyncio.Event()
         if twin not in queues:
             self._is_first.set()

@@ -12,7 +12,8 @@ from contextlib import asynccontextmanager
 
 from rmb_peer.connections.connection import LOCAL_RESET, Reset
 
-FIRST_LOOK_S, LOOK_EVERY_S = 0.1, 0.5
+FIRST_LOOK_S = 0.1
+LOOK_EVERY_S = 0.5
 
 GONE = LOCAL_RESET, "the client has gone before the connection was open; none of its bytes were sent"
 

@@ -39,7 +39,8 @@ LINK_TIMEOUT_S = 3.0
 After that, requests use relays until the link is up.
 """
 
-RETRY_S_FIRST, RETRY_S_MAX = 1.0, 30.0
+RETRY_S_FIRST = 1.0
+RETRY_S_MAX = 30.0
 """Initial and maximum backoff after a failed attempt to dial a peer."""
 
 IDLE_S = 300.0
@@ -129,7 +130,8 @@ class Links:
         """
         self._socket = socket
         self._peers = peers
-        self._keep, self._only = tuple(keep), only
+        self._keep = tuple(keep)
+        self._only = only
         self._tasks = tasks
         self._clock = asyncio.get_running_loop().time
         self._greeter = Greeter(socket, peers)
@@ -329,7 +331,8 @@ class Links:
         attempt = self._attempts.get(peer)
         if attempt is not None:
             attempt.pauses.reset()
-            attempt.not_before_s, attempt.last_error = 0.0, ""
+            attempt.not_before_s = 0.0
+            attempt.last_error = ""
             attempt.settled.set()
         event(_LOG, logging.INFO, "direct link", peer=peer_name(peer), dialled=greeted.dialled)
 

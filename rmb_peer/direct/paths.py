@@ -70,7 +70,10 @@ class Paths:
         The relays are used only while `has_relay()` is true. `ping` is a command that peers answer at once, possibly
         with an error. `tasks` owns the background requests.
         """
-        self._links, self._has_relay, self._ping_command, self._tasks = links, has_relay, ping, tasks
+        self._links = links
+        self._has_relay = has_relay
+        self._ping_command = ping
+        self._tasks = tasks
         self._ask: dict[Route, AskThroughRelays] = {Route.DIRECT: links.ask, Route.RELAY: relays}
         self._clock = asyncio.get_running_loop().time
         self._peers: dict[int, _Peer] = {}
@@ -107,7 +110,8 @@ class Paths:
         if not self._links.is_open(peer):
             self._peers.pop(peer, None)  # the next link may take another way
             await self._links.open(peer)
-        state, until_s = self._peer(peer), self._clock() + timeout_s
+        state = self._peer(peer)
+        until_s = self._clock() + timeout_s
         choice = state.choice
 
         async def ask_on(route: Route) -> bytes:

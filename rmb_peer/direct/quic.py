@@ -194,7 +194,8 @@ class Connection:
         """
         with told():
             stream = await self._connection.open_bi()
-            send, receive = stream.send(), stream.recv()
+            send = stream.send()
+            receive = stream.recv()
             self._waiting += 1
             try:
                 await send.write_all(question)
@@ -313,7 +314,8 @@ class BaseSocket(Generic[C]):
     _connection_class: Callable[[Any], C]
 
     def __init__(self, endpoint: Any, alpn: bytes, relays: Sequence[str]) -> None:
-        self._endpoint, self._alpn = endpoint, alpn
+        self._endpoint = endpoint
+        self._alpn = alpn
         self.key = bytes(endpoint.id().to_bytes())
         self.relays = tuple(relays)
 

@@ -70,7 +70,10 @@ class TwinLinks:
             ask: sends an address request through relays.
             may_know: returns whether a twin may learn this gateway's address.
         """
-        self._registry, self._renew, self._command, self._ask = registry, endpoint.renew_record, command, ask
+        self._registry = registry
+        self._renew = endpoint.renew_record
+        self._command = command
+        self._ask = ask
         self._signers: dict[int, set[bytes]] = {}
         self._guests = guests = endpoint.gate.guests.ids
 

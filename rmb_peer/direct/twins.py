@@ -49,7 +49,10 @@ class Twins:
             may_know: returns whether a twin may learn the local address.
         """
         self.twin = twin
-        self._own, self._relays, self._ask, self._may_know = own, relays, ask, may_know
+        self._own = own
+        self._relays = relays
+        self._ask = ask
+        self._may_know = may_know
         self._keys: OrderedDict[int, bytes] = OrderedDict()
 
     async def find(self, peer: int) -> Address:

@@ -59,7 +59,8 @@ class WaitingMessage(NamedTuple):
 
 async def read_backlog(call: Call) -> list[Backlog]:
     """Return the waiting messages by destination, the oldest first. It takes one call per 500 destinations."""
-    found, cursor = {}, 0
+    found = {}
+    cursor = 0
     while await call("EXISTS", keys.DESTINATIONS):
         cursor, rows = await call("EVAL", _PAGE, 1, keys.DESTINATIONS, cursor, keys.QUEUE_PREFIX, keys.STATE_PREFIX)
         for messages, size_bytes, oldest, *state in rows:
@@ -74,7 +75,8 @@ async def read_backlog(call: Call) -> list[Backlog]:
     merged: dict[int | str, Backlog] = {}
     for one in sorted(found.values(), key=lambda backlog: backlog.oldest_s):
         if (older := merged.get(one.destination)) is not None:
-            messages, size_bytes = older.messages + one.messages, older.size_bytes + one.size_bytes
+            messages = older.messages + one.messages
+            size_bytes = older.size_bytes + one.size_bytes
             one = older._replace(messages=messages, size_bytes=size_bytes, error=older.error or one.error)
         merged[one.destination] = one
     return list(merged.values())
@@ -90,12 +92,15 @@ async def find_message(call: Call, uid: str) -> list[WaitingMessage]:
     """Return where the message with this uid waits: one item per destination, or none."""
     waiting = []
     for one in await find_ids(call, uid):
-        queue, member = keys.QUEUE_PREFIX + one.destination, str(one)
-        order, ahead = await call("ZSCORE", queue, member), await call("ZRANK", queue, member)
+        queue = keys.QUEUE_PREFIX + one.destination
+        member = str(one)
+        order = await call("ZSCORE", queue, member)
+        ahead = await call("ZRANK", queue, member)
         sent, *state = await call("HMGET", keys.STATE_PREFIX + one.destination, "sent", "error", "key", "shared")
         deadline_s = await call("ZSCORE", keys.DEADLINES, member)
         if deadline_s is not None and order is not None and ahead is not None:
-            was_sent, error = float(order) <= int(sent or 0), _reason(one, *state)
+            was_sent = float(order) <= int(sent or 0)
+            error = _reason(one, *state)
             waiting.append(
                 WaitingMessage(uid, _destination(one), one.accepted_s, float(deadline_s), ahead, was_sent, error)
             )

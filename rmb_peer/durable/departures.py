@@ -15,7 +15,8 @@ class Departures:
 
     def __init__(self, is_removed: Callable[[int], bool], guests: KnownGuests | None) -> None:
         """`is_removed` returns whether a twin has left a named network. `guests` has the sites of its partners."""
-        self._is_removed, self._guests = is_removed, guests
+        self._is_removed = is_removed
+        self._guests = guests
 
     def refusal(self, twin: int) -> NotShared | None:
         """Return why a guest may not be reached now."""

@@ -160,7 +160,8 @@ class Durable:
 
     async def _notify_senders(self) -> None:
         """Probe the latest senders after each connection and rollback, so that they resume, and see the run."""
-        connected, loop = self._link.connected, asyncio.get_running_loop()
+        connected = self._link.connected
+        loop = asyncio.get_running_loop()
         while True:
             await connected.wait()
             self._has_lost_data.clear()

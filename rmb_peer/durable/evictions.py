@@ -29,7 +29,8 @@ class Evictions:
         """Read the state from Redis, unless that was just done and `now` is false."""
         if now or time.monotonic() - self._read_s >= REREAD_S:
             only_expiring, *times_s = await self._store.run(self._script, (math.ceil(time.time()),))
-            self.only_expiring, self._read_s = bool(only_expiring), time.monotonic()
+            self.only_expiring = bool(only_expiring)
+            self._read_s = time.monotonic()
             self._of_any_s, self._of_expiring_s = (int(one) if one else -math.inf for one in times_s)
 
     def may_have_hit(self, since_s: float, *, has_expiry: bool) -> bool:

@@ -61,7 +61,8 @@ async def waiting_reports(shared: Shared, twin: int, fetch: Batch) -> bytes:
 
 
 async def _next_reports(shared: Shared, twin: int, fetch: Batch) -> Batch:
-    after, limit = fetch.after, fetch.bytes_max or wire.ANNOUNCED_BYTES_MAX
+    after = fetch.after
+    limit = fetch.bytes_max or wire.ANNOUNCED_BYTES_MAX
     while True:
         for queue in (report_queue(twin), str(twin)):  # format 1 has its reports among the requests
             batch_bytes = min(shared.batch_bytes, limit // 2)
@@ -142,7 +143,8 @@ class Fetcher:
             bytes_max: this gateway's size limit for a message.
             departures, abandon: say which twins have left, and fail what is awaited from them.
         """
-        self._departures, self._abandon = departures, abandon
+        self._departures = departures
+        self._abandon = abandon
         self._give_up = give_up
         self._bytes_max = min(bytes_max, wire.ANNOUNCED_BYTES_MAX)
         self._audited: Lru[int, int] = Lru(AUDITED_MAX)
@@ -205,7 +207,8 @@ class Fetcher:
             debtor.delivered.clear()
             if await self._abandon_if_gone(debtor):
                 debtor.restarted.clear()
-                debtor.after, debtor.paused_until_s = None, 0.0
+                debtor.after = None
+                debtor.paused_until_s = 0.0
             elif debtor.restarted.is_set():
                 await self._audit(debtor)
             must_acknowledge = debtor.after is not None and time.monotonic() - debtor.active_s < self._pause_s
@@ -247,7 +250,8 @@ class Fetcher:
     async def _audit(self, debtor: _Debtor) -> None:
         """Ask a twin about every request that is awaited from it, and fail those that it has lost."""
         assert self._give_up is not None
-        runs, lost = set[int](), 0
+        runs = set[int]()
+        lost = 0
         debtor.restarted.clear()
         async for asked in self._awaited_uids(debtor.twin):
             if (response := await self._request(debtor, Batch(check=asked))) is None:
@@ -293,7 +297,9 @@ class Fetcher:
     async def _request(self, debtor: _Debtor, fetch: Batch) -> Batch | None:
         """Send a fetch, and return its response if that is a batch."""
         await self._pace()
-        fetch.version, fetch.fetch, fetch.run = wire.VERSION, True, self._shared.run
+        fetch.version = wire.VERSION
+        fetch.fetch = True
+        fetch.run = self._shared.run
         try:
             async with asyncio.timeout(debtor.timeout_s):
                 result = await self._shared.link.request(debtor.twin, wire.COMMAND, fetch.SerializeToString())

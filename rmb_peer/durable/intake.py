@@ -94,13 +94,15 @@ class Intake:
         accounts = await self._accounts_of(queues)
         async with self._queue.appending() as new_id:
             allowance = await self._quota.allowance(queues or ["0"])
-            changes, size_bytes = [], 0
+            changes = []
+            size_bytes = 0
             for offer in offers:
                 changes.append(self._change(await self._checked_size(offer), routes, accounts, allowance, new_id))
                 size_bytes += (len(offer.taken.raw) + FRAME_BYTES) * len(_sites(offer))
                 if size_bytes >= COPIES_BYTES_MAX // 4:
                     await self._writer.apply(changes)
-                    changes, size_bytes = [], 0
+                    changes = []
+                    size_bytes = 0
             await self._writer.apply(changes)
 
     def _removed(self, routes: dict[int | str, str | RmbError]) -> dict[int | str, str | RmbError]:
@@ -147,13 +149,17 @@ class Intake:
         new_id: Callable[[str, str], MessageId],
     ) -> Change:
         change = Change(offer.uid, "take_entry", offer.taken.entry)
-        record, sites = request_record(offer.request, offer.uid, offer.payload), _sites(offer)
+        record = request_record(offer.request, offer.uid, offer.payload)
+        sites = _sites(offer)
         if members := offer.members or {}:
-            record.group, record.expected = offer.request.group or "", len(members)
-        stored, now_s = record.SerializeToString(), int(time.time())
+            record.group = offer.request.group or ""
+            record.expected = len(members)
+        stored = record.SerializeToString()
+        now_s = int(time.time())
         if problem := offer.problem or self._problem(record, len(stored), len(sites)):
             for site in sites:
-                record.destination, record.member = str(site), members.get(site, "")
+                record.destination = str(site)
+                record.member = members.get(site, "")
                 change.tell(record.reply_to, reply_entry(record, error=(problem.code, str(problem))))
             change.bury(DeadLetter("request", offer.taken.raw, str(problem)))
             change.note("refused", ref=offer.request.reference, code=problem.code, why=str(problem))
@@ -162,7 +168,9 @@ class Intake:
         stretch = math.inf if record.message.one_way and len(sites) == 1 and self._quota.exempts_one_way else 1.0
         outcomes: dict[str, str | None] = {}  # a twin that is named twice gets one message
         for site in sites:
-            record.destination, record.member, route = str(site), members.get(site, ""), routes[site]
+            record.destination = str(site)
+            record.member = members.get(site, "")
+            route = routes[site]
             if isinstance(route, RmbError):
                 _reject(change, record, route.code, str(route))
             elif route in outcomes:

@@ -56,7 +56,8 @@ class EndpointLink:
         uid = wire.UID_PREFIX + os.urandom(16).hex()
         large = DecodedPayload(payload) if len(payload) > LARGE_BYTES else None
         envelope = Envelope(uid=uid, expiration=wire.LIFETIME_S, tags=FAIL_FAST, plain=b"" if large else payload)
-        envelope.request.command, envelope.destination.twin = command, twin
+        envelope.request.command = command
+        envelope.destination.twin = twin
 
         def read(reply: Arrival) -> bytes | RmbError:
             in_format_2 = not envelope.HasField("source")  # only format 1 is signed in place, with its source
@@ -70,7 +71,8 @@ class EndpointLink:
 
 
 def _result(command: str, reply: Arrival, *, sent_in_format_2: bool) -> bytes | RmbError:
-    error, is_downgraded = reply.envelope.error, sent_in_format_2 and reply.epoch is None
+    error = reply.envelope.error
+    is_downgraded = sent_in_format_2 and reply.epoch is None
     if reply.kind == "error":
         return ErrorAnswer(error.code, error.message, from_relay=is_downgraded or not reply.source.twin)
     if is_downgraded:

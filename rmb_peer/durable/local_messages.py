@@ -62,7 +62,8 @@ def report_of(request: Message, response: OutgoingResponse) -> Message:
     if response.error is not None:
         report.error_code, report.error_text = response.error
     elif response.more:
-        report.error_code, report.error_text = BadRequest.code, "the service responded in parts to a durable message"
+        report.error_code = BadRequest.code
+        report.error_text = "the service responded in parts to a durable message"
     elif not request.one_way:
         report.MergeFrom(Message(payload=response.payload, schema=response.schema, traceparent=response.traceparent))
     return report

@@ -46,7 +46,9 @@ TRANSFER_S = 10
 REPORTED_MAX = 2 * WINDOW_BATCHES_MAX * BATCH_MESSAGES_MAX
 """Number of received reports that are remembered, to tell a retransmission from a late report."""
 
-SWEEP_S, SWEEP_COUNT, SCAN_COUNT = 1.0, 256, 1000
+SWEEP_S = 1.0
+SWEEP_COUNT = 256
+SCAN_COUNT = 1000
 
 _CANCELLED = CANCELLED, CANCELLED_TEXT
 _Failure = tuple[int, str] | None
@@ -122,7 +124,8 @@ class Outcomes:
         if not may_be_durable(uid):
             return []
         found: set[str] = set()
-        pattern, cursor = "* " + re.sub(r"(\W)", r"\\\1", uid), 0
+        pattern = "* " + re.sub(r"(\W)", r"\\\1", uid)
+        cursor = 0
         while True:
             cursor, flat = await self._store.call(
                 ("ZSCAN", keys.AWAITED_DEADLINES, cursor, "MATCH", pattern, "COUNT", SCAN_COUNT)
@@ -159,7 +162,9 @@ class Outcomes:
         return len(due) + len(expired)
 
     def _concluded(self, outcome: Outcome) -> Change:
-        record, message, twin = outcome.record, outcome.record.message, outcome.twin
+        record = outcome.record
+        message = outcome.record.message
+        twin = outcome.twin
         is_request = message.kind == Message.REQUEST
         keeps_copy = is_request and message.one_way and outcome.error is None and not outcome.duplicate
         change = Change(message.uid, "dequeue", str(outcome.id), *(("hold",) if keeps_copy else ()))
@@ -181,11 +186,15 @@ class Outcomes:
         return change
 
     def _delivered(self, change: Change, outcome: Outcome, keeps_copy: bool) -> None:
-        record, twin, now_s = Record(), outcome.twin, int(time.time())
+        record = Record()
+        twin = outcome.twin
+        now_s = int(time.time())
         record.CopyFrom(outcome.record)
         record.message.ClearField("payload")
-        record.duplicate, record.payload_differs = outcome.duplicate, outcome.payload_differs
-        message, name = record.message, f"{twin} {record.message.uid}"
+        record.duplicate = outcome.duplicate
+        record.payload_differs = outcome.payload_differs
+        message = record.message
+        name = f"{twin} {record.message.uid}"
         change.note("delivered", twin=twin, duplicate=outcome.duplicate, awaited=not _is_optional(message))
         if wants(record, "delivered"):
             source_name = self._names.peek_name(twin)
@@ -237,7 +246,9 @@ class Outcomes:
 
         `is_cancelled` says that the caller ends them. The error code does not show that: a service can also send 499.
         """
-        changes, any_key, awaited = [], False, await self._awaited([name for name, _ in endings])
+        changes = []
+        any_key = False
+        awaited = await self._awaited([name for name, _ in endings])
         if self._until_room is not None and any(
             found and report and has_content(report) for (_, report), found in zip(endings, awaited, strict=True)
         ):
@@ -263,7 +274,9 @@ class Outcomes:
     async def _ended(
         self, twin: int, record: Record, received: Message | None, is_cancelled: bool, failure: _Failure
     ) -> Change:
-        message, name, now_s = record.message, f"{twin} {record.message.uid}", int(time.time())
+        message = record.message
+        name = f"{twin} {record.message.uid}"
+        now_s = int(time.time())
         report = received or await self._missing_report(twin, record, failure)
         if has_content(report) and not await self._store.accepts_value(entry_bytes_max(report) + 6 * record.ByteSize()):
             text = f"the service has run, but its response was dropped: {TOO_LARGE}"
@@ -274,7 +287,8 @@ class Outcomes:
         if record.duplicate:
             change.do("call", "SREM", keys.REPEATS_PREFIX + _key_name(twin, message), name)
         elif message.key:
-            key, until_s = _key_name(twin, message), now_s + max(KEY_S_MIN, record.keep_s)
+            key = _key_name(twin, message)
+            until_s = now_s + max(KEY_S_MIN, record.keep_s)
             change.do("hold", Record(message=report).SerializeToString())
             change.do("release", keys.REPEATS_PREFIX + key, keys.AWAITED_DEADLINES, name, key, until_s)
         if report.no_response and _is_optional(message):

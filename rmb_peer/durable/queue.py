@@ -19,7 +19,8 @@ from rmb_peer.queues.keys import PROBE
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.store.script import Script
 
-STOP_MESSAGES_MAX, STOP_BYTES_MAX = 256, 1024 * 1024
+STOP_MESSAGES_MAX = 256
+STOP_BYTES_MAX = 1024 * 1024
 """Limits on the messages that are read into memory at once in order to fail them."""
 
 RECEIVERS_MAX = 100_000
@@ -200,7 +201,8 @@ class DurableQueue:
 def placeholder(message: MessageId) -> Record:
     """Return what stands for a record that is missing or damaged: a one-way message with only its uid."""
     record = Record()
-    record.message.uid, record.message.one_way = message.uid, True
+    record.message.uid = message.uid
+    record.message.one_way = True
     return record
 
 

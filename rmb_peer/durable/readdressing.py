@@ -37,7 +37,11 @@ class Readdressing:
     ) -> None:
         """`accepting` is held from the choice of a new message's queue until it is in that queue."""
         self.names = names
-        self._queue, self._quota, self._writer, self._view, self._accepting = queue, quota, writer, view, accepting
+        self._queue = queue
+        self._quota = quota
+        self._writer = writer
+        self._view = view
+        self._accepting = accepting
         self._settled: dict[str, tuple[int, set[int]]] = {}
         self._confirming = asyncio.Lock()
         self._confirmed = -1
@@ -53,10 +57,12 @@ class Readdressing:
         """
         has_changed = False
         for name in names:
-            former, count = self._former_holders(name), self.names.changes.count
+            former = self._former_holders(name)
+            count = self.names.changes.count
             if former and self._settled.get(name) != (count, former):
                 await self._move(name, former)
-                self._settled[name], has_changed = (count, former), True
+                self._settled[name] = (count, former)
+                has_changed = True
         return has_changed
 
     async def prepare(self, destination: str) -> None:
@@ -92,7 +98,8 @@ class Readdressing:
         return set(self.names.holders(name)) - {self.names.current_id(name)}
 
     async def _move(self, name: str, twins: Collection[int]) -> None:
-        moved, sites = 0, set(map(str, twins))
+        moved = 0
+        sites = set(map(str, twins))
         for queue in await self._queue.destinations():
             if site_of(queue) in sites:
                 async for ids in self._queue.unsent(queue):
@@ -106,7 +113,8 @@ class Readdressing:
 
     async def _append(self, name: str, messages: Iterable[Stopped]) -> None:
         async with self._queue.appending() as new_id:
-            allowance, changes = await self._quota.allowance([name]), []
+            allowance = await self._quota.allowance([name])
+            changes = []
             for old, record, _ in messages:
                 changes.append(change := Change(old.uid, "is_unsent", str(old)))
                 new = new_id(old.uid, change.open_lane(allowance, name, record.ordering_key))

@@ -120,7 +120,8 @@ class Receiver:
         Raises:
             InvalidPayloadData: the payload is not a valid batch.
         """
-        batch, ack = wire.parse_batch(payload), Ack(magic=wire.MAGIC, bytes_max=self._bytes_max)
+        batch = wire.parse_batch(payload)
+        ack = Ack(magic=wire.MAGIC, bytes_max=self._bytes_max)
         self._on_batch(source, batch)
         if batch.fetch and not batch.messages and self.on_fetch is not None:
             async with self._turns.setdefault(source, asyncio.Lock()):
@@ -151,7 +152,8 @@ class Receiver:
         pushes = [NO_PUSH if code else next(planned) for code in rejections]
         for index, push in enumerate(pushes):
             if not await self._store.accepts_value(len(push.value)):
-                rejections[index], pushes[index] = MessageTooLarge.code, NO_PUSH
+                rejections[index] = MessageTooLarge.code
+                pushes[index] = NO_PUSH
             elif len(push.value) > PAYLOAD_BYTES_MAX:
                 value = await with_large_json(push.value, messages[index].payload, self._has_spare_room)
                 pushes[index] = push._replace(value=value)
@@ -162,7 +164,8 @@ class Receiver:
         arguments = _arguments(source, batch, rejections, pushes, lives_s, signers)
         large = any(len(push.value) >= LARGE_BYTES for push in pushes)
         ack.stop, evicted, *reply = await self._store.run(self._script, arguments, large)
-        results, lengths = reply[::2], reply[1::2]
+        results = reply[::2]
+        lengths = reply[1::2]
         differs = wire.KNOWN_KEY_OTHER_PAYLOAD
         ack.results.extend(wire.KNOWN_KEY if one == differs and not batch.knows_result_2 else one for one in results)
         for index, delivery in enumerate(deliveries[: len(lives_s)]):
@@ -239,7 +242,8 @@ def _arguments(
     signers: Signers | None,
 ) -> tuple[bytes | str | int, ...]:
     """Return the arguments of `receiving.lua`. Messages beyond `lives_s` exceed a quota."""
-    now_s, after = int(time.time()), f"{batch.after.series:x}" if batch.HasField("after") else ""
+    now_s = int(time.time())
+    after = f"{batch.after.series:x}" if batch.HasField("after") else ""
     arguments: list[bytes | str | int] = [source, now_s, f"{batch.series:x}", after, batch.after.number]
     arguments.append(signers.listed if signers else b"")
     for index, (message, code, planned) in enumerate(zip(batch.messages, rejections, pushes, strict=True)):

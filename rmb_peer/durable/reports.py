@@ -51,7 +51,9 @@ SMALL_STRETCH = 1.25
 CATCH_UP_S_MAX = 30
 """Seconds after a start for which timeouts wait for the responses that services pushed while the gateway was down."""
 
-SWEEP_S, SWEEP_COUNT, SCAN_COUNT = 1.0, 256, 200
+SWEEP_S = 1.0
+SWEEP_COUNT = 256
+SCAN_COUNT = 200
 
 _WITHHELD = (
     NotShared.code,
@@ -108,7 +110,9 @@ class Reports:
 
     def push_of(self, source: int, message: Message, sealed: bool, account: bytes = b"") -> Push:
         """Return the entry for a request's service, with the commands that record that it is owed a report."""
-        now_s, lives_s, name = int(time.time()), life_s(message, message.keep_s), f"{source} {message.uid}"
+        now_s = int(time.time())
+        lives_s = life_s(message, message.keep_s)
+        name = f"{source} {message.uid}"
         value = incoming_request(
             uid=message.uid,
             source=Address(source),
@@ -150,7 +154,8 @@ class Reports:
     async def take(self, replies: Sequence[Reply]) -> list[Reply]:
         """Replace the outbox entries of responses by reports. Return the responses that no durable request is owed."""
         names = [f"{reply.response.destination} {reply.response.uid}" for reply in replies]
-        reports, others = [], []
+        reports = []
+        others = []
         for reply, owed in zip(replies, await self._owed(names), strict=True):
             if owed is None:
                 others.append(reply)
@@ -162,7 +167,8 @@ class Reports:
     async def replace_too_large(self, outcomes: Sequence[Outcome]) -> None:
         """Queue an error for each response among `outcomes` that is too large for its caller's relay or gateway."""
         for one in outcomes:
-            report, keep_s = one.record.message, one.record.keep_s
+            report = one.record.message
+            keep_s = one.record.keep_s
             if one.error is not None and one.error[0] == MessageTooLarge.code and report.kind and has_content(report):
                 text = f"the service has run, but its response was too large: {one.error[1][:400]}"
                 record = Record(
@@ -215,7 +221,8 @@ class Reports:
         await self._find_untaken(list(due), remove=True)
         names = [*due, *await self._surplus(now_s)]
         await self.evictions.refresh(now=bool(names))
-        reports, damaged = [], []
+        reports = []
+        damaged = []
         for name, owed in zip(names, await self._owed(names), strict=True):
             if owed is None:
                 damaged.append(_settled(name))  # the sender's own timeout reports it
@@ -247,7 +254,8 @@ class Reports:
 
     async def _find_untaken(self, names: Sequence[str], *, remove: bool) -> set[str]:
         """Return those of the named requests that no service has taken, and optionally remove them."""
-        by_list, untaken = defaultdict(list), set[str]()
+        by_list = defaultdict(list)
+        untaken = set[str]()
         for name, owed in zip(names, await self._owed(names), strict=True):
             if owed is not None:
                 by_list[command_list(owed.request.command)].append(name)
@@ -275,7 +283,8 @@ class Reports:
             allowance = await self._quota.report_allowance({owed.twin for owed, _, _ in reports})
             changes = []
             for owed, report, taken in reports:
-                request, queue = owed.request, report_queue(owed.twin)
+                request = owed.request
+                queue = report_queue(owed.twin)
                 changes.append(change := _settled(f"{owed.twin} {request.uid}"))
                 if taken is not None:
                     change.do("take_entry", taken.entry)
@@ -284,7 +293,8 @@ class Reports:
                     change.note("expired", twin=owed.twin, why=report.error_text)
                 if report.untaken:
                     _free_key(change, owed)
-                problem, stretch = None, 1.0 if report.payload else SMALL_STRETCH
+                problem = None
+                stretch = 1.0 if report.payload else SMALL_STRETCH
                 try:
                     check_size(report.ByteSize(), self._message_bytes_max())
                     if why := allowance.take(queue, report.ByteSize(), stretch):

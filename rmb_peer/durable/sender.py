@@ -140,7 +140,8 @@ class Sender:
 
     async def run(self) -> None:
         """Deliver and expire messages until cancelled."""
-        queue, sweeps = self._shared.queue, 0
+        queue = self._shared.queue
+        sweeps = 0
         await self._note_accounts()
         async with TaskGroup() as self._tasks:
             try:
@@ -239,7 +240,8 @@ class Sender:
 
     async def _address(self, destination: _Destination) -> None:
         """Find a destination's twin, and take the messages for names that it has lost out of its queues."""
-        name, version = destination.name, destination.version
+        name = destination.name
+        version = destination.version
         if (names := self._readdressing) is not None:
             is_removed = self.departures.may_have_left(destination.twin)
             if version != names.version() or is_removed or not name.isdecimal():
@@ -269,7 +271,10 @@ class Sender:
 
     async def _serve(self, tasks: asyncio.TaskGroup, destination: _Destination, name: str) -> None:
         """Probe a destination and transfer its queue `name`, again and again until that is empty."""
-        timing, added, was_full, full_backoff = self._shared.timing, destination.queues[name], False, self._backoff()
+        timing = self._shared.timing
+        added = destination.queues[name]
+        was_full = False
+        full_backoff = self._backoff()
         while True:
             added.clear()
             if not await self._shared.queue.length(name):
@@ -281,7 +286,8 @@ class Sender:
                     self._aliases.queued_names.discard(destination.name)
                 return
             was_full = was_full and self._is_current(destination.version)
-            interruption, concluded = None if was_full else await self._reach(tasks, destination, name), 0
+            interruption = None if was_full else await self._reach(tasks, destination, name)
+            concluded = 0
             if interruption is None:
                 interruption, concluded = await self._transfer(destination, name, was_full)
             if concluded:
@@ -302,7 +308,8 @@ class Sender:
 
     async def _note_accounts(self) -> None:
         """Give each queue that may be of format 1 the account that its twin id stands for now, unless it has one."""
-        queue, accounts = self._shared.queue, self._shared.accounts
+        queue = self._shared.queue
+        accounts = self._shared.accounts
         if accounts is not None:
             names = [name for name in await queue.destinations() if name.isdecimal() and not await queue.account(name)]
             for twin, account in (await accounts.of(list(map(int, names)))).items():
@@ -331,14 +338,16 @@ class Sender:
             await is_set_within(destination.heard, max(destination.backoff.next_s(), share_s))
 
     async def _transfer(self, destination: _Destination, name: str, was_full: bool) -> tuple[Interruption | None, int]:
-        shared, added = self._shared, destination.queues[name]
+        shared = self._shared
+        added = destination.queues[name]
         if not shared.waiting and (destination.turns.locked() or self._turns.locked()):
             for other in self._sending:
                 other.set()  # an idle transfer then gives up its turn
         shared.waiting += 1
         async with destination.turns, self._turns:
             shared.waiting -= 1
-            twin, version = destination.twin, destination.version
+            twin = destination.twin
+            version = destination.version
             if not destination.name.isdecimal():
                 await self._fail_sent_elsewhere(name, twin)
             await self._fail_sent_as_another(name)
@@ -389,7 +398,8 @@ class Sender:
         if isinstance(result, bytes) and (ack := wire.parse_ack(result, 0)) is not None:
             await self._shared.queue.note_receiver(destination.twin)
             destination.limits.bytes_max = ack.bytes_max
-            destination.unsupported, destination.reached_s = 0, time.monotonic()
+            destination.unsupported = 0
+            destination.reached_s = time.monotonic()
             return None
         if isinstance(result, UnknownDestination):
             destination.version = None  # the next holder of a void twin's name is not announced
@@ -435,7 +445,8 @@ class Sender:
         The Rust gateway ignores built-in commands that it does not know. Every release of rmb-peer responds to them,
         so its response to `rmb.version` alone shows only that a relay has lost the probe.
         """
-        link, timing = self._shared.link, self._shared.timing
+        link = self._shared.link
+        timing = self._shared.timing
         requests: list[Response] = [link.request(destination.twin, wire.COMMAND, PROBE)]
         probe = requests[0]
         try:

@@ -137,17 +137,20 @@ class Interruption(NamedTuple):
 def batch_of(selection: Selection, records: Sequence[Record], after: MessageId | None = None) -> Batch:
     """Build the batch of the selected messages, which must not be empty."""
     position = None if after is None else Position(series=after.series, number=after.number)
-    batch, now_s = Batch(version=wire.VERSION, series=selection.ids[0].series, after=position), time.time()
+    batch = Batch(version=wire.VERSION, series=selection.ids[0].series, after=position)
+    now_s = time.time()
     for one, record, deadline_s in zip(selection.ids, records, selection.deadlines_s, strict=True):
         message = batch.messages.add()
         message.CopyFrom(record.message)
-        message.number, message.keep_s = one.number, min(max(1, math.ceil(deadline_s - now_s)), wire.KEEP_S_MAX)
+        message.number = one.number
+        message.keep_s = min(max(1, math.ceil(deadline_s - now_s)), wire.KEEP_S_MAX)
     return batch
 
 
 async def read_intact(shared: Shared, twin: int, ids: Sequence[MessageId]) -> list[Record]:
     """Return the records of messages for `twin` if all can be read. Otherwise fail the others, and return none."""
-    error, found = (OtherError.code, "the stored message is missing or damaged"), await shared.queue.records(ids)
+    error = (OtherError.code, "the stored message is missing or damaged")
+    found = await shared.queue.records(ids)
     lost = [
         Outcome(one, placeholder(one), twin, error) for one, record in zip(ids, found, strict=True) if record is None
     ]
@@ -233,14 +236,16 @@ class Transfer:
             self._release_large()
 
     async def _fill_window(self) -> None:
-        shared, window = self._shared, self._window
+        shared = self._shared
+        window = self._window
         while len(window) < self._batches_max and self._window_bytes() * self._parallel() < WINDOW_BYTES:
             if self._aliases is not None:
                 self._other_destinations = await self._aliases.of(self._twin) - {site_of(self._destination)}
             if (shared.waiting and self._batches >= TURN_BATCHES) or not self._is_current():
                 return
             self._added.clear()
-            after, count = window[-1].selection.ids[-1] if window else None, self._messages_max
+            after = window[-1].selection.ids[-1] if window else None
+            count = self._messages_max
             limit = self._limits.bytes_max
             batch_bytes = min(shared.batch_bytes, limit // 2 or shared.batch_bytes)
             selection = await shared.queue.select(
@@ -273,7 +278,8 @@ class Transfer:
 
     async def _fail_unsent(self, selection: Selection) -> None:
         """Fail a single message that exceeds the limit which the receiver has announced."""
-        uncertain, limit = selection.end <= int(self._sent_before or 0), self._limits.bytes_max
+        uncertain = selection.end <= int(self._sent_before or 0)
+        limit = self._limits.bytes_max
         reason = f"twin {self._twin} accepts at most {limit} bytes (--message-bytes-max), not {selection.size_bytes}"
         for one, record in zip(selection.ids, await read_intact(self._shared, self._twin, selection.ids), strict=False):
             await self._fail(one, record, MessageTooLarge.code, reason, uncertain)
@@ -284,7 +290,8 @@ class Transfer:
 
     def _send(self, selection: Selection, records: Sequence[Record], after: MessageId | None) -> Response:
         batch = batch_of(selection, records, after)
-        batch.run, batch.knows_result_2 = self._shared.run, True
+        batch.run = self._shared.run
+        batch.knows_result_2 = True
         payload = batch.SerializeToString()
         self._batches += 1
         compress = all(record.compress for record in records)
@@ -329,10 +336,13 @@ class Transfer:
         A slow link cannot be told from a loss by time alone. So probes follow an overdue batch: the response to one of
         them comes after that to the batch, unless the batch or its response was lost.
         """
-        timing, loop, probes = self._shared.timing, asyncio.get_running_loop(), list[Response]()
+        timing = self._shared.timing
+        loop = asyncio.get_running_loop()
+        probes = list[Response]()
         ahead_bytes = sent.selection.size_bytes * self._parallel()
         end_s = loop.time() + min(timing.timeout_s + ahead_bytes / SLOW_BYTES_PER_S, wire.LIFETIME_S)
-        probe_at_s, self._was_overtaken = loop.time() + timing.overdue_s, False
+        probe_at_s = loop.time() + timing.overdue_s
+        self._was_overtaken = False
         try:
             while not sent.response.done():
                 for probe in probes:
@@ -396,7 +406,9 @@ class Transfer:
 
     async def _misaddressed(self, sent: _Sent, twin: Twin) -> None:
         """Fail the messages of an unsent batch that are for another account than the one that has the id now."""
-        uncertain, outcomes = int(self._sent_before or 0) > 0, []  # an earlier transfer may have delivered them
+        # an earlier transfer may have delivered them
+        uncertain = int(self._sent_before or 0) > 0
+        outcomes = []
         for one, record in zip(sent.selection.ids, sent.records, strict=True):
             if is_for_another(record, self._account, twin):
                 error = AnotherAccount.code, wire.failure_text(another_account_text(record, twin.id), uncertain)
@@ -411,7 +423,8 @@ class Transfer:
         """
         if sent.selection.size_bytes <= BATCH_BYTES:
             return False
-        losses, one = self._limits.losses, sent.selection.ids[0]
+        losses = self._limits.losses
+        one = sent.selection.ids[0]
         suspect, count = losses.pop(self._destination, (one, 0))
         if (count := count + 1 if suspect == one else 1) < LOSSES_MAX:
             losses[self._destination] = one, count
@@ -430,7 +443,9 @@ class Transfer:
         """
         if not isinstance(error, ErrorAnswer) or error.from_relay or error.code != NotAllowed.code:
             return False
-        uncertain, outcomes = int(self._sent_before or 0) > 0, []  # an earlier transfer may have delivered them
+        # an earlier transfer may have delivered them
+        uncertain = int(self._sent_before or 0) > 0
+        outcomes = []
         for one, record in zip(sent.selection.ids, sent.records, strict=True):
             if record.message.kind == Message.REQUEST:
                 text = wire.failure_text(self._rejection_text(error.code, record), uncertain)

@@ -32,7 +32,8 @@ from rmb_peer.store.whole_cluster import restore_problem, whole_store
 if TYPE_CHECKING:
     from redis import Redis
 
-EXIT_OK, EXIT_FAILED = 0, 1
+EXIT_OK = 0
+EXIT_FAILED = 1
 ANSWER_S_MAX = 60.0
 """Timeout for one Redis reply, which may be several megabytes from a server with a busy disk."""
 

@@ -102,7 +102,8 @@ class EmbeddedNats(EmbeddedServer):
         try:
             lines = (self.folder / "nats.conf").read_text().splitlines()
             old = dict(line.split(": ", 1) for line in lines[:3])
-            port, pid = int(old["port"]), int((self.folder / "nats.pid").read_text())
+            port = int(old["port"])
+            pid = int((self.folder / "nats.pid").read_text())
         except (OSError, ValueError, KeyError):
             return
         if (await _info(port)).get("server_name") != old["server_name"]:

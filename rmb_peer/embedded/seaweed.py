@@ -69,7 +69,8 @@ class EmbeddedSeaweed(EmbeddedServer):
     def _command(self) -> tuple[list[str], dict[str, str]]:
         if not self._ports:
             for part in _PARTS:
-                self._ports[part], self._ports[f"{part}.grpc"] = free_port(), free_port()
+                self._ports[part] = free_port()
+                self._ports[f"{part}.grpc"] = free_port()
         keys = {"accessKey": ACCESS_KEY, "secretKey": self.secret_key}
         identity = {"name": ACCESS_KEY, "credentials": [keys], "actions": ["Admin", "Read", "Write", "List", "Tagging"]}
         logins = self.folder / "s3.json"

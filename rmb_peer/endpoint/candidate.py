@@ -55,7 +55,9 @@ class Candidate:
             rules: returns the digest of the current access rules.
             metered: check rarely while the active process has a relay.
         """
-        self._check, self._has_relay, self._rules = check, has_relay, rules
+        self._check = check
+        self._has_relay = has_relay
+        self._rules = rules
         self._handover = Handover(metered=metered)
         self._lease: ListedLease | None = None
         self._is_checked = False
@@ -81,7 +83,8 @@ class Candidate:
     @asynccontextmanager
     async def competing(self, lease: ListedLease) -> AsyncIterator[None]:
         """Run the checks, and report their results through `lease`, for the duration of the block."""
-        self._lease, lease.report = lease, self._details
+        self._lease = lease
+        lease.report = self._details
         tasks = [asyncio.create_task(self._run_checks()), asyncio.create_task(self._compare_rules())]
         try:
             yield

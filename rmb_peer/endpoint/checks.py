@@ -112,8 +112,11 @@ class Arrival:
 
         This tells the local caller why the response was rejected.
         """
-        self.envelope.error.code, self.envelope.error.message = error.code, str(error)
-        self.kind, self.payload, self.large = "error", b"", None
+        self.envelope.error.code = error.code
+        self.envelope.error.message = str(error)
+        self.kind = "error"
+        self.payload = b""
+        self.large = None
 
     def settle(self) -> None:
         """Acknowledge the message, once it is stored or discarded, so that the relay can delete it. Idempotent."""
@@ -143,7 +146,8 @@ def examine(frame: bytes, own_twin: int, now_s: int, session: str | None = None)
     """
     envelope = parse_envelope(frame)
     kind = envelope.WhichOneof("message")
-    source, to = Address.from_message(envelope.source), envelope.destination
+    source = Address.from_message(envelope.source)
+    to = envelope.destination
     if kind not in _KINDS:
         raise NotForUs(f"{kind or 'an envelope without a kind'} is not a message kind that a gateway handles")
     if not envelope.uid:
@@ -173,7 +177,8 @@ def _dedup_keys(envelope: Envelope, source: Address, frame: bytes) -> tuple[str,
     """
     if not source.twin:
         return (_digest(frame),)
-    once, signature = envelope.once, _digest(b"%d:%s" % (source.twin, envelope.signature))
+    once = envelope.once
+    signature = _digest(b"%d:%s" % (source.twin, envelope.signature))
     return (signature, f"{source.twin}:{once.hex()}") if len(once) == ONCE_BYTES else (signature,)
 
 

@@ -29,7 +29,8 @@ class ClosedCommands:
             restricted: the commands that the settings close by themselves.
             named: the commands that stay closed if they were, because `allow` still concerns them.
         """
-        self._restricted, self._named = frozenset(restricted), frozenset(named)
+        self._restricted = frozenset(restricted)
+        self._named = frozenset(named)
         self._closed = self._restricted | (self._closed & self._named)
 
     def recall(self, text: str) -> None:

@@ -23,7 +23,9 @@ class DirectoryHold:
     """
 
     def __init__(self, pool: RelayPool, view: NetworkView, source: DirectorySource) -> None:
-        self._pool, self._view, self._source = pool, view, source
+        self._pool = pool
+        self._view = view
+        self._source = source
         self._is_first = True
         self._is_due = asyncio.Event()
         self._has_new_key = False

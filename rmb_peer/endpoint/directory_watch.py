@@ -33,7 +33,8 @@ class _Link:
     def __init__(self, socket: ClientSocket, on_digest: Callable[[], None]) -> None:
         self.digests: dict[str, int | None] = {}
         self.asked_at_s = 0.0
-        self._socket, self._on_digest = socket, on_digest
+        self._socket = socket
+        self._on_digest = on_digest
         socket.on_pong = partial(self._on_pong, socket.on_pong)
 
     def follow(self, channels: list[str]) -> None:
@@ -54,7 +55,8 @@ class DirectoryWatch:
     """Decides when a metered site must poll, and tells `poll_often`."""
 
     def __init__(self, pool: RelayPool, view: NetworkView, poll_often: Callable[[bool], None]) -> None:
-        self._view, self._poll_often = view, poll_often
+        self._view = view
+        self._poll_often = poll_often
         self._links: dict[str, _Link] = {}
         self._is_due = asyncio.Event()
         view.listeners.append(lambda facts: self._is_due.set())

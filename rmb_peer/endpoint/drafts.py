@@ -174,9 +174,14 @@ class DraftSending(Sending):
     __slots__ = ("_draft",)
 
     def __init__(self, draft: Draft) -> None:
-        self._draft, self.message = draft, PlainMessage.of(draft.envelope)
-        self.large, self.shared, self.signed = draft.large, draft.shared, draft.signed
-        self.any_format, self.compress, self.accounts = draft.any_format, draft.compress, draft.accounts
+        self._draft = draft
+        self.message = PlainMessage.of(draft.envelope)
+        self.large = draft.large
+        self.shared = draft.shared
+        self.signed = draft.signed
+        self.any_format = draft.any_format
+        self.compress = draft.compress
+        self.accounts = draft.accounts
 
     def arrived(self, reached: DeliveryState) -> None:
         self._draft.arrived(reached)

@@ -175,8 +175,10 @@ class Endpoint:
         )
         self.guests = None if view is None else view.guests
         self._expected: dict[str, _Route] = {}
-        outsiders, self._excluded = Outsiders(self._block, time.monotonic), registry.exclusions.current
-        guests, is_expected = Guests(view, who.twin_id), self._expected.__contains__
+        outsiders = Outsiders(self._block, time.monotonic)
+        self._excluded = registry.exclusions.current
+        guests = Guests(view, who.twin_id)
+        is_expected = self._expected.__contains__
         self.gate = Gate(
             outsiders, self.counts, is_expected, policy=policy, exclusions=registry.exclusions, guests=guests
         )
@@ -263,7 +265,8 @@ class Endpoint:
     def start(self, item: Sending) -> None:
         """Like `send`, for a `Sending`."""
         message = item.message
-        twin, is_request = message.destination.twin, message.kind == "request"
+        twin = message.destination.twin
+        is_request = message.kind == "request"
         if (self._excluded and (error := self.gate.exclusion_error(self.who.twin_id, twin, is_request=is_request))) or (
             self.guests and self.guests.known and (error := self.guests.refusal(twin))
         ):
@@ -336,7 +339,9 @@ class Endpoint:
             read: makes the result from a response or error of the destination or a relay, which is acknowledged.
             late_s: seconds after a cancellation for which a late response is discarded, not routed elsewhere.
         """
-        loop, uid, twin = asyncio.get_running_loop(), draft.envelope.uid, draft.envelope.destination.twin
+        loop = asyncio.get_running_loop()
+        uid = draft.envelope.uid
+        twin = draft.envelope.destination.twin
         outcome: asyncio.Future[T | RmbError] = loop.create_future()
 
         def finish(result: T | RmbError) -> None:

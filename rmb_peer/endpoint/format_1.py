@@ -46,7 +46,9 @@ class Format1Policy:
 
     def rejection(self, arrival: Arrival) -> PeerError | None:
         """Return why a verified format 1 request or response must be rejected, or `None` to accept it."""
-        who, envelope, sealed = self._who, arrival.envelope, arrival.sealed
+        who = self._who
+        envelope = arrival.envelope
+        sealed = arrival.sealed
         if who.least_format > 1:
             return OldFormat()
         if not sealed and who.sealed_only:
@@ -105,7 +107,8 @@ class Format1Policy:
         If so, an unencrypted message in its name may be forged. Every release of this project encrypts its messages to
         a twin that publishes an encryption key.
         """
-        who, sender = self._who, arrival.sender
+        who = self._who
+        sender = arrival.sender
         if sender is None or not who.publishes_key or sender.id in who.legacy_twins:
             return False
         return sender.id == who.twin_id or self._keyring.uses_format_2(sender)

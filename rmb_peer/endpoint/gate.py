@@ -69,7 +69,8 @@ class Gate:
         self.in_network = False
         self.guests = guests
         self.outsiders = outsiders
-        outsiders.guests, outsiders.share = self.guests.ids, self.guests.share
+        outsiders.guests = self.guests.ids
+        outsiders.share = self.guests.share
         self._is_expected = is_expected
         self.matches_response: Matcher | None = None
         self.owes_report: Callable[[int], bool] = lambda twin: False
@@ -173,7 +174,8 @@ class Gate:
         able to fetch our keys, and a batch of durable messages must be read to reject each of them. Only a gateway that
         owes a report may send a costly batch.
         """
-        twin, command = request.source.twin, request.envelope.request.command
+        twin = request.source.twin
+        command = request.envelope.request.command
         if (twin, command) in self._allowed:
             return
         if command != PREKEY_COMMAND:

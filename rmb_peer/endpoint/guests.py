@@ -12,7 +12,8 @@ from rmb_peer.registry.network_view import NetworkView
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.token_bucket import Bucket, Rate
 
-REJECTED_MAX, REJECTED_S = 5, 3600.0
+REJECTED_MAX = 5
+REJECTED_S = 3600.0
 """The number of rejected calls that the status shows, and the seconds for which it shows each."""
 
 _PROBE = "rmb.version"
@@ -35,7 +36,8 @@ class Guests:
         """`view` is `None` outside a named network, where there are no guests."""
         self.ids: Container[int] = () if view is None else view.directory.partners.guests
         self.policy = NOBODY
-        self._view, self._own_twin = view, own_twin
+        self._view = view
+        self._own_twin = own_twin
         self._rejected_at_s: dict[tuple[int, str], float] = {}
         self._log_budget = Bucket(_LOG_RATE)
 
@@ -66,7 +68,8 @@ class Guests:
         """Return the error for a guest's call that no rule allows, and tell this site's operator of the call."""
         assert self._view is not None
         # The command becomes part of a rule that the operator may copy, so it must not contain `*`, `,` or quotes.
-        call, now_s = (twin, command if _PLAIN_COMMAND.fullmatch(command) else "COMMAND"), time.monotonic()
+        call = (twin, command if _PLAIN_COMMAND.fullmatch(command) else "COMMAND")
+        now_s = time.monotonic()
         if command != _PROBE and (problem := self._problem(*call)) is not None:
             is_new = now_s - self._rejected_at_s.pop(call, now_s - 2 * REJECTED_S) > REJECTED_S
             self._rejected_at_s[call] = now_s

@@ -19,7 +19,8 @@ class InFlightLimit:
         self._share = share
         self._charged: dict[int, tuple[int, int]] = {}
         """Each sender's share and number of items. A sender may turn out to be a partner's while they are in flight."""
-        self._items_max, self._bytes_max = items_max, bytes_max
+        self._items_max = items_max
+        self._bytes_max = bytes_max
         self._items = self._bytes = 0
         self._of_sender: dict[int, tuple[int, int]] = {}
 

@@ -14,7 +14,8 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.token_bucket import Bucket, Rate
 
-BURST, PER_S = 1200, 100
+BURST = 1200
+PER_S = 100
 """The budget of one outsider, in messages. The burst exceeds a relay's window, so a sender that is only slow to learn
 of its rejections gets an error for each request.
 """
@@ -103,7 +104,8 @@ class Outsiders:
 
     def charge(self, twin: int, size_bytes: int) -> bool:
         """Charge an outsider's message to its budget, and return whether it fits. If not, block the twin."""
-        now_s, share = self._clock(), self.share(twin)
+        now_s = self._clock()
+        share = self.share(twin)
         if (budget := self._budgets.get(share)) is None:
             self._budgets.put(share, budget := Bucket(Rate(PER_S, BURST)))
         if budget.wait_s(1, now_s) == 0:

@@ -219,7 +219,8 @@ class Receiver:
             await self._has_capacity.wait()
             await self._crypto.room()
             await self._queue.room()
-            self._in_batch, self._taken_at_once = True, 0
+            self._in_batch = True
+            self._taken_at_once = 0
             frames = self._inbox.take(BATCH_FRAMES)
             while frames:
                 self._receive(frames[:YIELD_EVERY])
@@ -248,29 +249,35 @@ class Receiver:
 
         No record or key changes during this call, so consecutive messages of one epoch share its lookup and its check.
         """
-        now_s, is_logged = int(time.time()), _LOG.isEnabledFor(logging.DEBUG)
-        epoch, header = None, b""
+        now_s = int(time.time())
+        is_logged = _LOG.isEnabledFor(logging.DEBUG)
+        epoch = None
+        header = b""
         for frame in frames:
             if (arrival := self._screened(frame, now_s)) is None:
                 continue
-            source, envelope = arrival.source, arrival.envelope
+            source = arrival.source
+            envelope = arrival.envelope
             if is_logged:
                 facts = {"source": str(source), "kind": arrival.kind, "bytes": arrival.size_bytes}
                 event(_LOG, logging.DEBUG, "received", uid=envelope.uid, **facts)
             if epoch is not None and source == epoch.source and envelope.epoch == header:
-                arrival.sender, arrival.epoch = epoch.sender, epoch
+                arrival.sender = epoch.sender
+                arrival.epoch = epoch
                 self._open_box(arrival)
             elif source.twin:
                 self._lookups.submit(source.twin, arrival, arrival.size_bytes)
                 # While messages wait for a key, the shortcut above could overtake them.
                 is_open = arrival.box is not None and self._negotiation is not None and not self._negotiation.locked
-                epoch, header = arrival.epoch if is_open else None, envelope.epoch
+                epoch = arrival.epoch if is_open else None
+                header = envelope.epoch
             else:  # a relay's error, which counts only if its uid is pending
                 self._verified.append(arrival)
 
     def _screened(self, frame: ReceivedFrame, now_s: int) -> Arrival | None:
         """Parse a frame. Acknowledge it and return `None` if it is invalid, or not worth verifying."""
-        data, large = frame.data, None
+        data = frame.data
+        large = None
         if len(data) > LARGE_BYTES and (large := cut(data, PAYLOAD_FIELDS)) is not None:
             data = large.rest
         about = None
@@ -278,7 +285,8 @@ class Receiver:
         try:
             arrival = examine(data := header or data, self._who.twin_id, now_s, self._who.session)
             if header:  # the link has cut it off at the limit
-                about, limit = arrival.envelope, self._message_bytes_max
+                about = arrival.envelope
+                limit = self._message_bytes_max
                 raise TooLargeForReceiver(f"the receiver accepts at most {limit} bytes (--message-bytes-max)")
         except PeerError as error:
             about = error.about if isinstance(error, MessageExpired | ClockSkew) else about
@@ -286,7 +294,8 @@ class Receiver:
                 self._to.refused(error, about)
             frame.done()
             return None
-        gate, is_guest = self._gate, arrival.source.twin in self._guests
+        gate = self._gate
+        is_guest = arrival.source.twin in self._guests
         if gate is not None and (
             ((is_guest or gate.exclusions.current) and gate.shuts_out(arrival.source.twin))
             or ((is_guest or gate.outsiders.includes is not None) and not gate.screen(arrival, len(frame.data)))
@@ -295,7 +304,8 @@ class Receiver:
             return None
         arrival.done = frame.done
         if large is not None:
-            arrival.large, arrival.size_bytes = large, len(frame.data)
+            arrival.large = large
+            arrival.size_bytes = len(frame.data)
         return arrival
 
     def _looked_up(self, arrival: Arrival, sender: LookupResult) -> None:
@@ -341,7 +351,8 @@ class Receiver:
         decompressed. Otherwise the size is added to `arrival.size_bytes`.
         """
         assert arrival.epoch is not None
-        envelope, limit = arrival.envelope, self._message_bytes_max
+        envelope = arrival.envelope
+        limit = self._message_bytes_max
         body = envelope.cipher
         try:
             arrival.box = box = open_box(envelope, arrival.kind, arrival.epoch)
@@ -382,7 +393,8 @@ class Receiver:
 
     async def _open_queued(self, arrival: Arrival) -> None:
         """Authorize a costly message whose turn has come, and open it."""
-        twin, expands_bytes = arrival.source.twin, _decompressed_bytes(arrival)
+        twin = arrival.source.twin
+        expands_bytes = _decompressed_bytes(arrival)
         try:
             is_permitted = self._gate is None or await self._gate.permits(arrival)
         except Exception as error:  # noqa: BLE001  # reported to the caller
@@ -490,16 +502,22 @@ class Receiver:
         All are passed in one event loop iteration, so that the gateway can write them to Redis as one batch.
         """
         verified, self._verified = self._verified, []
-        source, source_text, is_kept = None, "", False
+        source = None
+        source_text = ""
+        is_kept = False
         self._unacked += len(verified)  # before the callbacks, which may acknowledge at once
         for arrival in verified:
-            envelope, kind = arrival.envelope, arrival.kind
+            envelope = arrival.envelope
+            kind = arrival.kind
             if arrival.source != source:
-                source, source_text = arrival.source, str(arrival.source)
+                source = arrival.source
+                source_text = str(arrival.source)
             if arrival.epoch is None and arrival.sender is not None and self._negotiation is not None:
                 keyring = self._negotiation.keyring
                 keyring.heard_format_1(arrival.source, arrival.sender, envelope.prekey, int(time.time()))
-            arrival.uid, arrival.source_text, arrival.counted = envelope.uid, source_text, self._settled
+            arrival.uid = envelope.uid
+            arrival.source_text = source_text
+            arrival.counted = self._settled
             if kind == "request":
                 arrival.command = envelope.request.command
             # Gossip and stream chunks are so frequent that they would push the calls out of the journal.

@@ -50,7 +50,8 @@ GONE_S = 3600.0
 RECHECK_S = 10.0
 """Seconds from a change of the links to a lookup of the record, in case the change feed has missed a write."""
 
-RETRY_S_FIRST, RETRY_S_MAX = 0.5, 15.0
+RETRY_S_FIRST = 0.5
+RETRY_S_MAX = 15.0
 """First and maximum seconds between attempts to write the record."""
 
 _LOG = get_logger("link")
@@ -77,10 +78,13 @@ class _Link:
     def note(self, status: LinkStatus, now_s: float) -> bool:
         """Take in the link's status; return whether it has connected or disconnected."""
         if status.is_receiving or status.received != self.received:
-            self.received, self.active_at_s = status.received, now_s
+            self.received = status.received
+            self.active_at_s = now_s
         if status.let_in == self.is_connected:
             return False
-        self.is_connected, self.changed_at_s, self.may_hold_messages = status.let_in, now_s, True
+        self.is_connected = status.let_in
+        self.changed_at_s = now_s
+        self.may_hold_messages = True
         return True
 
     def is_finished(self, now_s: float, *, is_retired: bool) -> bool:
@@ -98,7 +102,9 @@ class RelayFollower(RelayPlan):
 
     def __init__(self, policy: RelayPolicy, view: NetworkView, registry: CachedRegistry, identity: Identity) -> None:
         super().__init__(policy)
-        self._view, self._registry, self._identity = view, registry, identity
+        self._view = view
+        self._registry = registry
+        self._identity = identity
         if policy.configured_only and policy.follows_record:  # a direct client may share its registry with others
             view.configured_only = True
         self._trust = current_trust()
@@ -188,7 +194,8 @@ class RelayFollower(RelayPlan):
 
     def _plan(self, twin: Twin) -> tuple[list[str], list[str]]:
         """Choose the wanted relays. Return the URLs to be connected to, and those of them that the record lists."""
-        policy, relays = self._policy, self._relays
+        policy = self._policy
+        relays = self._relays
         chosen = self._chosen(twin.id, policy.wanted_count)
         listed = listed_urls(relays, twin.relays, policy.configured) if policy.follows_record else []
         # A spare that is listed by now must not count as a reason to do without one.
@@ -196,7 +203,8 @@ class RelayFollower(RelayPlan):
         self._spare = None if policy.configured_only else choose_spare(relays, in_use, twin.id, self._failed_at_s)
         wanted = chosen if self._spare is None else [*chosen, self._spare]
         if wanted != self._wanted:
-            self._wanted, self._written = wanted, set()
+            self._wanted = wanted
+            self._written = set()
         return relays.present_urls([*self._wanted, *listed]) or chosen, listed
 
     # --- the links ----------------------------------------------------------------------------------------------------
@@ -208,12 +216,14 @@ class RelayFollower(RelayPlan):
             self._void = {url for url in self._links if self._relays.find(relay_of_url(url)) is None}
             pool.reconnect()
         for status in pool.status():
-            link, url = self._links[status.url], status.url
+            link = self._links[status.url]
+            url = status.url
             self._is_stale |= link.note(status, now_s)
             if link.is_connected:
                 self._failed_at_s.pop(url, None)
             elif now_s - link.changed_at_s >= UNREACHABLE_S > self._failed_at_s.get(url, 0) - link.changed_at_s:
-                self._failed_at_s[url], self._is_stale = now_s, True
+                self._failed_at_s[url] = now_s
+                self._is_stale = True
         if self._is_stale:
             self._is_stale = False
             await self._steer(pool, now_s)
@@ -226,7 +236,8 @@ class RelayFollower(RelayPlan):
 
     async def _steer(self, pool: RelayPool, now_s: float) -> None:
         assert self._twin is not None
-        relays, (urls, listed) = self._relays, self._plan(self._twin)
+        relays = self._relays
+        (urls, listed) = self._plan(self._twin)
         names = set(map(relay_of_url, urls))
         moved = []
         for url, link in self._links.items():
@@ -236,7 +247,8 @@ class RelayFollower(RelayPlan):
             if url not in urls:
                 link.left_at_s = link.left_at_s or now_s
             elif link.left_at_s is not None:
-                link.left_at_s, link.changed_at_s = None, now_s
+                link.left_at_s = None
+                link.changed_at_s = now_s
         for url in urls:
             if url not in self._links:
                 event(_LOG, logging.INFO, "adding a relay of the network", relay=url)
@@ -269,7 +281,8 @@ class RelayFollower(RelayPlan):
         return names_to_list(self._relays, twin.relays, self._wanted, connected)
 
     async def _keep_record(self) -> None:
-        backoff, wait_s = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random), None
+        backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+        wait_s = None
         while True:
             is_changed = await is_set_within(self._steered, wait_s)
             self._steered.clear()
@@ -280,13 +293,16 @@ class RelayFollower(RelayPlan):
                 await self._write(self._twin)
             except (RegistryUnavailable, RegistryRefused) as error:
                 event(_LOG, logging.DEBUG, "cannot update the relays of our record", reason=error.detail)
-                self._write_error, wait_s = error.detail, backoff.next_s()
+                self._write_error = error.detail
+                wait_s = backoff.next_s()
             else:
                 backoff.reset()
-                self._write_error, wait_s = None, RECHECK_S if is_changed else None
+                self._write_error = None
+                wait_s = RECHECK_S if is_changed else None
 
     async def _write(self, twin: Twin) -> None:
-        names, signing = self._desired(twin), self._view.keys.signing
+        names = self._desired(twin)
+        signing = self._view.keys.signing
         if may_be_lost := signing != self._written_under:  # by a forged removal, or at a thief's relay
             self._written.clear()
         if (names != twin.relays or may_be_lost) and self._may_write(twin):

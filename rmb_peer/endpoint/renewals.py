@@ -21,7 +21,8 @@ class Renewals:
     """The refreshes that are in progress, at most one for each twin."""
 
     def __init__(self, registry: CachedRegistry, tasks: asyncio.TaskGroup) -> None:
-        self._registry, self._tasks = registry, tasks
+        self._registry = registry
+        self._tasks = tasks
         self._twins: set[int] = set()
 
     def start(self, twin_id: int) -> None:

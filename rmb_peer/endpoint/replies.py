@@ -97,7 +97,8 @@ class Replies:
         `left` limits the number and bytes of unsent responses. `any_format` lets the rejection of a format 1 message
         use format 1, even if the caller is known to support format 2.
         """
-        size_bytes, caller = envelope.ByteSize(), envelope.destination.twin
+        size_bytes = envelope.ByteSize()
+        caller = envelope.destination.twin
         if not left.enter(size_bytes, sender=caller):
             return False
         in_flight = True

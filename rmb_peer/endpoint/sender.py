@@ -196,7 +196,8 @@ class Sender:
             self._lookups.submit(twin, item, item.payload_bytes)
 
     def _looked_up(self, item: Sending, receiver: LookupResult) -> None:
-        negotiation, message = self._negotiation, item.message
+        negotiation = self._negotiation
+        message = item.message
         if not isinstance(receiver, Twin):
             self._enqueue(item, receiver or UnknownDestination(message.destination.twin))
             return
@@ -210,7 +211,9 @@ class Sender:
         contact = negotiation.keyring.contact(message.destination, receiver, now_s)
         is_held = contact.address in negotiation.held
         if item.compress and self._who.compression and contact.decompresses is None and contact.prekey is not None:
-            contact.decompresses, is_held = False, True  # ask once; the response to `rmb.prekey` announces support
+            # ask once; the response to `rmb.prekey` announces support
+            contact.decompresses = False
+            is_held = True
         # A prekey request and its response are never held, because the held messages wait for them.
         if (now_s < contact.ask_at_s and not is_held) or message.uid.startswith(QUESTION_UID_PREFIX):
             self._enqueue(item, receiver, contact)
@@ -286,7 +289,9 @@ class Sender:
 
     def _in_format_2(self, item: Sending, contact: Contact, payload: bytes | Body, digest: bytes) -> Result:
         assert self._negotiation is not None
-        message, now_s, proof = item.message, int(time.time()), b""
+        message = item.message
+        now_s = int(time.time())
+        proof = b""
         if message.timestamp != now_s:
             message.timestamp, message.expiration = stamp(message.timestamp, message.expiration, now_s)
         if ttl_s(now_s, message.expiration, now_s) is None:
@@ -309,7 +314,8 @@ class Sender:
         Raises:
             CannotEncrypt, UnsafeToSign: the message must not be sent.
         """
-        who, encrypted = self._who, receiver.public_key is not None
+        who = self._who
+        encrypted = receiver.public_key is not None
         if encrypted and not who.publishes_key:
             raise CannotEncrypt("our record publishes no key or another one: run once without --no-update")
         if not encrypted and who.sealed_only and not envelope.HasField("error"):
@@ -326,14 +332,16 @@ class Sender:
         if isinstance(error, UnsafeResponse):  # tell the remote caller too, or it would wait until its timeout
             reply = Envelope(uid=item.message.uid, expiration=item.message.expiration)
             item.message.destination.write_to(reply.destination)
-            reply.error.code, reply.error.message = error.code, str(error)
+            reply.error.code = error.code
+            reply.error.message = str(error)
             self.submit(Draft(reply))
 
     def _sealed(self, item: Sending, receiver: Twin, sealed_format: int, data: Result) -> None:
         if not isinstance(data, bytes):
             self._not_sealed(item, data)
             return
-        message, size_bytes = item.message, len(data)
+        message = item.message
+        size_bytes = len(data)
         message.payload = b""  # only `data` is needed from here on
         if size_bytes > self._message_bytes_max:
             item.failed(self._too_large(size_bytes))
@@ -349,10 +357,13 @@ class Sender:
         self._pool.send(outgoing)
 
     def _outgoing(self, item: Sending, receiver: Twin, data: bytes) -> OutgoingEnvelope:
-        message, refused = item.message, partial(self._refused, item, receiver, data)
-        ends_s, to = message.timestamp + message.expiration, str(message.destination)
+        message = item.message
+        refused = partial(self._refused, item, receiver, data)
+        ends_s = message.timestamp + message.expiration
+        to = str(message.destination)
         outgoing = OutgoingEnvelope(data, ends_s, item.arrived, refused, item.expired, message.uid, to, receiver.relays)
-        outgoing.postponed, outgoing.is_request = item.deferred, message.kind == "request"
+        outgoing.postponed = item.deferred
+        outgoing.is_request = message.kind == "request"
         if message.tags:
             outgoing.is_fail_fast = has_fail_fast(message.tags)
         return outgoing
@@ -370,7 +381,8 @@ def _needs_format_2(item: Sending, contact: Contact) -> bool:
 
 def _for_format_1(item: Sending, offer: bytes, now_s: int) -> Envelope:
     """Return a message's envelope, with our prekey `offer`. The message gets the times that the envelope will get."""
-    message, envelope = item.message, item.to_envelope()
+    message = item.message
+    envelope = item.to_envelope()
     message.timestamp, message.expiration = stamp(message.timestamp, message.expiration, now_s)
     if offer:
         envelope.prekey = offer
@@ -381,7 +393,8 @@ def _set_compression(item: Sending, is_accepted: bool) -> None:
     """Prepare a message that asks for compression, depending on whether its receiver accepts that."""
     item.compress = is_accepted
     if is_accepted and len(item.message.payload) > LARGE_BYTES:  # compress it in a thread
-        item.large, item.message.payload = DecodedPayload(item.message.payload), b""
+        item.large = DecodedPayload(item.message.payload)
+        item.message.payload = b""
     elif not is_accepted and (shared := item.shared) is not None:
         item.shared = shared.uncompressed = shared.uncompressed or SharedPayload()
 

@@ -182,7 +182,9 @@ class Gateway:
             raise self._failure
 
     async def _stand_by(self, stack: AsyncExitStack) -> None:
-        config, account, url = self._config, self._identity.account, self.redis_url
+        config = self._config
+        account = self._identity.account
+        url = self.redis_url
         may_register = not (config.no_update or config.substrate)
 
         def registry() -> AbstractAsyncContextManager[Registry]:
@@ -214,7 +216,9 @@ class Gateway:
         self._stop.set()
 
     async def _open_store(self, stack: AsyncExitStack) -> SiteStore:
-        config, stop, standby = self._config, self._stop, self._standby
+        config = self._config
+        stop = self._stop
+        standby = self._standby
         check = partial(check_owner, config, self._identity.account, self._registry)
         if standby is None:
             opening = open_store(config, stop, None, check_owner=check, journal=self._journal)
@@ -229,7 +233,8 @@ class Gateway:
             except Stopped:
                 event(_LOG, logging.INFO, "stopped before it ran")
                 return
-            queues, self.redis_url = store.queues, store.url
+            queues = store.queues
+            self.redis_url = store.url
             collector = store.collector(self._journal)
             if self._standby_status is None:
                 await self._listen(stack, collector)
@@ -286,7 +291,9 @@ class Gateway:
         """Build the components, run them until `_stop` is set, and shut them down."""
         if workers is not None:
             await self._unless_stopped(workers.ready())
-        config, queues, who = self._config, store.queues, local_twin(self._config, self._identity, twin)
+        config = self._config
+        queues = store.queues
+        who = local_twin(self._config, self._identity, twin)
         keyring = who.new_keyring()
         keeper = PrekeyStore(keyring, queues.call, twin, None if config.no_update or who.most_format < 2 else cache)
         await self._unless_stopped(keeper.start())
@@ -294,7 +301,8 @@ class Gateway:
             self.names, queues.call, is_outsider=lambda other: other != twin.id and self._rules.access.excludes(other)
         )
         queues.rollbacks.listeners.extend((keeper.write_all, mirror.write_all))
-        urls, holds_lease = self._relays.urls(twin), store.fence is not None
+        urls = self._relays.urls(twin)
+        holds_lease = store.fence is not None
         relays = Relays(urls, self._offers, self._tickets.of, config.message_bytes_max, config.metered, holds_lease)
         uid_key = await self._unless_stopped(queues.uid_key())
         await self._unless_stopped(self._rules.refresher.refresh(self.names))
@@ -327,7 +335,8 @@ class Gateway:
                 _LOG, logging.INFO, "gateway runs", twin=twin.id, version=__version__, redis=public_url(self.redis_url)
             )
             await self._stop.wait()
-            collector.state, self._rules.topics = "stopping", None
+            collector.state = "stopping"
+            self._rules.topics = None
             for task in sending:
                 task.cancel()
             if not self._replaced:
@@ -348,7 +357,10 @@ class Gateway:
         workers: Workers | None,
     ) -> _Parts:
         """Create the components that use `endpoint`, and load the state that an earlier run left for them."""
-        config, queues, address, twin_id = self._config, store.queues, store.address(), endpoint.who.twin_id
+        config = self._config
+        queues = store.queues
+        address = store.address()
+        twin_id = endpoint.who.twin_id
         rules = self._rules
         endpoint.gate.outsiders.await_from_all(await self._unless_stopped(longest_wait_s(queues.call)))
         rules.recall(await self._unless_stopped(queues.closed_commands()))
@@ -404,7 +416,10 @@ class Gateway:
         self, parts: _Parts, store: SiteStore, collector: StatusCollector, tasks: asyncio.TaskGroup
     ) -> tuple[list[asyncio.Task[None]], asyncio.Task[None]]:
         """Start the components' tasks. Return those that end first: the ones that dequeue, and the one of topics."""
-        endpoint, path, queues, journal = parts.endpoint, parts.path, store.queues, self._journal
+        endpoint = parts.endpoint
+        path = parts.path
+        queues = store.queues
+        journal = self._journal
         prober = Prober(endpoint, time.monotonic, os.urandom)
         collector.set_running(
             GatewayComponents(endpoint, path.outbound, prober, parts.workers, parts.topics, features=parts.features)
@@ -446,7 +461,8 @@ class Gateway:
         if failure is not None and self._standby is not None:
             self._step_down()  # the standby then reports the other gateway
         elif failure is not None:
-            self._failure, self._replaced = failure, True
+            self._failure = failure
+            self._replaced = True
             self.stop()
 
     async def _unless_stopped(self, step: Coroutine[Any, Any, T]) -> T:
@@ -462,7 +478,8 @@ class Gateway:
         self._stop.set()
 
     def _own_name(self, registry: Registry) -> OwnName | None:
-        name, signer = self._config.name, None if self._config.no_update else self._identity.signer
+        name = self._config.name
+        signer = None if self._config.no_update else self._identity.signer
         if (view := registry.network()) is not None:
             from rmb_peer.gateway.identity.own_network import OwnNetwork
 
@@ -482,7 +499,9 @@ class Gateway:
         rarely = config.metered and not direct  # direct links learn of revoked keys only by polling
         registry = open_registry(*config.registry_urls, relays=relays, credentials=credentials, metered=rarely)
         if (view := registry.network()) is not None:
-            view.relay_file, view.writes_relay_file, view.own_file = self.relay_file, True, self.own_file
+            view.relay_file = self.relay_file
+            view.writes_relay_file = True
+            view.own_file = self.own_file
         try:
             yield registry
         finally:

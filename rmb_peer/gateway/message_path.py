@@ -62,9 +62,11 @@ class MessagePath:
 
         `known` has the accepted commands; `None` accepts all.
         """
-        queues, address = store.queues, store.address()
+        queues = store.queues
+        address = store.address()
         queues.service_lists.share = share = endpoint.gate.guests.share
-        pending, marks = PendingRequests(queues), CancelMarks(share)
+        pending = PendingRequests(queues)
+        marks = CancelMarks(share)
         self.writer = writer = OutboxWriter(queues)
         self.streams = streams = Streams(
             endpoint, StreamStore(address), writer, pending.recall, names.peek_name, tasks, journal

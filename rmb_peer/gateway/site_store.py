@@ -211,7 +211,8 @@ async def open_store(
                 raise RedisUnavailable(f"Redis at {public_url(url)} failed: {error}") from None
             await queues.dead_letters.note_earlier()
 
-        search, searching = None, list[asyncio.Task[None]]()
+        search = None
+        searching = list[asyncio.Task[None]]()
         if journal is not None:
             waiting = WaitingRequests(queues.store, queues.service_lists, journal, keep_overdue=config.keep_overdue)
             search = waiting.search

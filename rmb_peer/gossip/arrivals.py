@@ -96,8 +96,11 @@ class Arrivals:
             missed: notifies subscribers of a publication that was dropped for exceeding the quota.
             share: returns the key of a publisher in the quota.
         """
-        self._lacks, self._missed = lacks, missed
-        self._large, self._give, self._tasks = large, give, tasks
+        self._lacks = lacks
+        self._missed = missed
+        self._large = large
+        self._give = give
+        self._tasks = tasks
         self._waiting: dict[Lane, list[tuple[tuple[int, int, int], int, ReceivedPublication]]] = {}
         """Publications that wait for delivery: one heap per topic and publisher, sorted in publishing order and then by
         arrival.
@@ -116,7 +119,8 @@ class Arrivals:
         It waits for its publisher's earlier publications, and for the download of its payload if that is large. If the
         buffer's quota is exhausted, it is dropped and reported as missed.
         """
-        lane, publication = (topic, author), arrival.publication
+        lane = (topic, author)
+        publication = arrival.publication
         is_next = lane not in self._waiting and not _is_early(topic.positions.get(author), arrival)
         if is_next and publication.reference is None:
             self._deliver(topic, author, arrival, publication)

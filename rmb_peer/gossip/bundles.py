@@ -117,7 +117,9 @@ class Bundles:
 
         `compression` allows compressed messages in both directions. `metered` tells peers that we pay by volume.
         """
-        self._route, self._compression, self._metered = route, compression, metered
+        self._route = route
+        self._compression = compression
+        self._metered = metered
         self._counts = Counter() if counts is None else counts
         self._peers: dict[PeerId, _Peer] = {}
         self._clock = asyncio.get_running_loop().time
@@ -161,7 +163,8 @@ class Bundles:
         state = self._state(peer)
         if state.decompresses and not bundle.decompresses:  # it has restarted, and could not read what is waiting
             self._counts["dropped"] += state.queue.discard()
-        state.decompresses, state.serves_pieces = bundle.decompresses, bundle.serves_pieces
+        state.decompresses = bundle.decompresses
+        state.serves_pieces = bundle.serves_pieces
         state.metered = bundle.metered
         if not state.is_blocked:
             state.used_at_s = self._clock()

@@ -46,7 +46,8 @@ class ClosedTopics:
 
     def guard_by(self, border: "TopicBorder") -> None:
         """Let `border` decide on the sites of partners (guests)."""
-        self._border, self._guests = border, border.guests
+        self._border = border
+        self._guests = border.guests
 
     def why_not_guest(self, topic: TopicId, twin: PeerId) -> str | None:
         """Return why a twin may not take part in a topic, if it is a guest that may not."""
@@ -152,7 +153,9 @@ def read_tickets(file: Path | None) -> list[Ticket]:
     except (NotText, TooLarge) as error:
         raise BadRequest(f"the file with tickets of topics, {file}, {error}") from None
     tickets: list[Ticket] = []
-    pending, first_line, problem = "", 0, None
+    pending = ""
+    first_line = 0
+    problem = None
     for number, line in enumerate(text.splitlines(), 1):
         for word in words_of(line.partition("#")[0]):
             first_line = first_line if pending else number
@@ -162,7 +165,8 @@ def read_tickets(file: Path | None) -> list[Ticket]:
                 raise BadRequest(f"{file}, line {first_line}: {problem or expected}")
             try:
                 tickets.append(Ticket.from_text(pending))
-                pending, problem = "", None
+                pending = ""
+                problem = None
             except BadRequest as error:
                 problem = error
     if problem is not None:

@@ -23,7 +23,8 @@ from rmb_peer.registry.cached import CachedRegistry
 ADDRESS_COMMAND = "rmb.topic.direct"
 """Command with which neighbors exchange direct-link addresses. An access rule for `rmb.topic*` covers it."""
 
-PROBE_EVERY_S, PROBE_S = 2.0, 10.0
+PROBE_EVERY_S = 2.0
+PROBE_S = 10.0
 """Seconds between health probes of a direct link on which gossip is being sent, and the timeout of a probe."""
 
 UNPROVEN_MAX = 64
@@ -66,7 +67,9 @@ class DirectRoute:
             permits: returns whether the access rules allow a twin to call a command.
             neighbors: returns the neighbors in all topics; only they are given our address.
         """
-        self._relays, self._tasks, self._permits = relays, tasks, permits
+        self._relays = relays
+        self._tasks = tasks
+        self._permits = permits
         self._twin_links = TwinLinks(
             socket, endpoint, registry, tasks, ADDRESS_COMMAND, relays.ask, lambda twin: twin in neighbors()
         )

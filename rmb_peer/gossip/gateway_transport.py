@@ -67,7 +67,11 @@ class GatewayCarrier:
         `received` is called with each accepted message, and the counters in `counts` are incremented for rejected and
         dropped ones. Lists are decoded only for topics that `is_joined` accepts.
         """
-        self._me, self._bundles, self._closed, self._received, self._counts = me, bundles, closed, received, counts
+        self._me = me
+        self._bundles = bundles
+        self._closed = closed
+        self._received = received
+        self._counts = counts
         self._is_joined = is_joined
         self._last: tuple[Message | None, bytes] = None, b""
         """The last message and its encoding, so that a payload for several neighbors is encoded once."""
@@ -90,7 +94,8 @@ class GatewayCarrier:
             return  # a lost Shuffle does no harm: backup peers are also learned from joins and by searching
         outgoing = closed.outgoing(self._me, peer, message)
         if outgoing is not self._last[0]:
-            self._last, self._compressed = (outgoing, codec.encode(outgoing)), None
+            self._last = (outgoing, codec.encode(outgoing))
+            self._compressed = None
         frame = encoded = self._last[1]
         has_ticket = outgoing is not message  # its payloads are encrypted, and so cannot be compressed
         if type(body) is Gossip and not has_ticket and self._bundles.compresses_for(peer):

@@ -12,7 +12,8 @@ from rmb_peer.gossip.swarm import Swarm
 from rmb_peer.protocol.live_sets import TwinSet
 from rmb_peer.runtime.logs import event, get_logger
 
-AGAIN_S_FIRST, AGAIN_S_MAX = 2.0, 300.0
+AGAIN_S_FIRST = 2.0
+AGAIN_S_MAX = 300.0
 """Seconds between attempts to get a guest as a neighbor. The search for neighbors ends at the first own site."""
 
 _ASKED_MAX = 4
@@ -28,12 +29,17 @@ class GuestLinks:
 
     def __init__(self, border: TopicBorder, joined: JoinedTopics, swarm: Swarm, carrier: GatewayCarrier) -> None:
         self.problems: list[tuple[str, str]] = []
-        self._border, self._joined, self._swarm, self._carrier = border, joined, swarm, carrier
+        self._border = border
+        self._joined = joined
+        self._swarm = swarm
+        self._carrier = carrier
         self._attempts: dict[JoinedTopic, tuple[set[PeerId], float, float]] = {}
 
     def review(self) -> None:
         """Apply the current directory and member lists. Call it every second."""
-        border, closed, problems = self._border, self._joined.closed, []
+        border = self._border
+        closed = self._joined.closed
+        problems = []
         if not border.guests:
             return
         border.refresh()

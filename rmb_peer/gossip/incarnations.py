@@ -97,5 +97,6 @@ class IncarnationLimiter:
             return False
         if monotonic_s < self._next_at_s:
             return False
-        self._next_at_s, self._pause_s = monotonic_s + self._pause_s, min(2 * self._pause_s, PAUSE_S_MAX)
+        self._next_at_s = monotonic_s + self._pause_s
+        self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
         return True

@@ -99,7 +99,8 @@ class IrohNodes:
         self.lost: Callable[[PeerId], None] = lambda peer: None
         self.is_neighbor: Callable[[PeerId], bool] = lambda peer: True
         self._inbound = 0
-        self._socket, self._tasks = socket, tasks
+        self._socket = socket
+        self._tasks = tasks
         self._links: dict[PeerId, _Link] = {}
         self._addresses: Lru[PeerId, Address] = Lru(ADDRESSES_MAX)
 
@@ -215,7 +216,8 @@ class IrohNodes:
         ends = False
         while not ends and link.connection is not None:
             messages = [await link.queue.get(), *(link.queue.get_nowait() for _ in range(link.queue.qsize()))]
-            ends, connection = None in messages, link.connection
+            ends = None in messages
+            connection = link.connection
             try:
                 for topic, some in groupby(filter(None, messages), lambda message: message.topic):
                     frames = [postcard.encode(message.body) for message in some]

@@ -57,11 +57,13 @@ class IrohTopic:
         self.neighbors: set[PeerId] = set()
         self.changed: Callable[[PeerId], None] = lambda peer: None
         self._congested_since_s: float | None = None
-        self._topic, self._socket = topic, socket
+        self._topic = topic
+        self._socket = socket
         self._nodes = IrohNodes(socket, tasks)
         node = GossipNode(peer_of_key(socket.key), Profile.iroh(), random.SystemRandom())
         self._swarm = Swarm(node, self._nodes, self)
-        self._nodes.received, self._nodes.lost = self._swarm.received, self._swarm.lost
+        self._nodes.received = self._swarm.received
+        self._nodes.lost = self._swarm.lost
         self._nodes.is_neighbor = self.neighbors.__contains__
         self._received: asyncio.Queue[bytes] = asyncio.Queue(WAITING_MAX)
 

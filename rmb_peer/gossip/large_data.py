@@ -31,7 +31,8 @@ COMMAND = "rmb.topic.data"
 DATA_BYTES_MAX = 1024 * 1024
 """Maximum size in bytes of the payload of one message published to a topic."""
 
-KEPT_BYTES_MAX, KEPT_S = 64 * 1024 * 1024, 600
+KEPT_BYTES_MAX = 64 * 1024 * 1024
+KEPT_S = 600
 """Size in bytes and TTL in seconds of the cache for payloads that are too large for a gossip message.
 
 Public topics and access-restricted topics each get a pool of this size. The TTL equals the retention time of messages.
@@ -62,7 +63,8 @@ payloads ourselves.
 Further requests get the error `NOT_YET` immediately.
 """
 
-NOT_HERE, NOT_YET = 404, 503
+NOT_HERE = 404
+NOT_YET = 503
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -96,9 +98,11 @@ class LargeData:
         `may_read` decides whether a peer may fetch a topic's payloads; `is_closed` tells whether a topic is
         access-restricted. `bundles` knows which peers support pieces and compression.
         """
-        self._bundles, self._pieces = bundles, Pieces(self._ask)
+        self._bundles = bundles
+        self._pieces = Pieces(self._ask)
         self.counts: Counter[str] = Counter()
-        self._route, self._may_read = route, may_read
+        self._route = route
+        self._may_read = may_read
         self._served: set[bytes] = set()
         self._kept: dict[bytes, dict[TopicId, _CacheEntry]] = {}
         self._by_author: dict[tuple[TopicId, PeerId], dict[bytes, None]] = {}
@@ -144,14 +148,16 @@ class LargeData:
             return self._kept[key][topic].data
         done = self._fetching.setdefault(key, {})[topic] = asyncio.Event()
         try:
-            asked, until_s = dict.fromkeys(peers), time.monotonic() + patience_s
+            asked = dict.fromkeys(peers)
+            until_s = time.monotonic() + patience_s
             for turn in count(1):
                 all_answered = True
                 for peer in asked:
                     try:
                         data = await self._fetch(peer, reference)
                     except RmbError as error:
-                        data, all_answered = None, all_answered and error.code == NOT_HERE
+                        data = None
+                        all_answered = all_answered and error.code == NOT_HERE
                     if data is not None:
                         self.keep(data, topic, author)
                         return data

@@ -118,8 +118,11 @@ class JoinedTopics:
         self.topics: dict[str, JoinedTopic] = {}
         self.closed = closed
         self.counts_of_left: Counter[str] = Counter()
-        self._swarm, self._registry, self._store = swarm, registry, store
-        self._me, self._peers = me, tuple(peers)
+        self._swarm = swarm
+        self._registry = registry
+        self._store = store
+        self._me = me
+        self._peers = tuple(peers)
         self._by_id: dict[TopicId, JoinedTopic] = {}
         self._known: dict[str, tuple[PeerId, ...]] = {}
         """By topic name, the twin ids of the directly connected gateways (neighbors) as stored in Redis, for rejoining

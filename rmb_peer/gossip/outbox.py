@@ -17,7 +17,9 @@ from rmb_peer.gossip.membership import KEPT_S, JoinedTopic
 from rmb_peer.gossip.pacer import Pacer
 from rmb_peer.gossip.swarm import Swarm
 
-PAUSE_S_MIN, PAUSE_S_MAX, BUSY_PER_S = 0.02, 0.1, 400
+PAUSE_S_MIN = 0.02
+PAUSE_S_MAX = 0.1
+BUSY_PER_S = 400
 """Limits on how often this gateway sends a batch of its publications to a topic.
 
 The pause between two batches is `PAUSE_S_MIN` to `PAUSE_S_MAX` seconds. It grows with the topic's total message rate,
@@ -38,7 +40,8 @@ because none is connected yet.
 Beyond this the oldest are dropped, because the gossip protocol's cache of recent messages has evicted them too.
 """
 
-WINDOW_TIMEOUT_S, IMPATIENT_S = 10.0, 60.0
+WINDOW_TIMEOUT_S = 10.0
+IMPATIENT_S = 60.0
 """Timeouts in seconds for backpressure, which pauses publishing while too much sent data is unconfirmed.
 
 The pause times out if neighbors confirm less than `PROGRESS_BYTES` within `WINDOW_TIMEOUT_S`. The topic then ignores
@@ -94,9 +97,11 @@ class Outbox:
 
     def __init__(self, topic: JoinedTopic, swarm: Swarm, large: LargeData) -> None:
         self.topic = topic
-        self._swarm, self._large = swarm, large
+        self._swarm = swarm
+        self._large = large
         self._pacer = Pacer(PAUSE_S_MIN, self.flush)
-        self._flushed_at_s, self._message_count = time.monotonic(), topic.said
+        self._flushed_at_s = time.monotonic()
+        self._message_count = topic.said
         self._unsent: list[Publication] = []
         self._sent: deque[_Sent] = deque()
         self._done: deque[tuple[int, int, float]] = deque()
@@ -178,7 +183,8 @@ class Outbox:
         If the done messages exceed `WINDOW_BYTES`, the oldest are returned sooner.
         """
         self._retire_done()
-        done, before_s = [], time.monotonic() - LINGER_S
+        done = []
+        before_s = time.monotonic() - LINGER_S
         while self._done and (self._done[0][2] <= before_s or self._done_bytes > WINDOW_BYTES):
             number, weight, _ = self._done.popleft()
             self._done_bytes -= weight
@@ -190,21 +196,24 @@ class Outbox:
 
         The wait also ends if confirmations stall for `WINDOW_TIMEOUT_S`.
         """
-        began_s, began_bytes = time.monotonic(), self._size_bytes
+        began_s = time.monotonic()
+        began_bytes = self._size_bytes
         while self._size_bytes > WINDOW_BYTES and (self.topic.neighbors or self.topic.search.is_looking):
             if began_s < self._no_wait_until_s:
                 return
             await asyncio.sleep(PAUSE_S_MIN)
             self._retire_done()
             if self._size_bytes <= began_bytes - PROGRESS_BYTES:
-                began_s, began_bytes = time.monotonic(), self._size_bytes
+                began_s = time.monotonic()
+                began_bytes = self._size_bytes
             elif time.monotonic() > began_s + WINDOW_TIMEOUT_S:
                 self._no_wait_until_s = time.monotonic() + IMPATIENT_S
 
     def _adapt_pause(self) -> None:
         now_s = time.monotonic()
         per_s = (self.topic.said - self._message_count) / max(now_s - self._flushed_at_s, PAUSE_S_MIN)
-        self._flushed_at_s, self._message_count = now_s, self.topic.said
+        self._flushed_at_s = now_s
+        self._message_count = self.topic.said
         self._pacer.pause_s = max(PAUSE_S_MIN, PAUSE_S_MAX * min(1.0, per_s / BUSY_PER_S))
 
     def _without_large_data(self, batch: list[Publication]) -> Iterator[Publication]:

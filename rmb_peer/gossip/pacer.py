@@ -19,7 +19,8 @@ class Pacer:
 
         The attribute `pause_s` may be changed later.
         """
-        self.pause_s, self._work = pause_s, work
+        self.pause_s = pause_s
+        self._work = work
         self._loop = asyncio.get_running_loop()
         self._next_s = float("-inf")
         self._planned = False

@@ -35,7 +35,9 @@ class TopicBorder:
 
     def __init__(self, directory: Directory, me: PeerId) -> None:
         self.guests = directory.partners.guests
-        self._directory, self._partners, self._me = directory, directory.partners, me
+        self._directory = directory
+        self._partners = directory.partners
+        self._me = me
         self._obstacles: dict[TwinSet, str | None] = {}
 
     def refresh(self) -> None:

@@ -18,7 +18,9 @@ REQUEST = struct.Struct(">32sII")
 PIECE_S = 4.0
 """Target duration in seconds for downloading one piece of a large payload. The piece size is adjusted to meet it."""
 
-FIRST_BYTES, BYTES_MIN, BYTES_MAX = 128 * 1024, 8 * 1024, 2 * 1024 * 1024
+FIRST_BYTES = 128 * 1024
+BYTES_MIN = 8 * 1024
+BYTES_MAX = 2 * 1024 * 1024
 """Initial, minimum and maximum size in bytes of the pieces in which a large payload is downloaded.
 
 The initial size is used until the peer's speed has been measured.
@@ -32,7 +34,8 @@ class Pieces:
 
     def __init__(self, ask: Callable[[PeerId, bytes], Awaitable[bytes]], clock: Callable[[], float] = time.monotonic):
         """Set up the download of large payloads in pieces. `ask` sends a request to a peer and returns the response."""
-        self._ask, self._clock = ask, clock
+        self._ask = ask
+        self._clock = clock
         self._sizes: Lru[PeerId, int] = Lru(_PEERS_MAX)
 
     async def download(self, peer: PeerId, reference: Reference) -> bytes:
@@ -47,7 +50,8 @@ class Pieces:
         offset = 0
         while offset < reference.size_bytes:
             most_bytes = self._sizes.get(peer) or FIRST_BYTES
-            size_bytes, began_s = min(most_bytes, reference.size_bytes - offset), self._clock()
+            size_bytes = min(most_bytes, reference.size_bytes - offset)
+            began_s = self._clock()
             try:
                 piece = await self._ask(peer, REQUEST.pack(reference.blake3, offset, size_bytes))
             finally:  # a timeout also shrinks the next piece

@@ -64,9 +64,15 @@ class Publisher:
         """Create the publisher; `give` delivers a publication to this gateway's own subscribers, and `names`
         resolves site names.
         """
-        self._me, self._names = me, names
-        self._membership, self._swarm, self._large = membership, swarm, large
-        self._queues, self._store, self._give, self._wall_clock = queues, store, give, wall_clock
+        self._me = me
+        self._names = names
+        self._membership = membership
+        self._swarm = swarm
+        self._large = large
+        self._queues = queues
+        self._store = store
+        self._give = give
+        self._wall_clock = wall_clock
         self._refusals = Refusals(queues, keys.PUBLICATIONS)
         self._numbers: dict[str, tuple[int, int]] = {}
         self._outboxes: dict[JoinedTopic, Outbox] = {}
@@ -94,7 +100,8 @@ class Publisher:
         """
         self._incarnation = self._stored_incarnation = await self._store.incarnation()
         self._reincarnate(0)
-        stored_batches, numbers = await self._store.batches(), await self._store.numbers()
+        stored_batches = await self._store.batches()
+        numbers = await self._store.numbers()
         unknown = {name: {self._incarnation << LIVES_BITS: 0} for name in numbers}  # from an earlier release
         self._batches.update({name: SentBatches(last) for name, last in (unknown | stored_batches).items()})
 

@@ -34,7 +34,8 @@ class Quota(Generic[Key]):
         `bytes_max` is the most that one publisher can use. `is_closed` returns whether access to a topic is restricted.
         Restricted and open topics have separate budgets.
         """
-        self._bytes_max, self._is_closed = bytes_max, is_closed
+        self._bytes_max = bytes_max
+        self._is_closed = is_closed
         self._topics: dict[Key, _Usage] = {}
         self._share = share
         self._pools = {False: 0, True: 0}

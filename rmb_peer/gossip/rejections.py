@@ -15,7 +15,8 @@ class Refusals:
 
         `queues` stores errors and dead letters. A retried dead letter returns to `list_name`.
         """
-        self._queues, self._list_name = queues, list_name
+        self._queues = queues
+        self._list_name = list_name
 
     async def refuse(self, raw: bytes, error: RmbError) -> None:
         """Store the invalid publish or subscribe request `raw` as a dead letter, and push `error` to the reply list

@@ -29,7 +29,8 @@ ANSWER_S = 0.5
 This allows for several round trips.
 """
 
-AGAIN_S_FIRST, AGAIN_S_MAX = 5.0, 600.0
+AGAIN_S_FIRST = 5.0
+AGAIN_S_MAX = 600.0
 """First and maximum seconds between attempts to find a member of a topic in which we have no neighbor.
 
 The values are estimates.
@@ -67,7 +68,11 @@ class PeerSearch:
             nobody: called after each attempt in which none of the contacted twins accepted.
         """
         self.is_looking = True
-        self._registry, self._me, self._ask, self._members, self._on_none_found = registry, me, ask, members, nobody
+        self._registry = registry
+        self._me = me
+        self._ask = ask
+        self._members = members
+        self._on_none_found = nobody
         self._highest = me
         self._woken = asyncio.Event()
 

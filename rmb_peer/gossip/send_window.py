@@ -8,7 +8,8 @@ from collections import deque
 
 from rmb_peer.protocol.path_estimate import PathEstimate, Transfer
 
-WINDOW_BYTES_MIN, WINDOW_BYTES_MAX = 32 * 1024, 8 * 1024 * 1024
+WINDOW_BYTES_MIN = 32 * 1024
+WINDOW_BYTES_MAX = 8 * 1024 * 1024
 
 WINDOW_S_MIN = 0.25
 """Minimum size of a peer's send window, in seconds of data at the measured rate.
@@ -50,7 +51,8 @@ class SendWindow:
     @property
     def size_bytes(self) -> int:
         """How many bytes may be in flight."""
-        rate, rtt_s = self.path.bytes_per_s or 0, self.path.rtt_s or 0
+        rate = self.path.bytes_per_s or 0
+        rtt_s = self.path.rtt_s or 0
         wanted_bytes = min(max(self.path.window_bytes, rate * WINDOW_S_MIN), rate * (rtt_s + QUEUE_S_MAX))
         return max(WINDOW_BYTES_MIN, min(WINDOW_BYTES_MAX, int(wanted_bytes)))
 
@@ -95,7 +97,9 @@ class SendWindow:
             self.path.finish(self._in_flight.popleft()[1], now_s)
 
     def _ask(self, now_s: float) -> int:
-        self._asked_number, self._asked_at_s, self._unasked_bytes = self._number, now_s, 0
+        self._asked_number = self._number
+        self._asked_at_s = now_s
+        self._unasked_bytes = 0
         return self._number
 
     def _is_stale(self, number: int, transfer: Transfer, now_s: float) -> bool:

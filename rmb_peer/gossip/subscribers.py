@@ -21,7 +21,8 @@ from rmb_peer.queues.plain_json import PAYLOAD_BYTES_MAX, may_be_json
 from rmb_peer.queues.topic_messages import Subscription, charged_size, topic_message, with_large_json
 from rmb_peer.runtime.logs import event, get_logger
 
-BATCH_COUNT, BATCH_BYTES = 256, 4 * 1024 * 1024
+BATCH_COUNT = 256
+BATCH_BYTES = 4 * 1024 * 1024
 """Maximum number and total size of the topic messages that one Lua script call pushes to subscribers' lists.
 
 Redis is blocked during the call.
@@ -195,7 +196,9 @@ class Subscribers:
         They were held back so that the past messages that the subscriber requested could be delivered first.
         """
         topic = subscriber.wants.topic
-        held, subscriber.held, subscriber.held_bytes = subscriber.held or [], None, 0
+        held = subscriber.held or []
+        subscriber.held = None
+        subscriber.held_bytes = 0
         for author, publication in held:
             value = message_of(topic, author, publication)
             self._quota.remove(topic, author, charged_size(value))
@@ -215,7 +218,8 @@ class Subscribers:
         """
         behind, subscriber.behind = subscriber.behind, {}
         for author, push in behind.items():
-            topic, now_s = subscriber.wants.topic, int(time.time())
+            topic = subscriber.wants.topic
+            now_s = int(time.time())
             value = topic_message(topic, source=str(author), number=push.number, now_s=now_s, run=push.run)
             self._add(subscriber, author, push._replace(kind="n", value=value))
 

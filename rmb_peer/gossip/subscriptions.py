@@ -67,9 +67,15 @@ class Subscriptions:
         `denies` returns whether the access rules block a publisher, whose earlier messages are then not replayed to new
         subscribers. `names` resolves site names.
         """
-        self._denies, self._names = denies, names
-        self._me, self._membership, self._swarm, self._large = me, membership, swarm, large
-        self._queues, self._store, self._wall_clock = queues, store, wall_clock
+        self._denies = denies
+        self._names = names
+        self._me = me
+        self._membership = membership
+        self._swarm = swarm
+        self._large = large
+        self._queues = queues
+        self._store = store
+        self._wall_clock = wall_clock
         self._refusals = Refusals(queues, keys.SUBSCRIPTIONS)
         self._lists = Subscribers(store, self._end, lambda name: bool(membership.closed.closed_by(name)), share)
         self._ended: set[tuple[str, str]] = set()
@@ -220,7 +226,8 @@ class Subscriptions:
             subscriber = Subscriber(wants, self._wall_clock(), ends_at_s)
             self._begin(subscriber, wants.last)
         else:
-            subscriber.wants, subscriber.ends_at_s = wants, ends_at_s
+            subscriber.wants = wants
+            subscriber.ends_at_s = ends_at_s
             self._membership.join(wants.topic, wants.via)
         return subscriber
 
@@ -229,7 +236,8 @@ class Subscriptions:
 
         Its expiry time (`ends_at_s`) is converted to Unix time; only older releases of rmb-peer read that field.
         """
-        wants, ends_at_s = orjson.loads(write_subscription(subscriber.wants)), subscriber.ends_at_s
+        wants = orjson.loads(write_subscription(subscriber.wants))
+        ends_at_s = subscriber.ends_at_s
         if ends_at_s is not None:
             ends_at_s += self._wall_clock() - time.monotonic()
         named = {} if subscriber.named is None else {"from": subscriber.named.sites}

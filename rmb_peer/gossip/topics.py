@@ -132,8 +132,10 @@ class Topics:
             metered: whether this gateway and its neighbors are to send each other little while a topic is idle.
             names: resolves the site names in programs' publications and subscriptions.
         """
-        who, me = endpoint.who, endpoint.who.twin_id
-        self._store, self._excluded = store, registry.exclusions.current
+        who = endpoint.who
+        me = endpoint.who.twin_id
+        self._store = store
+        self._excluded = registry.exclusions.current
         self._denies: Callable[[PeerId], bool] = lambda author: (
             author != me and (author in self._excluded or denies(author, TOPIC_COMMAND))
         )
@@ -184,7 +186,8 @@ class Topics:
             missed=self._subscriptions.missed,
             share=share,
         )
-        relays.arrived, relays.lost = carrier.arrived, self._lost
+        relays.arrived = carrier.arrived
+        relays.lost = self._lost
         self._signatures.received = swarm.received if view is None else self._verified
         registry.exclusions.listeners.append(self._drop_excluded)
         if self._direct is not None:
@@ -279,7 +282,8 @@ class Topics:
 
     def metrics(self) -> list[str]:
         """Return the metrics of topics as Prometheus text lines."""
-        family, topics = prometheus.family, self.status()
+        family = prometheus.family
+        topics = self.status()
         neighbors = sum(len(topic["neighbors"]) for topic in topics)
         direct = sum(len(topic["direct"]) for topic in topics)
         alone = sum(not topic["neighbors"] for topic in topics)
@@ -335,7 +339,8 @@ class Topics:
         """
         if peer in self._excluded:  # its direct link is still closing
             return
-        topic, body = self._membership.by_id(message.topic), message.body
+        topic = self._membership.by_id(message.topic)
+        body = message.body
         if topic is None:
             self._swarm.received(peer, message)  # the core declines it, so no key lookup is needed
             return
@@ -398,7 +403,8 @@ class Topics:
             await self._subscriptions.look_after()
             self._membership.leave_unused()
             await self._membership.remember_neighbors()
-            positions, done = self._membership.positions(), self._publisher.take_done()
+            positions = self._membership.positions()
+            done = self._publisher.take_done()
             await self._subscriptions.written()  # otherwise local subscribers could lose these in a crash
             await self._membership.remember_positions(positions)
             if done:

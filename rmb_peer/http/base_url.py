@@ -223,7 +223,8 @@ def _is_local(origin: str) -> bool:
 
 def _are_aliases(one: str, other: str) -> bool:
     """Return whether two origins name the same port of this machine. Names under `localhost` are a proxy's."""
-    first, second = urlsplit(one), urlsplit(other)
+    first = urlsplit(one)
+    second = urlsplit(other)
     is_same_port = (first.scheme, first.port) == (second.scheme, second.port)
     return is_same_port and _is_local(one) and _is_local(other) and ".localhost" not in one
 
@@ -232,7 +233,8 @@ def _origin(url: str) -> str | None:
     """Return the scheme, host and port of an HTTP URL in one spelling, or `None` for any other string."""
     try:
         parts = urlsplit(url)
-        host, port = (parts.hostname or "").encode("idna").decode(), parts.port
+        host = (parts.hostname or "").encode("idna").decode()
+        port = parts.port
     except ValueError:
         return None
     if parts.scheme not in _DEFAULT_PORTS or port == 0 or not re.fullmatch(r"[\w.:-]+", host):

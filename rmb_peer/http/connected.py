@@ -116,7 +116,8 @@ class ConnectedExchanges:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _exchange(self, connection: Connection, request: Request) -> None:
-        service, line = self._upstream, self._lines[connection]
+        service = self._upstream
+        line = self._lines[connection]
 
         async def read() -> bytes:
             data = await connection.read()
@@ -149,7 +150,8 @@ class ConnectedExchanges:
             pending: PendingHead[ClientResponse] = PendingHead()
 
             async def send() -> ClientResponse:
-                body, on_interim = upload.parts() if has_body else None, pending.add if message.late else None
+                body = upload.parts() if has_body else None
+                on_interim = pending.add if message.late else None
                 sent = await service.send(session, upstream, body, on_interim=on_interim)
                 return await stack.enter_async_context(sent)
 
@@ -201,14 +203,18 @@ class _Upload:
     def __init__(
         self, receive: Callable[[], Awaitable[bytes]], first: bytes, length: int | None, timeout_s: float
     ) -> None:
-        self._receive, self._first, self._length, self._timeout_s = receive, first, length, timeout_s
+        self._receive = receive
+        self._first = first
+        self._length = length
+        self._timeout_s = timeout_s
         self._limit: asyncio.Timeout | None = None
         self._failure: Exception | None = None
         self._waiting_since_s: float | None = None
 
     async def parts(self) -> AsyncIterator[bytes]:
         """Yield the body. It ends without an exception only if it is complete."""
-        data, size = self._first, 0
+        data = self._first
+        size = 0
         if not data:
             yield b""  # aiohttp holds the head back until the first part
         try:

@@ -78,7 +78,8 @@ class _Handler(ResponseHandler):
         SizedReads(cast(asyncio.Transport, transport), self._reads, lambda: self._payload)
 
     def set_response_params(self, **options: Any) -> None:
-        self._awaits_head, self._on_interim = True, ON_INTERIM.get()
+        self._awaits_head = True
+        self._on_interim = ON_INTERIM.get()
         super().set_response_params(**options)
 
     def data_received(self, data: bytes) -> None:
@@ -94,7 +95,8 @@ class _Handler(ResponseHandler):
     def feed_data(self, data: Any, size: int = 0) -> None:
         head = data[0]
         if not is_interim(head.code):
-            self._awaits_head, self._on_interim = False, None
+            self._awaits_head = False
+            self._on_interim = None
             self._awaits_close = not head.chunked and "Content-Length" not in head.headers
         elif head.code > CONTINUE and self._on_interim is not None:
             self._on_interim(head)

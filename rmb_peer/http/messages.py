@@ -132,7 +132,8 @@ def decode_request(payload: bytes, *, exact: bool = False) -> HttpRequest:
         BadHttpMessage: the payload is malformed.
     """
     head, body = _split(payload)
-    method, target = head.get("method"), head.get("target")
+    method = head.get("method")
+    target = head.get("target")
     if not isinstance(method, str) or not _TOKEN.fullmatch(method):
         raise BadHttpMessage('`method` must be an HTTP method, such as "GET"')
     if not isinstance(target, str) or not _TARGET.fullmatch(target):

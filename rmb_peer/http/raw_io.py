@@ -80,7 +80,8 @@ async def tunnel(
     Raises:
         Reset: either side has failed.
     """
-    pipe, cleanly = _UpgradedPipe(handler), False
+    pipe = _UpgradedPipe(handler)
+    cleanly = False
     try:
         if write_head is not None:
             await write_head()
@@ -97,7 +98,8 @@ class _UpgradedPipe(asyncio.Protocol):
     def __init__(self, handler: web.RequestHandler | ResponseHandler) -> None:
         self._handler = handler
         self._unread: deque[bytes] = deque()
-        self._readable, self._writable = asyncio.Event(), asyncio.Event()
+        self._readable = asyncio.Event()
+        self._writable = asyncio.Event()
         self._writable.set()
         self._failure: OSError | None = None
         self._is_awaited = False

@@ -7,7 +7,8 @@ from aiohttp import StreamReader
 
 from rmb_peer.connections.core.limits import PART_BYTES_MAX
 
-SHARED_BYTES, SHARES = 8 * 2**20, 16
+SHARED_BYTES = 8 * 2**20
+SHARES = 16
 """A socket is read in steps of one share of what the sockets with unfinished bodies leave of these bytes."""
 
 READ_BYTES_MIN = 8 * 1024
@@ -54,7 +55,9 @@ class SizedReads(asyncio.BufferedProtocol):
         protocol = transport.get_protocol()
         assert isinstance(protocol, asyncio.Protocol)
         self.protocol = protocol
-        self._transport, self._budget, self._body = transport, budget, body
+        self._transport = transport
+        self._budget = budget
+        self._body = body
         self._step_bytes = self._last_step_bytes = self._held_bytes = 0
         transport.set_protocol(self)
         transport.set_write_buffer_limits(UNWRITTEN_BYTES)
@@ -68,7 +71,8 @@ class SizedReads(asyncio.BufferedProtocol):
         return self._budget.step_bytes_after(0 if body is None or body.is_eof() else body.total_bytes)
 
     def buffer_updated(self, nbytes: int) -> None:
-        before, step_bytes_max = self._body(), self._step_bytes_max
+        before = self._body()
+        step_bytes_max = self._step_bytes_max
         before_bytes = 0 if before is None else before.total_bytes
         self.protocol.data_received(bytes(self._budget.buffer[:nbytes]))
         if self._transport.is_closing():

@@ -48,7 +48,8 @@ class TrustedHeaders:
         matches = [one for one in self._passes if one == lower or (one[-1] == "*" and lower.startswith(one[:-1]))]
         if matches:
             return self._passes[lower if lower in matches else max(matches, key=len)]
-        normal, shown = normal_name(name), lower[:_NAME_CHARS_MAX]
+        normal = normal_name(name)
+        shown = lower[:_NAME_CHARS_MAX]
         advice = f"give serve --pass-header {shown} if every caller may set it, or --drop-header {shown}"
         if value and (_PATH.fullmatch(normal) or (_METHOD.fullmatch(normal) and value.upper() != method)):
             raise BadHttpMessage(f"the header {shown} sets the method or path; omit it, or {advice}")

@@ -54,7 +54,10 @@ class Upstream:
         *, limits_pauses: bool = True, retries: int = 0,
     ) -> None:  # fmt: skip
         """`load` limits the requests that run at the server at the same time, apart from WebSockets."""
-        self.base, self.pools, self.counts, self.timeout_s = base, pools, counts, timeout_s
+        self.base = base
+        self.pools = pools
+        self.counts = counts
+        self.timeout_s = timeout_s
         self.has_load_limit = load is not None
         self.has_retries = retries > 0
         self._limits_pauses = limits_pauses or self.has_load_limit

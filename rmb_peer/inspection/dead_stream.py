@@ -51,7 +51,8 @@ class DeadStream:
 
     def entries(self) -> Iterator[tuple[str, dict[bytes, bytes]]]:
         """Yield the id and fields of each letter that exists now, oldest first. A few megabytes are read at a time."""
-        newest, first = self._redis.xrevrange(keys.DEAD, count=1), "-"
+        newest = self._redis.xrevrange(keys.DEAD, count=1)
+        first = "-"
         while newest and (rows := self._redis.eval(_PAGE, 1, keys.DEAD, first, newest[0][0])):
             for entry, flat in rows:
                 yield entry.decode(), dict(zip(flat[::2], flat[1::2], strict=True))

@@ -65,7 +65,8 @@ def read_asked(redis: Redis) -> RecentCalls:
     asked.has_run = bool(client.exists(keys.STATUS_LIVE))
     for _, fields in client.xrevrange(keys.JOURNAL, count=CHUNKS_MAX):
         for event in reversed(unpack(fields.get(b"c", b"")) or []):
-            command, twins = event.fields.get("cmd"), event.fields.get("dst")
+            command = event.fields.get("cmd")
+            twins = event.fields.get("dst")
             if event.code == "taken" and isinstance(command, str) and _is_shown(command) and isinstance(twins, list):
                 for site in twins:
                     if (twin := asked.twin_of(str(site))).isdecimal():

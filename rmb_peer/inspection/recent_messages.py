@@ -57,7 +57,8 @@ def recent_messages(store: StoreReader, count: int = COUNT_DEFAULT) -> list[Rece
         events.setdefault(event.uid, []).append(event)
         if event.uid and _is_beginning(event) and (event.code != "received" or _lists(events[event.uid])):
             begun[event.uid] = None
-    names, now_s = store.site_names(), store.now_s()
+    names = store.site_names()
+    now_s = store.now_s()
     traces = (
         Trace(uid, store.pending(uid), in_order(events[uid]), waiting=store.waiting(uid), names=names) for uid in begun
     )
@@ -84,7 +85,8 @@ def _message(trace: Trace, names: dict[int, str], now_s: float) -> RecentMessage
         command = command or next((str(one.fields["command"]) for one in trace.events if "command" in one.fields), "")
         addresses = [str(first.fields.get("source")).partition(":")[0]]
     else:
-        command, destinations = str(first.fields.get("cmd", "")), first.fields.get("dst")
+        command = str(first.fields.get("cmd", ""))
+        destinations = first.fields.get("dst")
         addresses = list(map(str, destinations)) if isinstance(destinations, list) else []
     ids = {name: twin for twin, name in names.items()}
     twins = tuple(ids.get(one) or int(one) for one in addresses if one in ids or one.isdecimal())

@@ -203,7 +203,8 @@ class StoreReader:
         for entry, fields in self._oldest_first(keys.OUTBOX):
             kind, raw = next(iter(fields.items()), (b"", b""))
             if kind in (b"Q", b"R"):  # a large item, stored under its own key
-                kind, raw = kind.lower(), self._large_item(entry)
+                kind = kind.lower()
+                raw = self._large_item(entry)
             try:
                 reference = json_fields.optional_text(json_fields.object_of(raw), "ref")
             except BadRequest:
@@ -527,7 +528,8 @@ def _result(work: Coroutine[Any, Any, T]) -> T:
 
 
 def _durable_queue(waiting: Backlog, names: dict[int, str], now_s: float) -> DurableQueue:
-    key, site = f"{durable_keys.QUEUE_PREFIX}{waiting.destination}", site_text(waiting.destination, names)
+    key = f"{durable_keys.QUEUE_PREFIX}{waiting.destination}"
+    site = site_text(waiting.destination, names)
     age_s = max(0.0, round(now_s - waiting.oldest_s, 1))
     twin = next((one for one, name in names.items() if name == site), None)
     twin = waiting.destination if isinstance(waiting.destination, int) else twin
@@ -539,7 +541,9 @@ def _letter(entry: str, fields: dict[bytes, bytes]) -> Letter:
     def text(name: bytes) -> str:
         return fields.get(name, b"").decode(errors="backslashreplace")
 
-    raw, kind, uid = fields.get(b"raw", b""), text(b"kind"), text(b"uid")
+    raw = fields.get(b"raw", b"")
+    kind = text(b"kind")
+    uid = text(b"uid")
     letter = Letter(entry, _at_s(entry), kind, text(b"reason"), raw, uid, text(b"list"), order=text(b"order"))
     return replace(letter, uid=letter.reference or "") if kind == "unfinished" and not uid else letter
 

@@ -62,7 +62,10 @@ def timeline(trace: Trace, now_s: float) -> Timeline:
 
     The result also says whether the message was answered, has failed or is in progress. `now_s` is Unix seconds.
     """
-    events, pending, letters, holds = trace.events, trace.pending, trace.letters, trace.holds
+    events = trace.events
+    pending = trace.pending
+    letters = trace.letters
+    holds = trace.holds
     steps = [_step(event) for event in events]
     noted = {event.code for event in events}
     for entry in trace.outbox:
@@ -84,13 +87,15 @@ def timeline(trace: Trace, now_s: float) -> Timeline:
         steps.append(TimelineStep(pending.deadline_s, "deadline", text, {"twins": silent}, "store", ""))
     verdict, summary = _verdict(events, bool(trace.outbox), pending, letters)
     for place in trace.waiting:
-        verdict, summary = "under way", position_text(place, trace.names)
+        verdict = "under way"
+        summary = position_text(place, trace.names)
         facts = {"destination": place.destination, "ahead": place.ahead, "sent": place.sent}
         since_s = max([place.accepted_s, *(event.at_ms / 1000 for event in events[:1])])  # `accepted_s` is rounded down
         steps.append(TimelineStep(since_s, "waiting", summary, facts, "store", ""))
         steps.append(TimelineStep(place.deadline_s, "deadline", "its `keep` ends at this time", {}, "store", ""))
     if holds and verdict in ("under way", "unknown"):
-        verdict, summary = "under way", "a service is processing it"
+        verdict = "under way"
+        summary = "a service is processing it"
     return Timeline(trace.uid, tuple(sorted(steps, key=lambda step: step.at_s)), verdict, summary)
 
 

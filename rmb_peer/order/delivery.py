@@ -31,7 +31,8 @@ QUIET_S = 2.0
 The check detects whether Redis has lost its last writes.
 """
 
-FULL_S_FIRST, FULL_S_MAX = 0.02, 1.0
+FULL_S_FIRST = 0.02
+FULL_S_MAX = 1.0
 """Initial and maximum seconds between attempts to push to an ordered list in Redis that accepts no entries, for example
 because it is full.
 """
@@ -174,7 +175,8 @@ class ListDelivery:
         The text is for the lists' consumers, and is `None` unless the log was rolled back or replaced. `line` is the
         connection to the local px member.
         """
-        before, status = groups[0].position, await founded(line)
+        before = groups[0].position
+        status = await founded(line)
         position, notice = in_cluster(before, status)
         last = status["number"]
         for group in groups:
@@ -210,7 +212,8 @@ class ListDelivery:
         if data is None:
             values[group].append(self._gap(group, Gap(found.number, found.number)))
         else:
-            now_s, member = found.time_ms // 1000, _member_name(found)
+            now_s = found.time_ms // 1000
+            member = _member_name(found)
             entry = OrderedEntry(reference, group, str(twin), found.number, data, schema, now_s, member=member)
             value = await with_large_json(write_entry(entry), data, self._store.accepts_value)
             values[group].append((found.number, value))

@@ -42,7 +42,8 @@ class OrderedLists:
         self._submitter = Submitter(self._store, queues, twin, self._counts, time.time)
         self._socket = socket
         self._groups = groups = groups or (DEFAULT_GROUP,)
-        self._waiting, self._lengths = 0, [0] * len(groups)
+        self._waiting = 0
+        self._lengths = [0] * len(groups)
         if socket is not None:
             from rmb_peer.order.delivery import ListDelivery
 

@@ -27,7 +27,8 @@ def in_cluster(position: Position, status: dict[str, Any]) -> tuple[Position, st
     status. The notice warns the list's consumer that already delivered messages are no longer in the log. It is `None`
     if nothing was lost.
     """
-    cluster, recovered = status["cluster"], status.get("recovered") or {}
+    cluster = status["cluster"]
+    recovered = status.get("recovered") or {}
     if position.cluster == cluster or not position.number:
         return Position(cluster, position.number), None
     if recovered.get("cluster") != position.cluster:
@@ -56,7 +57,8 @@ async def last_shared(socket: Path, number: int, last: int, trail: Sequence[Land
         return min(number, last)
     if number <= last and await _holds(socket, trail[0]):
         return number
-    low, high = 0, len(trail)
+    low = 0
+    high = len(trail)
     while low < high:
         middle = (low + high) // 2
         if trail[middle].number <= last and await _holds(socket, trail[middle]):

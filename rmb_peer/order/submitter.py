@@ -72,7 +72,8 @@ class Submitter:
 
         The session is kept in memory rather than in Redis, where a rollback would cause sequence numbers to be reused.
         """
-        self._client, self._seq = secrets.token_hex(16), 1
+        self._client = secrets.token_hex(16)
+        self._seq = 1
 
     async def run(self, socket: Path) -> None:
         """Take batches of messages from Redis and append them to the log of the px member at `socket`, until cancelled.
@@ -130,10 +131,13 @@ class Submitter:
         Each message's log position or error is pushed to its reply list. Failed messages are also stored as dead
         letters. `failure`, if given, is the error code and text for all messages that have no error of their own.
         """
-        receipts, letters = [], []
-        source, now_s = str(stamp.twin), int(self._wall_clock())
+        receipts = []
+        letters = []
+        source = str(stamp.twin)
+        now_s = int(self._wall_clock())
         for item in items:
-            request, error = item.request, item.error or failure
+            request = item.request
+            error = item.error or failure
             if error is not None:
                 letters.append(DeadLetter("received", item.raw, error[1], "", keys.ORDERED))
             if request.reply_to:
@@ -176,7 +180,8 @@ async def _submit(line: MemberSocket, stamp: Stamp, pieces: _Pieces) -> None:
 
     The parts into which large payloads were split are appended first.
     """
-    seq, encoded = stamp.seq, []
+    seq = stamp.seq
+    encoded = []
     for _, parts, message in pieces:
         if parts:
             first = (await line.submit(stamp.client, seq, parts))[0]

@@ -96,15 +96,19 @@ class BoundedParser(Generic[Parsed]):
 
         Unless `is_exact`, an innermost message is not read, and counts as the most fields that fit into it.
         """
-        fields_left, items_left = self.fields_max, self.items_max.copy()
-        at, end, layout = 0, len(data), self._layout
+        fields_left = self.fields_max
+        items_left = self.items_max.copy()
+        at = 0
+        end = len(data)
+        layout = self._layout
         outer: list[tuple[int, _Layout]] = []
         while True:
             while at + 1 < end:
                 fields_left -= 1
                 if fields_left < 0:
                     raise TooManyFields(f"the message has more than {self.fields_max} fields")
-                tag, value = data[at], data[at + 1]
+                tag = data[at]
+                value = data[at + 1]
                 if tag | value < 0x80:
                     at += 2
                 elif tag & 0x87 == LENGTH and at + 2 < end and (high := data[at + 2]) < 0x80:
@@ -134,7 +138,8 @@ class BoundedParser(Generic[Parsed]):
                         fields_left -= value // 2
                     elif inner is not None and at + value <= end:
                         outer.append((end, layout))
-                        end, layout = at + value, inner
+                        end = at + value
+                        layout = inner
                         continue
                 at += value
             if fields_left < 0:

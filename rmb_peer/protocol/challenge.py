@@ -33,7 +33,8 @@ def _parts(envelope: Envelope) -> tuple[bytes, bytes, bytes]:
 
     Absent and empty strings both contribute nothing, so field presence need not be checked.
     """
-    source, destination = envelope.source, envelope.destination
+    source = envelope.source
+    destination = envelope.destination
     before = (
         f"{envelope.uid}{envelope.tags}{envelope.timestamp}{envelope.expiration}"
         f"{source.twin}{source.connection}{destination.twin}{destination.connection}"

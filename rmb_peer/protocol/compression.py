@@ -17,7 +17,8 @@ FAST_LINK_BYTES_PER_S = 25_000_000
 """Measured transfer rate above which compression costs more time than it saves."""
 
 _LEVEL = 1
-_SAMPLE_BYTES, _SAMPLES = 4096, 4
+_SAMPLE_BYTES = 4096
+_SAMPLES = 4
 _WINDOW_LOG_MAX = 23  # a frame cannot make the decoder allocate more than 8 MiB of history
 
 

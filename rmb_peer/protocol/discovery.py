@@ -212,7 +212,8 @@ def read_commands(payload: bytes) -> CommandList:
 def _offered(entry: object) -> OfferedCommand:
     match entry:
         case {"command": str(name), **rest} if is_command(name):
-            workers, text = rest.get("workers"), rest.get("description")
+            workers = rest.get("workers")
+            text = rest.get("description")
             count = workers if type(workers) is int and workers >= 0 else None
             return OfferedCommand(name, count, one_line(text) if isinstance(text, str) else None)
     raise ValueError("an entry has no valid command name")

@@ -97,7 +97,8 @@ class NotShared(LocalError):
 
     def __init__(self, detail: str, *, is_suspended: bool = False, has_ended: bool = False) -> None:
         super().__init__(detail)
-        self.is_suspended, self.has_ended = is_suspended, has_ended
+        self.is_suspended = is_suspended
+        self.has_ended = has_ended
 
 
 class SourceExcluded(LocalError):

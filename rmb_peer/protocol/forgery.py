@@ -110,7 +110,9 @@ def make_safe_to_sign(
     Raises:
         UnsafeToSign: the signature would also fit a request in the sender's name.
     """
-    is_request, signer_twin, to = envelope.HasField("request"), envelope.source.twin, envelope.destination
+    is_request = envelope.HasField("request")
+    signer_twin = envelope.source.twin
+    to = envelope.destination
     is_builtin = envelope.request.command.startswith(BUILTIN_PREFIX)
     if is_request and encrypted and not is_builtin:
         return

@@ -155,7 +155,8 @@ class Heartbeat(Generic[Entry]):
         del self._unconfirmed[:count]
         self._covered = max(0, self._covered - count)
         if len(self._unconfirmed) == self._covered:
-            self._delay_until, self._uncovered_bytes = None, 0
+            self._delay_until = None
+            self._uncovered_bytes = 0
         return confirmed
 
     def heard(self, now: float) -> None:
@@ -186,7 +187,8 @@ class Heartbeat(Generic[Entry]):
         self._number += 1
         self._outstanding = self._number.to_bytes(8).lstrip(b"\0")
         self._covered = len(self._unconfirmed)
-        self._delay_until, self._uncovered_bytes = None, 0
+        self._delay_until = None
+        self._uncovered_bytes = 0
         self._pinged_at = self._progress_at = self._checked_at = now
         return self._outstanding
 
@@ -234,7 +236,8 @@ class Heartbeat(Generic[Entry]):
 
         Its pong shows that the peer has received the messages written so far.
         """
-        gap_at, rhythm = self._pinged_at + self._rhythm.gap_s, self._rhythm
+        gap_at = self._pinged_at + self._rhythm.gap_s
+        rhythm = self._rhythm
         many = len(self._unconfirmed) > rhythm.few_entries or self._uncovered_bytes > rhythm.few_bytes
         return gap_at if many or self._delay_until is None else max(gap_at, self._delay_until)
 

@@ -34,10 +34,13 @@ OTHERS_MAX = 3
 
 _CHECKSUM_BYTES = 4
 _RELAY, _RELAY_KEY, _REGISTRY, _TICKET, _NAME, _TLS_PIN, _REGISTRY_PIN, _NETWORK_KEY, _RELAY_TICKET = range(1, 10)
-_PARTNER_TICKET, _OTHER_RELAY, _NAMES = 10, 11, 13
+_PARTNER_TICKET = 10
+_OTHER_RELAY = 11
+_NAMES = 13
 _HEAD_BYTES = 3
 
-_KEYS, _KEYS_VALUE = 12, struct.Struct(">32sQ32s")
+_KEYS = 12
+_KEYS_VALUE = struct.Struct(">32sQ32s")
 """The field with the recovery key, the generation and the signing key."""
 
 
@@ -138,7 +141,8 @@ def read_invitation(text: str) -> Invitation:
     [body] = bodies
     try:
         found = _fields(body)
-        [relay], [key] = found[_RELAY], found[_RELAY_KEY]
+        [relay] = found[_RELAY]
+        [key] = found[_RELAY_KEY]
         invitation = Invitation(
             relay.decode(),
             key,
@@ -189,7 +193,8 @@ def _optional(found: dict[int, list[bytes]], number: int) -> str | None:
 
 def _checked_body(text: str) -> bytes | None:
     raw = decode(text.encode(), CHARS_MAX)
-    body, checksum = raw[:-_CHECKSUM_BYTES], raw[-_CHECKSUM_BYTES:]
+    body = raw[:-_CHECKSUM_BYTES]
+    checksum = raw[-_CHECKSUM_BYTES:]
     return body if body and checksum == _checksum(body) else None
 
 
@@ -202,7 +207,8 @@ def _fields(body: bytes) -> dict[int, list[bytes]]:
     found: dict[int, list[bytes]] = {}
     while body:
         size = int.from_bytes(body[1:_HEAD_BYTES])
-        value, rest = body[_HEAD_BYTES : _HEAD_BYTES + size], body[_HEAD_BYTES + size :]
+        value = body[_HEAD_BYTES : _HEAD_BYTES + size]
+        rest = body[_HEAD_BYTES + size :]
         if len(body) < _HEAD_BYTES or len(value) < size:
             raise ValueError("truncated field")
         found.setdefault(body[0], []).append(value)

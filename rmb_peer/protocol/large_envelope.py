@@ -88,7 +88,8 @@ def seal_and_sign_large(
         raise MessageExpired
     parts = [bytes(plain)] if cipher is None else [nonce, cipher.encrypt(nonce, plain, None)]
     envelope.signature = signer.sign(_challenge(envelope, *parts))
-    number, size = (PLAIN_FIELD if cipher is None else CIPHER_FIELD), sum(map(len, parts))
+    number = PLAIN_FIELD if cipher is None else CIPHER_FIELD
+    size = sum(map(len, parts))
     return b"".join((envelope.SerializeToString(), head_of(number, size), *parts))
 
 

@@ -23,7 +23,10 @@ FIELDS_MAX = 64
 An envelope has fewer. Scanning a field takes about a microsecond.
 """
 
-VARINT, _FIXED64, LENGTH, _FIXED32 = 0, 1, 2, 5
+VARINT = 0
+_FIXED64 = 1
+LENGTH = 2
+_FIXED32 = 5
 _TAG_BITS = 3
 _VARINT_BYTES_MAX = 10
 

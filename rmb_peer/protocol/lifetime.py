@@ -45,7 +45,8 @@ def stamp_envelope(envelope: "Envelope", now_s: int) -> int | None:
     timestamp = envelope.timestamp
     if timestamp != now_s:
         timestamp, expiration = stamp(timestamp, expiration, now_s)
-        envelope.timestamp, envelope.expiration = timestamp, expiration
+        envelope.timestamp = timestamp
+        envelope.expiration = expiration
     return ttl_s(timestamp, expiration, now_s)
 
 

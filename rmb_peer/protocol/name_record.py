@@ -52,7 +52,8 @@ class SignedName:
 
     def to_json(self) -> dict[str, Any]:
         """Return the JSON object of the REST API (schemas/registry.openapi.yaml)."""
-        key, signature = self.key.hex(), self.signature.hex()
+        key = self.key.hex()
+        signature = self.signature.hex()
         return {"id": self.twin_id, "name": self.name, "version": self.version, "key": key, "signature": signature}
 
     @classmethod

@@ -149,7 +149,8 @@ def plain_relay_url(url: str) -> str:
 
     `relay_of_url` ignores paths, line breaks and leading control characters, so it does not make a URL safe to use.
     """
-    name, parts = relay_of_url(url), urlsplit(url)
+    name = relay_of_url(url)
+    parts = urlsplit(url)
     port = "" if parts.port is None else f":{parts.port}"
     return f"{parts.scheme}://{name.removesuffix(port)}{port}"
 

@@ -13,7 +13,9 @@ WINDOW_GAIN = 2.5
 The excess lets the sender discover more bandwidth. It also allows for retransmissions by the underlying transport.
 """
 
-_RATE_ROUND_TRIPS, _RATE_S_MIN = 10, 2.0  # how long a rate sample counts
+# how long a rate sample counts
+_RATE_ROUND_TRIPS = 10
+_RATE_S_MIN = 2.0
 _RTT_S = 10.0  # how long the lowest round trip counts
 
 
@@ -36,7 +38,8 @@ class PathEstimate:
     """
 
     def __init__(self, window_bytes_min: int, window_bytes_max: int) -> None:
-        self._window_bytes_min, self._window_bytes_max = window_bytes_min, window_bytes_max
+        self._window_bytes_min = window_bytes_min
+        self._window_bytes_max = window_bytes_max
         self.in_flight_bytes = self._delivered_bytes = 0
         self.rtt_s: float | None = None
         self._rtt_at_s = self._delivered_s = self._latest_rtt_s = 0.0
@@ -80,7 +83,8 @@ class PathEstimate:
         A higher measurement replaces the estimate only if the path was `idle` and the estimate is older than `_RTT_S`.
         """
         if self.rtt_s is None or rtt_s <= self.rtt_s or (idle and now_s - self._rtt_at_s > _RTT_S):
-            self.rtt_s, self._rtt_at_s = rtt_s, now_s
+            self.rtt_s = rtt_s
+            self._rtt_at_s = now_s
 
     @property
     def bytes_per_s(self) -> float | None:

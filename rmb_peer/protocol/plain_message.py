@@ -36,7 +36,8 @@ class PlainMessage:
     @classmethod
     def of(cls, envelope: Envelope) -> "PlainMessage":
         """Read an unencrypted envelope."""
-        kind, has = envelope.WhichOneof("message"), envelope.HasField
+        kind = envelope.WhichOneof("message")
+        has = envelope.HasField
         return cls(
             kind,
             envelope.uid,
@@ -77,7 +78,8 @@ class PlainMessage:
         if self.destination.twin:
             self.destination.write_to(envelope.destination)
         if self.kind == "error":
-            envelope.error.code, envelope.error.message = self.code, self.text
+            envelope.error.code = self.code
+            envelope.error.message = self.text
             return envelope
         if self.kind == "request":
             envelope.request.command = self.text

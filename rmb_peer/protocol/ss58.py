@@ -29,7 +29,8 @@ def decode_account(text: str) -> bytes:
     raw = base58.decode(text.encode(errors="replace"), _TEXT_CHARS_MAX)
     if not raw:
         raise ValueError("an account is SS58 text such as 5EWp…, or 64 hex digits")
-    body, checksum = raw[:-_CHECKSUM_BYTES], raw[-_CHECKSUM_BYTES:]
+    body = raw[:-_CHECKSUM_BYTES]
+    checksum = raw[-_CHECKSUM_BYTES:]
     if len(body) != 1 + ACCOUNT_BYTES or body[0] > _ONE_BYTE_PREFIX_MAX or checksum != _checksum(body):
         raise ValueError("the account's checksum does not match: a character is wrong or missing")
     return body[1:]

@@ -80,7 +80,9 @@ class AdminHandler:
 
     def status(self) -> dict[str, Any]:
         """Return this member's status and its view of the other members, as printed by `px status --json`."""
-        replica, state, links = self._replica, self._replica.state, self._links
+        replica = self._replica
+        state = self._replica.state
+        links = self._links
         voters = state.configuration.voters if state.configuration else ()
         names = [name_of(voter) for voter in voters]
         reported = [problem for source in self._sources for problem in source()]
@@ -256,7 +258,8 @@ class AdminHandler:
 
         If a file is invalid, log an error and keep the current settings.
         """
-        self._loaded, old = self._stamps(), self._settings
+        self._loaded = self._stamps()
+        old = self._settings
         try:
             new = read_settings(old.file)
             self._links.load(new)
@@ -265,7 +268,8 @@ class AdminHandler:
             self._reload_failure = str(error)
             return
         self._reload_failure = ""
-        self._settings, self._ticks = replace(old, **{name: getattr(new, name) for name in _RELOADED}), 0
+        self._settings = replace(old, **{name: getattr(new, name) for name in _RELOADED})
+        self._ticks = 0
         self._replica.names, self._replica.readers = self._settings.founders(), self._settings.readers()
         others = [field.name for field in fields(new) if field.compare and field.name not in _RELOADED]
         event(_log, logging.INFO, "certificates and servers reloaded")

@@ -79,7 +79,8 @@ class Cursor:
         if first == self._next and (chosen := self.take()):
             return chosen
         later = [start for start in self._archive.starts() if start.slot >= first]
-        self._entries, self._next = _chosen_from(self._archive, first), first
+        self._entries = _chosen_from(self._archive, first)
+        self._next = first
         if chosen := self.take():
             return chosen
         for start in later:  # the oldest first, so that the member gets all remaining history
@@ -93,7 +94,8 @@ class Cursor:
 
         Return None at the end of the log, or at a log position for which a snapshot was written.
         """
-        entries, room = [], CHOSEN_BYTES_MAX
+        entries = []
+        room = CHOSEN_BYTES_MAX
         while room > 0 and (entry := next(self._entries, None)) is not None:
             entries.append(entry)
             room -= size_bytes(entry)
@@ -102,7 +104,8 @@ class Cursor:
 
 
 def _chosen_from(archive: Archive, first: int) -> Iterator[Entry]:
-    acceptor, earlier = Acceptor(), [start for start in archive.starts() if start.slot < first]
+    acceptor = Acceptor()
+    earlier = [start for start in archive.starts() if start.slot < first]
     with suppress(Damaged, FileNotFoundError):
         for record in archive.records(earlier[-1], unread=True) if earlier else ():
             for slot in acceptor.restore(record):

@@ -20,7 +20,8 @@ from rmb_peer.px.storage.file_sets import write_files
 from rmb_peer.runtime.directory_owner import reading_settings
 from rmb_peer.runtime.output_files import check_output
 
-ROOT_DAYS, MEMBER_DAYS = 3650, 365
+ROOT_DAYS = 3650
+MEMBER_DAYS = 365
 CLOCKS_DIFFER = datetime.timedelta(hours=1)
 _PEM_HEAD_BYTES = 64 << 10
 _LABEL = re.compile(r"[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?")

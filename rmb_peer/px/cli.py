@@ -22,7 +22,9 @@ from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.quantities import read_integer
 from rmb_peer.runtime.settings import flag_type
 
-OK, FAILED, USAGE = 0, 1, 2
+OK = 0
+FAILED = 1
+USAGE = 2
 _COMMANDS = (
     "certs",
     "send",
@@ -215,7 +217,8 @@ _number = flag_type(read_integer, 1, 2**63 - 1)
 def _send(parsed: argparse.Namespace) -> int:
     from rmb_peer.px.commands.control import send, typed_lines
 
-    settings, given = read_settings(parsed.config), [os.fsencode(line) for line in parsed.lines]
+    settings = read_settings(parsed.config)
+    given = [os.fsencode(line) for line in parsed.lines]
     return send(settings, [given] if given else typed_lines(settings.message_bytes_max))
 
 
@@ -234,7 +237,8 @@ def _status(parsed: argparse.Namespace) -> int:
 def _members(parsed: argparse.Namespace) -> int:
     from rmb_peer.px.commands.control import found, members
 
-    action, words = parsed.action, parsed.names
+    action = parsed.action
+    words = parsed.names
     if action == "found" or parsed.without:
         if action != "found" or words or not parsed.without:
             raise ValueError("usage: px members CONFIG.json found --without NAME")
@@ -292,7 +296,8 @@ def _recover(parsed: argparse.Namespace) -> int:
     from rmb_peer.px.storage.writer import Journal
 
     with as_owner(parsed.folder), closing(Journal(parsed.folder)) as journal:
-        recovery, name = Recovery(journal), journal.identity.member
+        recovery = Recovery(journal)
+        name = journal.identity.member
         print(f"{name} has {recovery.agreed} committed messages.")
         if recovery.open:
             print(f"{recovery.last - recovery.agreed} more were accepted and may have been committed. They are kept:")

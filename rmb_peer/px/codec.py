@@ -41,7 +41,8 @@ _KINDS: dict[str, Any] = {
     "reconfigure": msg.Reconfigure,
     "snapshot": Snapshot,
 }
-SUBMISSIONS_MAX, SUBMITTED_MESSAGES_MAX = 1 << 16, 1 << 19
+SUBMISSIONS_MAX = 1 << 16
+SUBMITTED_MESSAGES_MAX = 1 << 19
 """Limits on one `Submit` message, in which another member forwards client messages: the number of client batches, and
 the total number of messages in them.
 
@@ -76,7 +77,9 @@ _LONG_LISTS: dict[int, tuple[Any, Any, str, Any]] = {
 """The messages whose list is decoded item by item above `_AT_ONCE_BYTES_MAX`: both types, the list, and its items."""
 
 _NAMES = {kind: name for name, kind in _KINDS.items()}
-_RECORDS, _STORED, _ENTRY = pb.Block.RECORDS_FIELD_NUMBER, pb.Record.STORED_FIELD_NUMBER, pb.Report.ENTRY_FIELD_NUMBER
+_RECORDS = pb.Block.RECORDS_FIELD_NUMBER
+_STORED = pb.Record.STORED_FIELD_NUMBER
+_ENTRY = pb.Report.ENTRY_FIELD_NUMBER
 
 
 class Malformed(ValueError):
@@ -156,7 +159,8 @@ def _decode_item_by_item(large: Cut) -> msg.Message:
     """Decode a message with a long list, without holding the whole list both as protobuf and as Python objects."""
     kind, wire_kind, name, item_kind = _LONG_LISTS[large.number]
     item_tag = wire_kind.DESCRIPTOR.fields_by_name[name].number << 3 | LENGTH
-    items, others = [], bytearray()
+    items = []
+    others = bytearray()
     for tag, begin, content, end in fields_of(large.content):
         if tag == item_tag:
             items.append(_READ[item_kind](_parsed(item_kind, large.content[content:end])))
@@ -204,12 +208,14 @@ def encode_records(records: Iterable[Record]) -> bytes:
     pieces: list[bytes] = []
     for record in records:
         if type(record) is Stored:
-            report, entry = pb.Report(), _encoded(record.entry)
+            report = pb.Report()
+            entry = _encoded(record.entry)
             report.slot, (report.ballot.number, report.ballot.member), _ = record
             head = report.SerializeToString() + head_of(_ENTRY, len(entry))
             head = head_of(_STORED, len(head) + len(entry)) + head
         else:
-            line, entry = pb.Record(), b""
+            line = pb.Record()
+            entry = b""
             if type(record) is Marked:
                 (line.marked,) = record
             elif type(record) is Promised:
@@ -283,7 +289,9 @@ def _put_items(items: tuple[Any, ...], out: Any) -> None:
     for item in items:
         if type(item) is Submission:
             one = out.add()
-            one.client, one.seq, one.origin = item.client, item.seq, item.origin
+            one.client = item.client
+            one.seq = item.seq
+            one.origin = item.origin
             one.data.extend(item.data)
         elif type(item) is Receipt:
             out.add(client=item.client, seq=item.seq, last=item.last, number=item.number)

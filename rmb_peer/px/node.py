@@ -82,7 +82,8 @@ class Node:
         self._settings = settings
         self._application = application
         card = pb.Card(application=application.name if application is not None else "", reader=settings.reader)
-        card.life, card.compression = secrets.randbits(62), settings.compression != "off"
+        card.life = secrets.randbits(62)
+        card.compression = settings.compression != "off"
         card.removals = True
         self._links = Links(settings, card, self._on_peer_event, self._join)
         self.listening = self._links.listening
@@ -115,7 +116,8 @@ class Node:
         self._stop = asyncio.Event()
         self._failure = ""
         self._synced = 0
-        self._beat_at_s, self._beat_due = 0.0, SingleWaiterEvent()
+        self._beat_at_s = 0.0
+        self._beat_due = SingleWaiterEvent()
         self._held: list[ev.Send] = []
         self._numbers: dict[str, int] = {}
         self._differ: set[str] = set()
@@ -133,7 +135,8 @@ class Node:
             )
             keep_what_is_whole(self._journal, self._member, self._application)
             self._begin()
-        self._links.card.member, self._links.card.cluster = self._member.me, self._journal.identity.cluster
+        self._links.card.member = self._member.me
+        self._links.card.cluster = self._journal.identity.cluster
         self._member.replica.applied.append(self._applied)
         self._note_era()
 

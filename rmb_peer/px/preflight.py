@@ -20,7 +20,8 @@ def check_config(settings: Settings) -> tuple[list[str], list[str]]:
 
     Return the errors that would prevent startup, and the warnings.
     """
-    errors, warnings = [address_problem(settings), *_file_problems(settings)], list(settings.warnings)
+    errors = [address_problem(settings), *_file_problems(settings)]
+    warnings = list(settings.warnings)
     try:
         credentials = Handshaker(settings, pb.Card()).credentials
     except ValueError as error:

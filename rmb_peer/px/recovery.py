@@ -67,7 +67,8 @@ class Recovery:
             raise JournalError(
                 f"{damaged}; use another survivor, or start this one once so that it keeps the intact part"
             ) from None
-        state, acceptor = member.replica.state, member.replica.acceptor
+        state = member.replica.state
+        acceptor = member.replica.acceptor
         accepted = {report.slot: report.entry for report in acceptor.open()}
         if max(accepted, default=0) > acceptor.mark + OPEN_SLOTS_MAX:
             raise JournalError(f"the journal is damaged: slot {max(accepted)} is far beyond its last committed one")
@@ -80,7 +81,8 @@ class Recovery:
                 self._removed.update(proposed.removed or ())
         members = configuration.voter_names().union(configuration.invited)
         self.others = sorted(members - self._removed - {journal.identity.member})
-        self.agreed, self._mark = state.number, acceptor.mark
+        self.agreed = state.number
+        self._mark = acceptor.mark
         self.open: list[Deliver] = []
         self._entries: list[Entry] = []
         for entry in map(accepted.get, range(acceptor.mark + 1, max(accepted, default=0) + 1)):
@@ -97,7 +99,8 @@ class Recovery:
         member votes in neither the old nor the new cluster, and the recovery can be repeated. Removed members stay
         removed, except for `name`.
         """
-        journal, storage = self._journal, new_storage_id()
+        journal = self._journal
+        storage = new_storage_id()
         founding = Configuration((member_id(name, storage),), tuple(sorted(invited)), recovers=True)
         if self._removed:
             founding = founding.removing(self._removed)

@@ -21,7 +21,8 @@ from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 FILE_BYTES_MAX = 1 << 20
 RETRY_MS_MAX = (1 << 32) - 1
 MESSAGE_BYTES_MAX = 1 << 20
-KEEP_BYTES, KEEP_BYTES_MIN = 1 << 30, 1 << 16
+KEEP_BYTES = 1 << 30
+KEEP_BYTES_MIN = 1 << 16
 KEEP_S = 7 * 24 * 3600
 NUMBER_MAX = 1 << 53
 LOG_KEYS = (
@@ -248,7 +249,8 @@ def read_settings(path: Path) -> Settings:
     log.check_keys(LOG_KEYS)
     name = me.get("id", str, '"alpha"')
     host, port = me.address("addr")
-    peers, sections = [], [top, me, tls]
+    peers = []
+    sections = [top, me, tls]
     for index, server in enumerate(top.get("servers", list, "[…]")):
         section = _Section(path, f"servers[{index}]", server)
         sections.append(section)
@@ -258,7 +260,8 @@ def read_settings(path: Path) -> Settings:
     names = [name, *(peer.name for peer in peers)]
     if len(set(names)) < len(names):
         raise top.error("servers", f"names a member twice, or this one ({name}): list each of the others once")
-    data, data_warning = path.parent / f"{name}.data", ""
+    data = path.parent / f"{name}.data"
+    data_warning = ""
     if "data" in log:
         data, data_warning = find_data_directory(log.written_path("data"), path.parent, name)
     try:

@@ -56,7 +56,8 @@ class AnsweredRecords:
         self._sweeper.touch()
         if len(group) == PACK_RECORDS:
             requests, marks = zip(*group.values(), strict=True)
-            rows, (digests, _) = orjson.dumps(list(map(_row_of, requests))), digests_and_names(marks)
+            rows = orjson.dumps(list(map(_row_of, requests)))
+            (digests, _) = digests_and_names(marks)
             self._complete.append((zlib.compress(rows, 1), "".join(digests), *group))
             group.clear()
 

@@ -20,7 +20,9 @@ def encode(waiting: PendingRequest) -> bytes:
     record.uid, reference, record.reply_to, record.ttl, destinations = waiting[:5]
     record.command = waiting.command
     if waiting.written:
-        record.written, record.member, record.expected = waiting.written, waiting.member, waiting.expected
+        record.written = waiting.written
+        record.member = waiting.member
+        record.expected = waiting.expected
     if waiting.stream:
         record.stream = True
     if waiting.wants_json:

@@ -89,7 +89,8 @@ def parse_cancellation(raw: bytes) -> Cancellation:
         fields = json_fields.object_of(raw)
         confirm = _confirm_list(fields)
         if fields.get("uid") is not None:
-            uid, command = check_uid(fields["uid"]), check_optional_command(fields.get("cmd"))
+            uid = check_uid(fields["uid"])
+            command = check_optional_command(fields.get("cmd"))
             return Cancellation(uid, None, confirm, _sites(fields), command)
         if fields.get("ref") is None:
             raise BadRequest("give the request's `uid`, or its `ref` and `ret`")

@@ -156,7 +156,8 @@ class DeadLetterTrimmer:
         """
         if not self._has_noted:
             await self.note_earlier()
-        limits, has_more = await self._limits_now(), True
+        limits = await self._limits_now()
+        has_more = True
         while has_more:
             not_stored = self._not_stored.copy()
             counts = (word for pair in not_stored.items() for word in pair)
@@ -169,13 +170,15 @@ class DeadLetterTrimmer:
         if self._unlogged and time.monotonic() - self._logged_s >= TRIM_EVERY_S:
             for cause, count in self._unlogged.items():
                 event(_LOG, logging.WARNING, "dead letters were dropped", count=count, reason=CAUSES[cause])
-            self._unlogged, self._logged_s = Counter(), time.monotonic()
+            self._unlogged = Counter()
+            self._logged_s = time.monotonic()
 
     async def _limits_now(self) -> tuple[int | str, ...]:
         """Return the limits as the arguments of `dead_trim.lua`."""
         if time.monotonic() - self._reread_s >= REREAD_S:
             limit_bytes, _ = await read_memory(call_of(self._store)) or (0, 0)
-            self._memory_bytes, self._reread_s = limit_bytes or memory_bytes(), time.monotonic()
+            self._memory_bytes = limit_bytes or memory_bytes()
+            self._reread_s = time.monotonic()
         if is_default := self._limits.bytes_max is None:
             self.bytes_in_force = min(BYTES_DEFAULT, int(self._memory_bytes * MEMORY_FRACTION) or BYTES_DEFAULT)
         others = self._limits.age_s_max, self.bytes_in_force, int(is_default)

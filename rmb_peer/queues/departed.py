@@ -23,7 +23,8 @@ class DepartedRequests:
 
     def __init__(self, store: RetryingStore, on_moved: Callable[[str, int, int], None]) -> None:
         """`on_moved` gets the former Redis key, the sender and the size of each new dead letter."""
-        self._store, self._on_moved = store, on_moved
+        self._store = store
+        self._on_moved = on_moved
         self._script = Script(
             DESPITE_FULL + script_source("departed.lua"),
             (keys.DEPARTED, keys.LATER, keys.DEAD),
@@ -50,7 +51,8 @@ class DepartedRequests:
 
     async def move(self) -> int:
         """Search every place once, and return the number of new dead letters. A request that moves may be missed."""
-        count, now_s = 0, int(time.time())
+        count = 0
+        now_s = int(time.time())
         async for place, queue in self._places():
             at = 0
             while at >= 0:

@@ -101,7 +101,8 @@ class _ListWatch:
         The command `take` follows in the same pipeline. It runs the script that moves messages into the outbox. `done`
         is set when Redis has replied to both commands.
         """
-        self.moving, self.counts = self._client.begin([self._move, take]), True
+        self.moving = self._client.begin([self._move, take])
+        self.counts = True
         self.moving.add_done_callback(lambda _: done.set())
 
     async def close(self) -> None:
@@ -149,7 +150,8 @@ class Dequeuer:
             _ListWatch(address, keys.LOCAL_REQUESTS, keys.TAKING_REQUESTS, b"q", answer_s_max),
             _ListWatch(address, keys.LOCAL_REPLIES, keys.TAKING_REPLIES, b"r", answer_s_max),
         )
-        source, settings = script_source("take.lua"), (LARGE_BYTES, keys.OUTBOX_LARGE_PREFIX)
+        source = script_source("take.lua")
+        settings = (LARGE_BYTES, keys.OUTBOX_LARGE_PREFIX)
         self._script = Script(source, _KEYS, settings)
         self._take_all = Script(DESPITE_FULL + source, _KEYS, settings)
         self._take_responses = Script(DESPITE_FULL + source, [keys.PROBE, keys.PROBE, *_KEYS[2:]], settings)
@@ -178,7 +180,8 @@ class Dequeuer:
         while True:
             if self._found:
                 count = await self._fetch_large(count_max) if self.large else count_max
-                items, self._found = self._found[:count], self._found[count:]
+                items = self._found[:count]
+                self._found = self._found[count:]
                 if items:
                     self.in_flight.update(map(_entry_of, items))
                     return items
@@ -224,13 +227,15 @@ class Dequeuer:
         """
         ms, sequence = self._highest = max(self._highest, entry_order(self._last_entry))
         if sequence > _SEQUENCE_MAX:
-            ms, sequence = ms + 1, 0
+            ms = ms + 1
+            sequence = 0
         return count_max, bytes_max or TAKE_BYTES_MAX, ms, sequence, int.from_bytes(os.urandom(3))
 
     def _rewind(self) -> None:
         """Restart reading the outbox from its beginning, since a Redis rollback may have restored deleted entries."""
         self._highest = max(self._highest, entry_order(self._last_entry))
-        self._last_entry, self._takes = b"0-0", 0
+        self._last_entry = b"0-0"
+        self._takes = 0
         self.on_rollback()
 
     def _collect_moves(self) -> None:
@@ -319,7 +324,8 @@ class Dequeuer:
             return
         if not rows:
             self._takes = number
-            self._outbox_is_read, self._is_quiet = True, False
+            self._outbox_is_read = True
+            self._is_quiet = False
             return
         last_remembered = entry_order(remembered or b"")
         found = []
@@ -329,7 +335,8 @@ class Dequeuer:
             fields = dict(zip(values[::2], values[1::2], strict=True))
             kind, raw = next(iter(fields.items()), (b"", b""))
             if kind in _KINDS or kind in _LARGE_KINDS:
-                since_s, before = int(entry.split(b"-")[0]) // 1000, entry_order(entry) <= last_remembered
+                since_s = int(entry.split(b"-")[0]) // 1000
+                before = entry_order(entry) <= last_remembered
                 item = self._item(entry, kind, raw if kind in _KINDS else b"")
                 found.append(item._replace(found_since_s=since_s, remembered=before))
             else:
@@ -349,7 +356,8 @@ class Dequeuer:
 
         Fetched content stays buffered if a later fetch fails. An item whose content is missing is dead-lettered.
         """
-        count, size_bytes = min(count_max, len(self._found)), 0
+        count = min(count_max, len(self._found))
+        size_bytes = 0
         at = 0
         while at < count and size_bytes < TAKE_BYTES_MAX:
             item = self._found[at]

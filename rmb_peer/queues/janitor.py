@@ -119,12 +119,14 @@ class Janitor:
 
         Runs until cancelled, continuing after Redis errors.
         """
-        failed, self._due_s = False, monotonic()
+        failed = False
+        self._due_s = monotonic()
         while True:
             try:
                 async with asyncio.timeout(SWEEP_S_MAX):
                     await self.sweep()
-                failed, self._due_s = False, monotonic() + self._period_s
+                failed = False
+                self._due_s = monotonic() + self._period_s
             except AWAY as error:
                 if not failed:
                     event(_LOG, logging.WARNING, "cannot check leases, trying again", reason=str(error))
@@ -221,7 +223,9 @@ class Janitor:
         return leases.life_s(entry, now_s, int(until_ms) // 1000 if until_ms and until_ms.isdigit() else 0)
 
     async def _end_lease(self, item: _Abandoned, now_s: int) -> bool:
-        lease, fate, by = item.lease, item.fate, "stranded" if item.is_stranded else "lease"
+        lease = item.lease
+        fate = item.fate
+        by = "stranded" if item.is_stranded else "lease"
         done = await self._reclaim_entry(
             lease.command, fate, now_s, held_in=lease.list_name, by=by, identity=item.digest,
             alive=keys.ALIVE_PREFIX + lease.worker, tries_key=keys.TRIES_PREFIX + item.digest, life_s=item.life_s,

@@ -60,7 +60,8 @@ The `stored-at-…` events occur only with protocol `rmb.2`, in which relays ack
 WRITE_EVERY_S = 0.25
 """Seconds between writes to Redis. An event is buffered for one such period at most, or under load for two."""
 
-HELD_MIN, HELD_MAX = 64, 512
+HELD_MIN = 64
+HELD_MAX = 512
 """If a period has at least `HELD_MIN` new messages, the newest `HELD_MAX` wait for the next write.
 
 Their remaining events then join them. A uid does not compress, and costs about 20 bytes in each batch that has it.
@@ -155,7 +156,8 @@ class Journal:
             code: one of `CODES`.
             fields: details; never payloads.
         """
-        now_s, noted = self._wall_clock(), self._noted
+        now_s = self._wall_clock()
+        noted = self._noted
         if "why" in fields and code != "postponed":
             self.last_error = now_s, fields["why"]
         if not noted and self._keeps:
@@ -167,7 +169,9 @@ class Journal:
     def _format(self) -> None:
         """Count the noted events, and add them to `_lines`."""
         noted, self._noted = self._noted, []
-        head, head_s = b"", -1.0  # the start of a JSON line, and the start of the millisecond that it states
+        # the start of a JSON line, and the start of the millisecond that it states
+        head = b""
+        head_s = -1.0
         for uid, code, fields, at_s in noted:
             events = self._types[code]
             events.count += 1
@@ -181,10 +185,12 @@ class Journal:
                     continue
                 if len(line) > TEXT_CHARS_MAX:
                     line = dumps((code, fields := _shortened(fields)), None, OPT_APPEND_NEWLINE)
-                events.fields, events.tail = fields, line[1:]
+                events.fields = fields
+                events.tail = line[1:]
             if not 0.0 <= at_s - head_s < 0.001:
                 at_ms = floor(at_s * 1000)
-                head, head_s = b"[%d,%b," % (at_ms, _UID), at_ms / 1000
+                head = b"[%d,%b," % (at_ms, _UID)
+                head_s = at_ms / 1000
             self._lines[uid if len(uid) <= TEXT_CHARS_MAX else uid[:TEXT_CHARS_MAX]].extend((head, events.tail))
             self._pending += 1
             if self._pending > PENDING_EVENTS_MAX:
@@ -210,7 +216,8 @@ class Journal:
         messages = iter(self._lines.items())
         lines = [b"".join(parts).replace(_UID, dumps(uid)) for uid, parts in islice(messages, len(self._lines) - hold)]
         self._unwritten += b"".join(lines).split(b"\n")[:-1]  # later events wait for the next call
-        self._lines, self._held = defaultdict(list, messages), hold
+        self._lines = defaultdict(list, messages)
+        self._held = hold
         self._pending = sum(map(len, self._lines.values())) // 2
         if not hold:
             self._has_events.clear()

@@ -14,7 +14,9 @@ CHUNK_BYTES_MAX = 4 * 1024 * 1024
 """Maximum decompressed size of one stored batch of journal events; several times the largest that a gateway writes."""
 
 _LEVEL = 4  # the fastest at which `Z_FILTERED` skips short matches, which cost more than the digits of a uid
-_WINDOW_BITS, _MEMORY_LEVEL = 11, 5  # about three messages: a larger window finds only costly chance matches in uids
+# about three messages: a larger window finds only costly chance matches in uids
+_WINDOW_BITS = 11
+_MEMORY_LEVEL = 5
 
 NAMED_MAX = 20
 """Maximum number of a request's destination twins that a diagnostic event lists; the rest are only counted."""

@@ -32,24 +32,30 @@ async def value_end(text: bytes, begin: int, depth_max: int) -> int:
         ValueError: there is no valid value, or (`TooDeep`) it has more than `depth_max` levels.
     """
     at = checked = _after(_SPACE, text, begin)
-    first, head, is_in_string, opened = text[at : at + 1], b"", False, bytearray()
+    first = text[at : at + 1]
+    head = b""
+    is_in_string = False
+    opened = bytearray()
     end = None if first in b'[{"' else _after(_SCALAR, text, at)
     if first == b'"':
-        at, is_in_string = at + 1, True
+        at = at + 1
+        is_in_string = True
     while end is None:
         await asyncio.sleep(0)
         outline, is_in_string = _outline(text[at : at + STEP_BYTES], is_in_string)
         if not outline:
             raise ValueError("the value is incomplete")
         if (comma := outline.rfind(b",")) > 0:
-            outline, is_in_string = outline[:comma], False
+            outline = outline[:comma]
+            is_in_string = False
         if (last := outline.find(b'"') if first == b'"' else _follow(outline, opened, depth_max)) >= 0:
             end = at + last + 1
         at += len(outline)
         if end is None and comma > 0:
             item = b",0" if opened.endswith(b"[") else b',"":0'
             orjson.loads(b"".join((head, text[checked:at], item, opened[::-1].translate(_CLOSING))))
-            checked, head = at, bytes(opened).replace(b"{", b'{"":') + b"0"
+            checked = at
+            head = bytes(opened).replace(b"{", b'{"":') + b"0"
     orjson.loads(head + text[checked:end])
     return end
 

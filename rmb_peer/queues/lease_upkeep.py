@@ -37,7 +37,8 @@ _EXTENSIONS_MAX = 3
 _EXEMPT = re.compile(rb"script|awaited|checks|\S+ \d+")
 """Heartbeat values of workers that strand nothing, the SDK's "host pid" included, or that have yet to reconnect."""
 
-_POLL_S, _READ_S_MAX = 0.2, 3.0
+_POLL_S = 0.2
+_READ_S_MAX = 3.0
 _HELD = script_source("held.lua")
 _LOG = get_logger("leases")
 _SCRIPT = (FILE_STATE + script_source("expiry.lua") + script_source("worker.lua")).encode()

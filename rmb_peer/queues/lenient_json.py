@@ -29,7 +29,9 @@ _BEFORE_A_NAME = ("", "{", ",", " ", "\t", "\r", "\n")
 _PADDING = "\ufeff\0 \t\r\n"
 
 _SHORTENED = reprlib.Repr()
-_SHORTENED.maxstring, _SHORTENED.maxdict, _SHORTENED.maxlevel = 1000, 10, 2
+_SHORTENED.maxstring = 1000
+_SHORTENED.maxdict = 10
+_SHORTENED.maxlevel = 2
 
 Fields = dict[str, Any]
 

@@ -32,7 +32,8 @@ _FIND = Script(with_constants("marks.lua", "answered.lua") + _FIND_EACH, [])
 
 def digests_and_names(marks: Sequence[str]) -> tuple[list[str], list[str]]:
     """Return the digests of marks, in base64, and the names of their own keys."""
-    digests, names = [], []
+    digests = []
+    names = []
     for mark in marks:
         hashed = _HASH.copy()
         hashed.update(mark.encode())

@@ -279,7 +279,8 @@ def incoming_response(
     if source_name is not None:
         fields["src_name"] = source_name
     if part is not None:
-        fields["part"], fields["more"] = part, more
+        fields["part"] = part
+        fields["more"] = more
     return orjson.dumps(fields if traceparent is None else fields | {"traceparent": traceparent})
 
 
@@ -310,7 +311,8 @@ def _sites(fields: dict[str, Any]) -> tuple[tuple[int, ...], tuple[str, ...]]:
         raise BadRequest("`dst` must be a list of at least one twin id")
     elif len(sites) > DESTINATIONS_MAX:
         raise BadRequest(f"`dst` must name at most {DESTINATIONS_MAX} twins: send several requests")
-    twins, names = [], []
+    twins = []
+    names = []
     for site in sites:
         if type(site) is int and 1 <= site <= TWIN_ID_MAX:
             twins.append(site)

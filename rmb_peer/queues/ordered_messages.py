@@ -158,7 +158,8 @@ def read_entry(raw: bytes) -> OrderedEntry:
 
 
 def _request(fields: dict[str, Any]) -> OrderedRequest:
-    group, reply_to = json_fields.optional_text(fields, "grp"), json_fields.optional_text(fields, "ret")
+    group = json_fields.optional_text(fields, "grp")
+    reply_to = json_fields.optional_text(fields, "ret")
     if _is_own(reply_to):
         raise BadRequest("`ret` must not name a queue of the gateway itself")
     return OrderedRequest(

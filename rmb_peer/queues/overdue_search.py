@@ -43,7 +43,9 @@ class OverdueSearch(ListSearch[bytes]):
         `on_needed` gets the command of each request with `need-worker` that stays.
         """
         super().__init__(store)
-        self._on_removed, self._on_needed, self._wall_clock = on_removed, on_needed, wall_clock
+        self._on_removed = on_removed
+        self._on_needed = on_needed
+        self._wall_clock = wall_clock
         self._keep_overdue = keep_overdue
         self._script = search_script("overdue_search.lua", keys.EARLIER, script_source("expiry.lua"))
         self._due_s: dict[str, int] = {}
@@ -74,8 +76,10 @@ class OverdueSearch(ListSearch[bytes]):
         (seconds, micros), (stored,), has_overdue = await self._store.call_many(
             [("TIME",), ("MGET", keys.EXPIRY_CLOCK), ("EXISTS", keys.OVERDUE)]
         )
-        redis_s, ahead_s = int(seconds) + int(micros) / 1e6, math.nan
-        least_s, most_s = before_s - redis_s - CLOCK_ERROR_S, self._wall_clock() - redis_s + CLOCK_ERROR_S
+        redis_s = int(seconds) + int(micros) / 1e6
+        ahead_s = math.nan
+        least_s = before_s - redis_s - CLOCK_ERROR_S
+        most_s = self._wall_clock() - redis_s + CLOCK_ERROR_S
         with suppress(TypeError, ValueError):
             ahead_s = float(stored)
         if self._keep_overdue:

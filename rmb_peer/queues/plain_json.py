@@ -74,7 +74,8 @@ def payload_of(message: str) -> bytes:
     Raises:
         BadRequest: the field's text is not valid JSON.
     """
-    text, position = "", _skip_punctuation(message, 0)
+    text = ""
+    position = _skip_punctuation(message, 0)
     try:
         while message[position] != "}":
             name, position = _LENIENT.raw_decode(message, position)
@@ -123,7 +124,8 @@ async def with_large_json(message: bytes, payload: bytes, has_room: Callable[[in
     """
     if not message.endswith(_TOO_LARGE) or len(payload) > LARGE_BYTES_MAX:
         return message
-    head, payload = memoryview(message)[: -len(_TOO_LARGE)], bytes(payload)
+    head = memoryview(message)[: -len(_TOO_LARGE)]
+    payload = bytes(payload)
     try:
         reason = b"not_json" if payload[await value_end(payload, 0, DEPTH_MAX) :].strip(b" \t\r\n") else None
     except ValueError as error:
@@ -173,7 +175,9 @@ def _is_too_deep(value: bytes) -> bool:
     if len(structure) <= 2 * DEPTH_MAX:
         return False
     # Removing adjacent quotes moves no bracket into or out of a string, and leaves few strings to split at.
-    pairs, depth = b"".join(structure.replace(b'""', b"").split(b'"')[::2]), 0
+    pairs = b"".join(structure.replace(b'""', b"").split(b'"')[::2])
+    depth = 0
     while pairs and depth <= DEPTH_MAX:
-        pairs, depth = pairs.replace(b"()", b""), depth + 1
+        pairs = pairs.replace(b"()", b"")
+        depth = depth + 1
     return depth > DEPTH_MAX

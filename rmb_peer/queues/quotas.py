@@ -61,7 +61,8 @@ MODERATE_SHARES = 3
 STOPPED_S = 2.0
 """Seconds without a pop after which the limits on a list's entries apply again."""
 
-RATE_S_MIN, RATE_S_MAX = 0.25, 5.0
+RATE_S_MIN = 0.25
+RATE_S_MAX = 5.0
 """The shortest and longest period over which a service's rate is averaged."""
 
 HOUR_S = 3600
@@ -113,9 +114,11 @@ class _ServiceList:
 
     def note_pops(self, count: int, now_s: float) -> None:
         """Update the service's rate."""
-        self.popped, self.popped_at_s = self.popped + count, now_s
+        self.popped = self.popped + count
+        self.popped_at_s = now_s
         if now_s - self.since_s > RATE_S_MAX:
-            self.popped, self.since_s = self.popped * RATE_S_MAX / (now_s - self.since_s), now_s - RATE_S_MAX
+            self.popped = self.popped * RATE_S_MAX / (now_s - self.since_s)
+            self.since_s = now_s - RATE_S_MAX
 
 
 class SenderQuotas:
@@ -158,7 +161,8 @@ class SenderQuotas:
 
     def fit_together(self, name: str, twin: int, sizes: Sequence[int]) -> bool:
         """Return whether `refusal` would certainly admit messages of these sizes, one after the other."""
-        found, total = self._lists.get(name), sum(sizes) + len(sizes) * (ENTRY_BYTES + MARKS_BYTES)
+        found = self._lists.get(name)
+        total = sum(sizes) + len(sizes) * (ENTRY_BYTES + MARKS_BYTES)
         if (0 if found is None else found.of_twin.get(twin, 0)) + len(sizes) > self._twin_entries_max:
             return False
         return not self._bytes_max or (
@@ -206,7 +210,8 @@ class SenderQuotas:
         self._now_s = now_s
         self.measured(name, length)
         if (found := self._lists.get(name)) is not None:
-            found.quiet_per_s, found.quiet_until_s = per_s, until_s
+            found.quiet_per_s = per_s
+            found.quiet_until_s = until_s
 
     def is_long(self, name: str, twin: int) -> bool:
         """Return whether the entries of `twin` in the list `name` use a notable part of its memory quota."""
@@ -225,7 +230,8 @@ class SenderQuotas:
 
     def add_all(self, name: str, twin: int, sizes: Sequence[int], until_s: float, now_s: float, marks: bool) -> float:
         """Like `add`, for messages that differ only in size."""
-        count, self._now_s = len(sizes), now_s
+        count = len(sizes)
+        self._now_s = now_s
         self._added += count
         if self._added >= FORGET_EVERY:
             for _ in self._sweep(2 * self._added, now_s):
@@ -258,7 +264,8 @@ class SenderQuotas:
 
         Call this if the message, which `add` has counted, was not pushed to the Redis list `name`.
         """
-        found, entry = self._lists.get(name), (twin, size_bytes + ENTRY_BYTES)
+        found = self._lists.get(name)
+        entry = (twin, size_bytes + ENTRY_BYTES)
         if found is not None and entry in found.entries:
             found.in_flight -= 1
             found.entries.remove(entry)
@@ -269,7 +276,8 @@ class SenderQuotas:
 
         Otherwise the shorter list would refund its oldest request, which may be larger or another sender's.
         """
-        found, entry = self._lists.get(name), (twin, size_bytes + ENTRY_BYTES)
+        found = self._lists.get(name)
+        entry = (twin, size_bytes + ENTRY_BYTES)
         if found is not None and entry in found.entries:
             found.entries.remove(entry)
             self._count(found, twin, -entry[1], -1)
@@ -285,7 +293,8 @@ class SenderQuotas:
             self._refund(found, taken)
             found.note_pops(taken, self._now_s)
         if found is not None and length <= 1:  # idle time says nothing about the service's rate
-            found.popped, found.since_s = 0, self._now_s
+            found.popped = 0
+            found.since_s = self._now_s
 
     def found(self, name: str, length: int, size_bytes: int, until_s: float, expires: bool = True) -> None:
         """Account for the requests that an earlier gateway run left in the service list `name`.

@@ -147,7 +147,8 @@ class RedisQueues(LocalQueues):
     async def remember(self, waiting: Sequence[PendingRequest]) -> None:
         deadlines: list[str] = []
         asked: list[tuple[str, str, int]] = []
-        records, twins = [], 0
+        records = []
+        twins = 0
         for number, request in enumerate(waiting, 1):
             records.append(backlog.encode(request))
             deadlines += str(request.deadline_s), request.uid
@@ -157,7 +158,10 @@ class RedisQueues(LocalQueues):
             # The parts of one outbox entry stay in one call, because the entry is then marked as recorded.
             if number == len(waiting) or (twins >= REMEMBER_TWINS_MAX and not _same_entry(request, waiting[number])):
                 await self._retrying.run(_REMEMBER, (orjson.dumps((request.entry, deadlines, asked)), *records))
-                deadlines, asked, records, twins = [], [], [], 0
+                deadlines = []
+                asked = []
+                records = []
+                twins = 0
 
     async def readdress(self, waiting: Sequence[PendingRequest]) -> None:
         if waiting:
@@ -283,13 +287,16 @@ class RedisQueues(LocalQueues):
             answers = await self._retrying.until_done(partial(self._push, deliveries, lives_s, is_compact))
         self._taker.large.difference_update(large_entries)
         self._taker.in_flight.difference_update(entries)
-        outcomes, charged, lengths = [], [], []
+        outcomes = []
+        charged = []
+        lengths = []
         for delivery, answer in zip(deliveries, answers, strict=True):
             length = 0
             if answer in REJECTIONS:
                 outcomes.append(REJECTIONS[answer])
             elif isinstance(answer, int):
-                length, ending = -answer, delivery.ending
+                length = -answer
+                ending = delivery.ending
                 outcomes.append(DeliveryResult.DELIVERED)
                 if is_compact and ending and ending.request and ending.alone and not ending.ours and delivery.marks:
                     self._answered.add(ending.request, delivery.marks[0])
@@ -393,7 +400,8 @@ class RedisQueues(LocalQueues):
             answers = await self._store.call_many(commands)
             if measure:
                 self._journal_bytes = 0
-                entries, used_bytes = answers[2], answers[3] or 0
+                entries = answers[2]
+                used_bytes = answers[3] or 0
                 if used_bytes > limits.bytes_max:
                     kept = max(1, entries * limits.bytes_max // used_bytes)
                     await self._store.call(("XTRIM", keys.JOURNAL, "MAXLEN", "~", kept))

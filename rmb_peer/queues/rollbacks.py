@@ -79,7 +79,8 @@ class Rollbacks:
         is_lost = expected is not None and found not in (expected, live)  # `live`: a retried write
         self._published = live
         if is_saved:
-            self._saved, self._file_end = live, file_end
+            self._saved = live
+            self._file_end = file_end
         if self._suspected or is_lost:
             self._suspected = False
             await self._repair()

@@ -63,7 +63,8 @@ LARGE_JSON_FRACTION = 0.2
 The copy is not charged on arrival, but after a restart it counts against the total.
 """
 
-PAUSE_EVERY_S, PAUSE_STEPS_MAX = 15.0, 5
+PAUSE_EVERY_S = 15.0
+PAUSE_STEPS_MAX = 5
 """Limits on the pauses in which a service's rate is measured, each step of which delays all deliveries."""
 
 SCAN_COUNT = 1000
@@ -128,9 +129,11 @@ class ServiceLists:
         """
         admitted: list[int | DeliveryResult] = []
         refused: list[int] = []
-        full, now_s = set(), time.monotonic()
+        full = set()
+        now_s = time.monotonic()
         for (sender, name, ttl_s, stays), group in groupby(deliveries, _TERMS):
-            alike, refused_before = list(group), len(refused)
+            alike = list(group)
+            refused_before = len(refused)
             sizes = list(map(len, map(_VALUE, alike)))
             is_small = max(sizes) <= _SMALL_BYTES
             if is_small and not sender:
@@ -170,9 +173,11 @@ class ServiceLists:
 
         A burst slows its own service: they share processors, and this event loop forwards the applications' logins.
         """
-        lengths, was_idle = await self.lengths(names), False
+        lengths = await self.lengths(names)
+        was_idle = False
         for _ in range(PAUSE_STEPS_MAX):
-            start_s, busy_s = time.monotonic(), time.thread_time()
+            start_s = time.monotonic()
+            busy_s = time.thread_time()
             await asyncio.sleep(RATE_S_MIN)
             earlier, lengths, now_s = lengths, await self.lengths(names), time.monotonic()
             self._next_pause_s = now_s + PAUSE_EVERY_S
@@ -202,7 +207,9 @@ class ServiceLists:
     def _admit(self, request: Delivery, durable: bool = False) -> int | DeliveryResult:
         if not request.sender:
             return 0
-        name, size_bytes, share = request.list_name, size_without_large_json(request.value), self.share(request.sender)
+        name = request.list_name
+        size_bytes = size_without_large_json(request.value)
+        share = self.share(request.sender)
         if size_bytes != len(request.value):
             self._charged.put((name, len(request.value)), size_bytes)
         refusal = self._quotas.refusal(name, share, size_bytes, DURABLE_FRACTION if durable else 1.0)
@@ -222,7 +229,8 @@ class ServiceLists:
 
         Also read the lengths of the service lists from Redis, to refund the quota of entries that were popped.
         """
-        now_s, names = time.monotonic(), list[str]()
+        now_s = time.monotonic()
+        names = list[str]()
         if now_s - self._measured_s >= MEASURE_EVERY_S:
             self._measured_s = now_s
             names = self._quotas.to_measure(MEASURED_AT_ONCE, now_s)

@@ -270,7 +270,8 @@ def _subscription(fields: dict[str, Any]) -> Subscription:
     if type(durable) is not bool:
         raise BadRequest("`durable` must be true or false")
     lives_s = None if fields.get("exp") is None else json_fields.integer(fields, "exp", json_fields.U32_MAX)
-    (authors, author_names), (via, via_names) = _sites(fields, "from"), _sites(fields, "via")
+    (authors, author_names) = _sites(fields, "from")
+    (via, via_names) = _sites(fields, "via")
     return Subscription(
         reference=json_fields.optional_text(fields, "ref"),
         topic=_topic(fields),

@@ -8,7 +8,8 @@ from collections import Counter
 
 from rmb_peer.runtime.lru import Lru
 
-REQUESTS_MAX, COMMANDS_MAX = 50_000, 10_000
+REQUESTS_MAX = 50_000
+COMMANDS_MAX = 10_000
 
 RETURN_S = 1.0
 """Seconds that a worker has to take a request: after its last response, and after the request's arrival."""

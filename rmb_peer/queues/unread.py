@@ -17,7 +17,8 @@ from rmb_peer.queues.service_lists import SCAN_COUNT
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.script import Script
 
-EVERY_S, UNREAD_S = 10.0, 30.0
+EVERY_S = 10.0
+UNREAD_S = 30.0
 """Seconds between scans, and for which a list's oldest response must stay until the list is reported."""
 
 LISTS_MAX = 10_000
@@ -43,7 +44,9 @@ class UnreadResponses:
 
     def __init__(self, store: RetryingStore, age_s_max: int, clock: Callable[[], float] = time.monotonic) -> None:
         """A list is deleted when it has not changed for `age_s_max` seconds; never if that is 0."""
-        self._store, self._age_s_max, self._clock = store, age_s_max, clock
+        self._store = store
+        self._age_s_max = age_s_max
+        self._clock = clock
         self._script = Script(script_source("unread.lua"), (), ())
         self._seen: dict[bytes, _Seen] = {}
         self._unread: list[int] = []
@@ -61,7 +64,9 @@ class UnreadResponses:
 
     async def scan(self) -> None:
         """Look at every list once."""
-        cursor, deleted, seen = 0, self._deleted, dict[bytes, _Seen]()
+        cursor = 0
+        deleted = self._deleted
+        seen = dict[bytes, _Seen]()
         while True:
             began_s = time.monotonic()
             cursor, names = await self._store.call(("SCAN", cursor, "COUNT", SCAN_COUNT, "TYPE", "list"))
@@ -76,10 +81,12 @@ class UnreadResponses:
             event(_LOG, logging.WARNING, "responses are not being read; see `rmb-peer queues`", lists=len(unread))
         if self._deleted > deleted:
             event(_LOG, logging.INFO, "deleted unread responses (--unread-age)", count=self._deleted - deleted)
-        self._seen, self._unread = seen, unread
+        self._seen = seen
+        self._unread = unread
 
     async def _look_at(self, name: bytes) -> _Seen | None:
-        last, now_s = self._seen.get(name, _Seen()), self._clock()
+        last = self._seen.get(name, _Seen())
+        now_s = self._clock()
         expired = last.state if 0 < self._age_s_max <= now_s - last.state_since_s else b""
         if not (found := await self._store.run(self._script, (name, expired))):
             return None

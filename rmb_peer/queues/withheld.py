@@ -35,7 +35,8 @@ class WithheldLetters:
 
     async def read(self) -> list[Letter]:
         """Return the letters that could run again, in order."""
-        found, after = list[Letter](), b"0-0"
+        found = list[Letter]()
+        after = b"0-0"
         while True:
             began_s = time.monotonic()
             last, *rows = await self._store.run(self._search, (after,))

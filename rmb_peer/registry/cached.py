@@ -426,7 +426,8 @@ class CachedRegistry(Registry):
         """Expire a guest's record. Drop one that has been replaced, since it may list a revoked key."""
         self.expire([twin_id])
         self._failed.drop(twin_id)
-        view, known = self.network(), self._known.get(twin_id)
+        view = self.network()
+        known = self._known.get(twin_id)
         if view is not None and known is not None and view.guests.is_outdated(twin_id, known.twin.version):
             self._known.drop(twin_id)
 

@@ -28,7 +28,8 @@ METERED_POLL_S = 3600.0
 Cached records expire sooner, and are read again on use.
 """
 
-RETRY_S_FIRST, POLL_S_MAX = 1.0, 60.0
+RETRY_S_FIRST = 1.0
+POLL_S_MAX = 60.0
 """Range of the exponential backoff between polls that the registry rejects, and between reads of a copy.
 
 A registry that is down is polled every `POLL_S`, so that its exclusions apply soon after it is back.
@@ -96,7 +97,8 @@ class FeedClient:
         after: int | None = None
         pauses = Backoff(min(self.poll_s, RETRY_S_FIRST), POLL_S_MAX, random.random)
         retries = Backoff(min(self.poll_s, RETRY_S_FIRST), min(max(self.poll_s, POLL_S), POLL_S_MAX), random.random)
-        available, read_copy_at = True, 0.0
+        available = True
+        read_copy_at = 0.0
         clock = asyncio.get_running_loop().time
         # Records change most at startup, when gateways register and publish their prekeys.
         eager_until = clock() + self.poll_s if self.background else math.inf
@@ -120,17 +122,23 @@ class FeedClient:
                     read_copy_at = clock() + pauses.next_s()
                 await self._back_off((retries if is_down else pauses).next_s())
                 continue
-            was_reset, has_recovered = feed not in (None, page.feed), not available
+            was_reset = feed not in (None, page.feed)
+            has_recovered = not available
             if was_reset or has_recovered:
                 on_recovery()
-            available, read_copy_at = True, 0.0
+            available = True
+            read_copy_at = 0.0
             copied.clear()
             retries.reset()
             pauses.reset()
             if was_reset:  # the feed was reset: read it from the start
-                feed, after, caught_up = page.feed, 0, False
+                feed = page.feed
+                after = 0
+                caught_up = False
                 continue
-            first, feed, after = after is None, page.feed, page.next
+            first = after is None
+            feed = page.feed
+            after = page.next
             caught_up = len(page.records) + len(page.excluded) < _BATCH and not page.more
             for record in page.records:
                 yield record
@@ -164,7 +172,8 @@ class FeedClient:
         """Add the exclusions of a copy of the registry. It may lag, so it ends only those that it added (`copied`)."""
         if self.exclusions is not None:
             with suppress(RegistryUnavailable):
-                listed, current = await self._excluded(self.hosts.read_copy), self.exclusions.current
+                listed = await self._excluded(self.hosts.read_copy)
+                current = self.exclusions.current
                 ended = copied - {one.twin_id for one in listed}
                 new = [one for one in listed if one.twin_id not in current]
                 copied.update(one.twin_id for one in new)
@@ -219,7 +228,8 @@ class FeedClient:
             raise self.unusable(reply)
         match reply.body:
             case {"feed": str(feed), "next": int(following), "twins": list(twins)} if len(twins) <= _BATCH:
-                excluded, entries = reply.body.get("excluded", []), reply.body.get("entries", [])
+                excluded = reply.body.get("excluded", [])
+                entries = reply.body.get("entries", [])
                 if isinstance(excluded, list) and isinstance(entries, list):
                     self.hosts.feed = feed
                     exclusions = [Exclusion.from_json(one) for one in excluded]

@@ -94,5 +94,7 @@ class ConfiguredNames:
         for name in self.failures.keys() & ids.keys():
             event(_LOG, logging.INFO, "resolved a site name in the settings", site=name, twin=ids[name])
         changed = (ids, holders) != (self.ids, self.holders)
-        self.ids, self.holders, self.failures = ids, holders, failures
+        self.ids = ids
+        self.holders = holders
+        self.failures = failures
         return changed

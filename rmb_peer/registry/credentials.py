@@ -77,7 +77,9 @@ def proven_account(authorization: str, names: Collection[str], now_s: float) -> 
     proof = _PROOF.fullmatch(authorization)
     if proof is None:
         raise BadRequest(f"expected Authorization: {SCHEME} ACCOUNT REGISTRY SECONDS SIGNATURE")
-    account, audience, made_at_s = bytes.fromhex(proof[1]), proof[2], int(proof[3])
+    account = bytes.fromhex(proof[1])
+    audience = proof[2]
+    made_at_s = int(proof[3])
     if audience not in names:
         raise BadRequest(f"the proof is made out to another registry; this one is known as {', '.join(sorted(names))}")
     if abs(now_s - made_at_s) > PROOF_AGE_S_MAX:

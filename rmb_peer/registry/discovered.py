@@ -45,7 +45,8 @@ async def registry_of_relay(relay_url: str) -> str:
         RegistryUnavailable: the relay did not respond.
         RegistryRefused: the relay advertises no registry, or one that is not allowed.
     """
-    root, path = http_of_relay(relay_url), urlsplit(relay_url).path.rstrip("/")
+    root = http_of_relay(relay_url)
+    path = urlsplit(relay_url).path.rstrip("/")
     try:
         return await _offered_by(root + path)
     except (RegistryUnavailable, RegistryRefused):

@@ -20,7 +20,9 @@ from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.pin_tables import PinTable, storage
 from rmb_peer.runtime.logs import event, get_logger
 
-DELETED, SUSPENDED, ACTIVE = "deleted", "suspended", "active"
+DELETED = "deleted"
+SUSPENDED = "suspended"
+ACTIVE = "active"
 
 _LOG = get_logger("registry")
 

@@ -124,7 +124,8 @@ class FileRegistry(Registry):
     async def put_name(self, signer: Signer, name: str) -> None:
         """Check that the registry file already gives the signer's twin this name; the file must be edited by hand."""
         content = await self._current()
-        twin, holder = content.by_account.get(signer.account), content.by_name.get(check_site_name(name))
+        twin = content.by_account.get(signer.account)
+        holder = content.by_name.get(check_site_name(name))
         if twin is None:
             raise RegistryRefused(f"add the twin to {self._path} before its name")
         if holder is None:
@@ -170,7 +171,8 @@ class FileRegistry(Registry):
         return self._content
 
     async def _check(self) -> None:
-        seen, problem = _NOT_THERE, ""
+        seen = _NOT_THERE
+        problem = ""
         try:
             state = self._path.stat()
             seen = (state.st_ino, state.st_mtime_ns, state.st_size)
@@ -185,7 +187,8 @@ class FileRegistry(Registry):
         if problem and (seen, problem) != (self._seen, self._problem):
             then = "the last good content stays" if self._content else "there is no content yet"
             event(_LOG, logging.ERROR, "registry file refused", reason=problem, then=then)
-        self._seen, self._problem = seen, problem
+        self._seen = seen
+        self._problem = problem
 
     def _entry(self, twin: Twin) -> str:
         """Format a twin as an entry in the file's format, TOML or JSON."""

@@ -31,8 +31,10 @@ class KnownGuests:
         self, directory: Directory, own_id: Callable[[], int | None], catch_up: Callable[[], Awaitable[None]]
     ) -> None:
         """`own_id` returns this site's id if it is known. `catch_up` updates `directory`, or raises."""
-        self._directory, self._partners = directory, directory.partners
-        self._own_id, self._catch_up = own_id, catch_up
+        self._directory = directory
+        self._partners = directory.partners
+        self._own_id = own_id
+        self._catch_up = catch_up
         self.known = directory.partners.guests
         self.listeners: list[Callable[[int], None]] = []
         self._confirming = asyncio.Lock()
@@ -46,7 +48,8 @@ class KnownGuests:
 
     def summary(self) -> list[dict[str, Any]]:
         """Return each present partner's name, the number of sites that it shares, and whether it gets this site."""
-        partners, own = self._partners, self._own_id() or 0
+        partners = self._partners
+        own = self._own_id() or 0
         return [
             {"name": one.name, "sites": len(partners.shared_by(one.key)), "shared": partners.is_exported(own, one.key)}
             for one in sorted(partners.known.values(), key=lambda one: one.name)
@@ -70,7 +73,8 @@ class KnownGuests:
 
     def reachable(self) -> list[int]:
         """Return the ids of the guests that this site may reach."""
-        partners, own = self._partners, self._own_id() or 0
+        partners = self._partners
+        own = self._own_id() or 0
         return [one for key in partners.known if partners.is_exported(own, key) for one in partners.shared_by(key)]
 
     def is_outdated(self, twin_id: int, version: int) -> bool:
@@ -112,7 +116,8 @@ class KnownGuests:
         return (own := self._own_id()) is None or self._partners.is_exported(own, guest.partner)
 
     def _affected(self, facts: Sequence[Fact]) -> Iterable[int]:
-        own, partners = self._own_id(), set[bytes]()
+        own = self._own_id()
+        partners = set[bytes]()
         for fact in facts:
             match fact:
                 case Guest():

@@ -157,7 +157,8 @@ class LiveGroups:
 
         if self._view is None or COMMON not in self._view.loaded:
             return None
-        partners, advice = self._view.directory.partners, "check it with `rmb-relay partner list`"
+        partners = self._view.directory.partners
+        advice = "check it with `rmb-relay partner list`"
         if (partner := partners.named(named.partner)) is None:
             return f"The settings name {named}, but the network has no partner {named.partner}", advice
         if not partner.is_active:
@@ -174,7 +175,9 @@ class LiveGroups:
     def _recheck(self, guests: Iterable[int]) -> set[int]:
         """Return those of `guests` whose names, or whose permission to cross, have changed since the last call."""
         assert self._view is not None
-        partners, own, changed = self._view.directory.partners, self._view.twin_id, set()
+        partners = self._view.directory.partners
+        own = self._view.twin_id
+        changed = set()
         for twin in guests:
             state = f"{partners.label(twin)} {partners.guests[twin].former} {partners.why_not(own or 0, twin)}"
             if self._crossing.get(twin) != state or own is None:

@@ -59,7 +59,8 @@ class MemoryRegistry(Registry):
         return twin
 
     async def put_name(self, signer: Signer, name: str) -> None:
-        twin, holder = await self.get_by_account(signer.account), await self.get_by_name(check_site_name(name))
+        twin = await self.get_by_account(signer.account)
+        holder = await self.get_by_name(check_site_name(name))
         if twin is None:
             raise RegistryRefused("register the twin before its name")
         if holder not in (None, twin):

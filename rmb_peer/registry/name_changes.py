@@ -27,7 +27,8 @@ class NameChanges:
     """
 
     def __init__(self, view: "NetworkView | None", follows: bool, excluded: Container[int]) -> None:
-        self._view, self._excluded = view, excluded
+        self._view = view
+        self._excluded = excluded
         self.follows = follows and view is not None
         self.conflicts: dict[str, int] = {}
         self.names_of: dict[int, set[str]] = {}

@@ -26,7 +26,8 @@ class NameLabels:
         if self.by_twin.get(twin_id) != name:
             self.drop_twin(twin_id)
             self.drop_name(name)
-            self.by_twin[twin_id], self._by_name[name] = name, twin_id
+            self.by_twin[twin_id] = name
+            self._by_name[name] = twin_id
             self._changed()
         elif pinned and twin_id in self._unpinned:
             self._changed()

@@ -30,7 +30,10 @@ class NameLookups:
         quiet: bool,
     ) -> None:
         """`find` does a lookup, and returns the seconds for which it counts. `announced` is that of `NameChanges`."""
-        self._find, self._announced, self._clock, self._quiet = find, announced, clock, quiet
+        self._find = find
+        self._announced = announced
+        self._clock = clock
+        self._quiet = quiet
         self.fresh_until: Lru[str | int, float] = Lru(ENTRIES_MAX)
         self.failures: Lru[str | int, RegistryUnavailable] = Lru(ENTRIES_MAX)
         self._name_lookups: dict[str | int, asyncio.Task[None]] = {}

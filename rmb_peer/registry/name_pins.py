@@ -115,7 +115,8 @@ class NamePins:
 
     async def stored(self, name: str) -> StoredName:
         """Return all that is stored about a name."""
-        pin, used_for = await self.pin_of(name), _decode_ids(await self._get(_HOLDERS + name))
+        pin = await self.pin_of(name)
+        used_for = _decode_ids(await self._get(_HOLDERS + name))
         async with self._storage():
             conflict = (await self._changed.get([self._field(name)]))[0]
         return StoredName(pin, _decode(conflict), used_for)
@@ -123,7 +124,8 @@ class NamePins:
     async def all_stored(self) -> tuple[dict[str, StoredName], dict[int, str]]:
         """Return what is stored about each name, and the name that was last pinned to each twin."""
         async with self._storage():
-            found, conflicts = await self._pins.matching("*"), await self._changed.matching("*")
+            found = await self._pins.matching("*")
+            conflicts = await self._changed.matching("*")
         entries: dict[str, bytes] = {}
         for registry in reversed(self._registries):
             suffix = f" {registry}"
@@ -157,7 +159,9 @@ class NamePins:
         Raises:
             TwinChanged: the name is pinned to another twin or key.
         """
-        before, now, field = await self.stored(name), NamePin(twin.id, twin.account), self._field(name)
+        before = await self.stored(name)
+        now = NamePin(twin.id, twin.account)
+        field = self._field(name)
         if before.pin is not None and not before.pin.fits(twin):
             raise await self.contradicted(name, before.pin, now)
         renamed = current and await self.name_of(twin.id) != name
@@ -175,7 +179,8 @@ class NamePins:
 
     async def replace(self, name: str, twin: Twin) -> None:
         """Pin a name to its new holder. Deny rules with it go on applying to the former ones."""
-        holders, field = (await self.stored(name)).holders | {twin.id}, self._field(name)
+        holders = (await self.stored(name)).holders | {twin.id}
+        field = self._field(name)
         async with self._storage():
             await self._pins.put(_HOLDERS + field, _encode_ids(holders))
             await self._pins.put(field, _encode(NamePin(twin.id, twin.account)))

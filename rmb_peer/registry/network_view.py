@@ -126,7 +126,8 @@ class NetworkView:
 
     def summary(self, now_s: float) -> dict[str, Any]:
         """Return the network's name and key, the site's name and groups, and the copy's age, for status output."""
-        primary, site = self.directory.primary, self.own_site
+        primary = self.directory.primary
+        site = self.own_site
         age_s = None if self.confirmed_at_s is None else max(0, int(now_s - self.confirmed_at_s))
         return {
             "name": primary and primary.network,
@@ -203,7 +204,8 @@ class NetworkView:
 
     def forget_own(self) -> None:
         """Drop the entries about this site."""
-        self._own, self._own_entries = Directory(), {}
+        self._own = Directory()
+        self._own_entries = {}
 
     def replace(self, entries: Sequence[Entry], loaded: Iterable[str], own_sites: Collection[int] = ()) -> None:
         """Exchange all entries in one step, and tell the listeners of the facts that have come or gone.

@@ -166,7 +166,8 @@ class RelayHostedRegistry(Registry):
         twin = self._own_records.get(signer.account) or await self.get_by_account(signer.account)
         if twin is None:
             raise RegistryRefused("register the twin before its name")
-        path, version = f"/twins/{twin.id}/name", int(time.time())
+        path = f"/twins/{twin.id}/name"
+        version = int(time.time())
         if (found := await self._read_name(path)) is not None:
             before, twin = found
             if before.name == name and before.key in (twin.account, signer.account):
@@ -263,7 +264,8 @@ class RelayHostedRegistry(Registry):
         After data loss or a restore, the host may have no record or an older one. The record is then written again,
         under the same id if possible, since peers know the twin by its id.
         """
-        record, before = await self._fetch_by_account(signer.account), self._own_records.get(signer.account)
+        record = await self._fetch_by_account(signer.account)
+        before = self._own_records.get(signer.account)
         now = None if record is None else record.twin
         known = before if now is None or (before and before.id == now.id and before.version > now.version) else now
         if known is not None and known.account != signer.account:
@@ -399,7 +401,8 @@ class RelayHostedRegistry(Registry):
         `asked_knowing` is the pinned version when the request was sent. `remember` says whether to pin a twin not seen
         before.
         """
-        twin_id, store = record.twin.id, self._known
+        twin_id = record.twin.id
+        store = self._known
         known = None if store is None else (await store.read([twin_id])).get(twin_id)
         try:
             twin = self._pins.check(record, asked_knowing=asked_knowing, remember=remember, known=known)

@@ -87,7 +87,8 @@ class ScopedTable(PinTable):
             await self._table.delete(f"{field} {name}")
 
     async def matching(self, pattern: str) -> dict[str, bytes]:
-        found, entries = await self._table.matching(f"{pattern} *"), dict[str, bytes]()
+        found = await self._table.matching(f"{pattern} *")
+        entries = dict[str, bytes]()
         for name in reversed(await self._names()):
             entries |= {key.removesuffix(f" {name}"): raw for key, raw in found.items() if key.endswith(f" {name}")}
         return entries

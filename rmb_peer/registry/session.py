@@ -50,7 +50,8 @@ def open_session(url: str, *, terse: bool = False) -> Session:
     """
     parts = urlsplit(url)
     secure = parts.scheme == "https"
-    host, port = parts.hostname or "", parts.port or (443 if secure else 80)
+    host = parts.hostname or ""
+    port = parts.port or (443 if secure else 80)
     proxy = proxy_for(host, port, secure=secure)
     tls = current_trust().tls_for(host, port, secure=secure, proxy=proxy) or True  # True: aiohttp's default context
     failures: tuple[type[Exception], ...] = (aiohttp.ClientError, OSError, UnicodeError)

@@ -167,7 +167,8 @@ class SiteNames:
 
     async def review(self) -> bool:
         """Look up the names whose new holder was announced or accepted; return whether any were in dispute."""
-        pins, conflicts = self._registry.name_pins(), self.changes.conflicts
+        pins = self._registry.name_pins()
+        conflicts = self.changes.conflicts
         disputed = list(filter(self._is_disputed, self._pinned | conflicts))
         for name in disputed:
             with suppress(RegistryUnavailable):  # the next call tries again
@@ -323,8 +324,10 @@ class SiteNames:
         return FAILURE_S if may_register_soon else self._recheck_s
 
     async def _find_twin(self, name: str) -> None:
-        announced, was_disputed = self.changes.announced(name), name in self._pinned and self._is_disputed(name)
-        before, replacements = self.pinned_id(name), self._replacements
+        announced = self.changes.announced(name)
+        was_disputed = name in self._pinned and self._is_disputed(name)
+        before = self.pinned_id(name)
+        replacements = self._replacements
         if (pins := self._registry.name_pins()) is None:
             twin = await self._registry.get_by_name(name)
             twin_id, is_listed = (None, False) if twin is None else (twin.id, True)
@@ -360,7 +363,8 @@ class SiteNames:
     async def _find_guest(self, name: str, pins: NamePins) -> tuple[int | None, bool]:
         """Like `_find_pinned`, for a full name. It needs no record, so it works while the partner is offline."""
         assert self._view is not None
-        pin, partners = (await pins.stored(name)).pin, self._view.directory.partners
+        pin = (await pins.stored(name)).pin
+        partners = self._view.directory.partners
         guest = partners.holder(name)
         if guest is None or guest.twin_id not in partners.shared_by(guest.partner):
             former = pin or guest
@@ -375,7 +379,8 @@ class SiteNames:
         """Return the twin that a name stands for, and whether the registry lists it under this name now."""
         stored = await pins.stored(name)
         self._note(name, stored)
-        pin, asking = stored.pin, self._registry.get_by_name(name)
+        pin = stored.pin
+        asking = self._registry.get_by_name(name)
         wait_s = HURRY_S if stored.is_confirmed and not self._is_disputed(name) else CONFIRM_S
         answered, twin = (True, await asking) if pin is None else await _try(asking, wait_s)
         if twin is not None:
@@ -395,7 +400,8 @@ class SiteNames:
         return pin.twin_id, False
 
     async def _find_name(self, twin_id: int) -> None:
-        pins, replacements = self._registry.name_pins(), self._replacements
+        pins = self._registry.name_pins()
+        replacements = self._replacements
         pinned = None if pins is None else await pins.name_of(twin_id)
         asking = self._registry.name_of(twin_id)
         answered, listed = (True, await asking) if pinned is None else await _try(asking)

@@ -17,7 +17,10 @@ from rmb_peer.runtime.command import exit_quickly, run_command
 from rmb_peer.runtime.core_dumps import write_no_core_dumps
 from rmb_peer.runtime.init_process import leave_process_1
 
-OK, NOTHING, BAD_USAGE, FAILED = 0, 1, 2, 3
+OK = 0
+NOTHING = 1
+BAD_USAGE = 2
+FAILED = 3
 _SEED_BYTES = 32
 _UUID_BYTES = 12
 _SUBCOMMANDS = """

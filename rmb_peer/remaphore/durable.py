@@ -215,7 +215,8 @@ class DurableMessages:
         """
         wanted_ns = self._wanted_ns or DEFAULT_RETENTION_NS
         if self._wanted_ns > self._kept_ns:
-            wanted, has = durations.show(wanted_ns), durations.show(self._kept_ns)
+            wanted = durations.show(wanted_ns)
+            has = durations.show(self._kept_ns)
             raise LinkError(
                 f"cannot keep for {wanted}: the bucket {self._has.name} was made for {has}; ask for less, or delete it "
                 f"({self._has.why_not_changed})"

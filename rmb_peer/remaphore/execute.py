@@ -54,7 +54,8 @@ async def run(
     name = os.fsdecode(argv[0])
     if not executable:
         return ProgramResult(NOT_RUN, failure=f'exec: "{name}": executable file not found in $PATH')
-    kept, left_out = bytearray(), 0
+    kept = bytearray()
+    left_out = 0
 
     def keep(data: bytes) -> None:
         nonlocal left_out

@@ -318,7 +318,8 @@ async def _hold(held: Lock, lease: Lease, program: Supervised) -> str:
 
     If the lease is lost first, return the reason when it is time to kill the command.
     """
-    loop, ended = asyncio.get_running_loop(), program.ended
+    loop = asyncio.get_running_loop()
+    ended = program.ended
     while True:
         await asyncio.wait({ended}, timeout=max(0.0, lease.renew_s - loop.time()))
         if ended.done():

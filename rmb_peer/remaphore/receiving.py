@@ -109,7 +109,8 @@ class Receiver:
                     return
 
     async def _next(self) -> tuple[Message, bytes] | None:
-        getting, stopped = asyncio.ensure_future(self._waiting.get()), asyncio.ensure_future(self.stop.wait())
+        getting = asyncio.ensure_future(self._waiting.get())
+        stopped = asyncio.ensure_future(self.stop.wait())
         try:
             await asyncio.wait({getting, stopped}, return_when=asyncio.FIRST_COMPLETED)
             if not getting.done():

@@ -113,7 +113,8 @@ async def request(
         BrokenPipeError: stdout was closed by its reader.
     """
     deadlines = RunDeadlines(timeout_ns)
-    sending, printer = PendingPublish(outgoing, notes), Printer()
+    sending = PendingPublish(outgoing, notes)
+    printer = Printer()
     answers = ReplyCollector(outgoing.settings, expected, printer, notes)
     reporting = asyncio.ensure_future(_report_missing(answers, notes)) if deadlines.end_s is None else None
     try:

@@ -71,7 +71,8 @@ class PendingPublish:
             LinkError: the server rejected it.
             Lost: the outcome is unknown; it may be retried on another connection.
         """
-        out, encoded = self._outgoing, self.sign()
+        out = self._outgoing
+        encoded = self.sign()
         if out.retention_ns is not None:
             kept = await DurableMessages.open(connection, out.settings, out.retention_ns, sends=True)
             lasts_ns = await kept.keep(out.subject, wire.parse(encoded), encoded)

@@ -97,7 +97,8 @@ class Supervised:
     @contextmanager
     def _forwarding(self) -> Iterator[None]:
         """Forward the signals that would end this process, and ignore those with which a terminal would stop it."""
-        loop, forwarded = asyncio.get_running_loop(), {*_ALWAYS_FORWARDED, *supervisor.terminating_signals()}
+        loop = asyncio.get_running_loop()
+        forwarded = {*_ALWAYS_FORWARDED, *supervisor.terminating_signals()}
         for number in forwarded:
             loop.add_signal_handler(number, self.signal, number)
         before = {number: signal.signal(number, signal.SIG_IGN) for number in supervisor.STOPPING}

@@ -29,16 +29,19 @@ _TERMINATING = "HUP INT QUIT TERM USR1 USR2 ALRM VTALRM PROF XCPU"
 _TERMINATING_ON_LINUX = "IO PWR STKFLT"
 _POLL_S = 0.05
 _RESUME_S = 1.0  # a program that handles a stop signal stops itself a moment later
-_PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
+_PR_SET_PDEATHSIG = 1
+_PR_SET_CHILD_SUBREAPER = 36
 _NOT_STARTED = 127
 _STDERR = 2
 
 
 def terminating_signals() -> list[int]:
     """Return the signals that would end this process and can be handled. Those that report a crash are left out."""
-    names, real_time = _TERMINATING.split(), range(0)
+    names = _TERMINATING.split()
+    real_time = range(0)
     if sys.platform == "linux":
-        names, real_time = names + _TERMINATING_ON_LINUX.split(), range(signal.SIGRTMIN, signal.SIGRTMAX + 1)
+        names = names + _TERMINATING_ON_LINUX.split()
+        real_time = range(signal.SIGRTMIN, signal.SIGRTMAX + 1)
     numbers = [getattr(signal, f"SIG{name}") for name in names if hasattr(signal, f"SIG{name}")]
     return [number for number in (*numbers, *real_time) if signal.getsignal(number) is not signal.SIG_IGN]
 

@@ -45,7 +45,8 @@ async def wait(what: WaitOptions, dialer: Dialer, notes: StderrWriter) -> int:
         BrokenPipeError: stdout was closed by its reader.
     """
     deadlines = RunDeadlines(what.timeout_ns)
-    printer, quorum = Printer(), what.quorum
+    printer = Printer()
+    quorum = what.quorum
     reached: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def accept(message: Message, encoded: bytes) -> None:

@@ -23,8 +23,10 @@ STAY_ROOT = "RMB_STAY_ROOT"
 DESCRIPTORS = Path("/proc/self/fd")
 """On Linux, a name for each open file that no other user can redirect."""
 
-_LINKS_MAX, _NO_GROUP = 40, 65534
-_PR_SET_PDEATHSIG, _PR_GET_PDEATHSIG = 1, 2
+_LINKS_MAX = 40
+_NO_GROUP = 65534
+_PR_SET_PDEATHSIG = 1
+_PR_GET_PDEATHSIG = 2
 _RUNS_AS_OWNER = threading.Event()
 _ENTER = getattr(os, "O_PATH", os.O_RDONLY) | os.O_DIRECTORY | os.O_NOFOLLOW
 
@@ -236,7 +238,9 @@ def _followed(path: Path, *, all_of_roots: bool = False) -> Iterator[_Place]:
 
     Root's link in a user's directory counts as that user's, unless `all_of_roots` is set.
     """
-    rest, links, link = list(path.parts), 0, None
+    rest = list(path.parts)
+    links = 0
+    link = None
     directory = os.open(path.anchor or ".", _ENTER)
     try:
         while rest and link is None and links < _LINKS_MAX:
@@ -267,7 +271,8 @@ def _keeping_death_signal() -> Iterator[None]:
 
     with ExitStack() as back:
         if sys.platform == "linux":
-            prctl, number = ctypes.CDLL(None).prctl, ctypes.c_int()
+            prctl = ctypes.CDLL(None).prctl
+            number = ctypes.c_int()
             prctl(_PR_GET_PDEATHSIG, ctypes.byref(number), 0, 0, 0)
             back.callback(prctl, _PR_SET_PDEATHSIG, number.value, 0, 0, 0)
         yield

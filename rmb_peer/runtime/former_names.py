@@ -66,7 +66,8 @@ def _find(module: str, name: str) -> Any:
 
 def _names(module: str) -> list[str]:
     """Return the attribute names that can still be imported from `module`, the old name of a module that has moved."""
-    places, here = _places(), f"{module}:"
+    places = _places()
+    here = f"{module}:"
     listed = {former.removeprefix(here) for former in places if former.startswith(here)}
     return sorted(listed | {name for name in dir(import_module(places[module])) if not name.startswith("_")})
 

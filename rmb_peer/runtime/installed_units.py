@@ -15,9 +15,12 @@ from pathlib import Path
 from rmb_peer.runtime.ownership import is_trusted
 from rmb_peer.runtime.settings import read_toml
 
-SYSTEM_UNITS, SYSTEM_STATE = Path("/etc/systemd/system"), Path("/var/lib")
+SYSTEM_UNITS = Path("/etc/systemd/system")
+SYSTEM_STATE = Path("/var/lib")
 
-GATEWAY, BRIDGE, RELAY = "RMB message gateway", "RMB bridge", "RMB relay"
+GATEWAY = "RMB message gateway"
+BRIDGE = "RMB bridge"
+RELAY = "RMB relay"
 """The descriptions of the units. They tell the programs apart, also in the units of earlier releases."""
 
 _UNIT = re.compile(r"^Description=(RMB .*?)$.*^ExecStart=(.*?)$.*^WorkingDirectory=(.*?)$", re.M | re.S)
@@ -71,7 +74,9 @@ def is_same_file(one: Path | None, other: Path | None) -> bool:
 
 def take_flag(words: Sequence[str], flag: str) -> tuple[str | None, tuple[str, ...]]:
     """Return the last value of a flag in a command line, and the other words. Nothing after `--` is a flag."""
-    value, rest, remaining = None, [], iter(words)
+    value = None
+    rest = []
+    remaining = iter(words)
     for word in remaining:
         if word == flag:
             value = next(remaining, "")

@@ -2,7 +2,10 @@
 
 import ctypes
 
-_ARENA_MAX, _MMAP_THRESHOLD, _TRIM_THRESHOLD = -8, -3, -1  # of mallopt(3)
+# of mallopt(3)
+_ARENA_MAX = -8
+_MMAP_THRESHOLD = -3
+_TRIM_THRESHOLD = -1
 ARENAS = 1
 LARGE_BYTES = 8 * 1024 * 1024
 KEPT_BYTES = 24 * 1024 * 1024

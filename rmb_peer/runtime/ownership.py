@@ -54,7 +54,8 @@ def _is_shared(status: os.stat_result) -> bool:
     import pwd
 
     try:
-        group, owner = grp.getgrgid(status.st_gid), pwd.getpwuid(status.st_uid).pw_name
+        group = grp.getgrgid(status.st_gid)
+        owner = pwd.getpwuid(status.st_uid).pw_name
     except KeyError:
         return status.st_gid != status.st_uid  # a container's user, which has no name
     return group.gr_name != owner or not set(group.gr_mem) <= {owner}

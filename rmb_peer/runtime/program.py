@@ -22,7 +22,9 @@ REAP_S_MAX = 2.0
 """Seconds to wait for a killed program to exit, since it may hang in the kernel. The value is an estimate."""
 
 _PR_SET_PDEATHSIG = 1  # prctl(2), Linux
-_STDIN, _STDOUT, _STDERR = 0, 1, 2
+_STDIN = 0
+_STDOUT = 1
+_STDERR = 2
 
 
 def end_with_parent(number: int = signal.SIGTERM) -> None:

@@ -226,7 +226,8 @@ def pinned_context(address: str, pins: set[str] | None) -> _PinnedContext:
     context.verify_mode = ssl.CERT_NONE  # OpenSSL still checks that the server has the certificate's private key
     context.sslobject_class = _PinnedConnection
     context.sslsocket_class = _PinnedSocket
-    context.address, context.pins = address, pins
+    context.address = address
+    context.pins = pins
     return context
 
 
@@ -268,7 +269,8 @@ def _check_pin(connection: ssl.SSLObject | ssl.SSLSocket) -> None:
         advice += f"ca-file, and relay-pin to `{BY_CA}`. Otherwise ask the relay's operator for its CA or pin"
         advice += "" if context.follows_changes else f" (the server has {found})"
     error = PinMismatch(f"the TLS key of {context.address} is not the pinned one: {advice}")
-    error.found, error.issuer = found, issuer
+    error.found = found
+    error.issuer = issuer
     raise error
 
 

@@ -161,7 +161,8 @@ class Reloads(Generic[Config]):
 def _changes(old: Any, new: Any, taken_whole: Collection[str], prefix: str = "") -> Iterator[tuple[str, Any]]:
     for item in fields(old):
         name = prefix + item.name
-        before, after = getattr(old, item.name), getattr(new, item.name)
+        before = getattr(old, item.name)
+        after = getattr(new, item.name)
         if before == after and (before != () or type(before) is type(after)):  # an empty list may differ from none
             continue
         if name not in taken_whole and is_dataclass(before) and type(before) is type(after):

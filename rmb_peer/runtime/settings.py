@@ -52,7 +52,8 @@ def merge_layers(
         either_or: pairs of mutually exclusive settings. A layer that sets one setting of a pair resets the other to its
             default. The caller must check whether a single layer sets both.
     """
-    values, origins = dict(defaults), dict.fromkeys(defaults, DEFAULT)
+    values = dict(defaults)
+    origins = dict.fromkeys(defaults, DEFAULT)
     for name, layer in layers:
         for pair in either_or:
             if not layer.keys().isdisjoint(pair):

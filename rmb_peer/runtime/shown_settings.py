@@ -38,7 +38,8 @@ def lines_of(parser: argparse.ArgumentParser, settings: Settings) -> list[str]:
         long = [option.removeprefix("--") for option in action.option_strings if option.startswith("--")]
         if not long or long[0] in _NOT_SHOWN or action.dest not in settings.origins:
             continue
-        value, origin = getattr(settings.values, action.dest), settings.origins[action.dest]
+        value = getattr(settings.values, action.dest)
+        origin = settings.origins[action.dest]
         empty = value is None and origin == DEFAULT
         lines.append(f"# {long[0]} =" if empty else f"{long[0]} = {_toml(long[0], value)}  # {origin}")
     return lines

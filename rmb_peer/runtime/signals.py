@@ -49,7 +49,8 @@ def watch_signals(
             Redis, and clients keep their unacknowledged messages.
         terminal: the terminal whose closing stops the program; standard error by default.
     """
-    loop, log = asyncio.get_running_loop(), get_logger(log_name)
+    loop = asyncio.get_running_loop()
+    log = get_logger(log_name)
     started_from = terminal or Terminal()
     stopping = False
 

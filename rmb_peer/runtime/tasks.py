@@ -56,7 +56,8 @@ async def unless_stopped(step: Coroutine[Any, Any, T], stop: asyncio.Event) -> T
     Raises:
         Stopped: `stop` was set before the step finished.
     """
-    step_task, stopped = asyncio.create_task(step), asyncio.create_task(stop.wait())
+    step_task = asyncio.create_task(step)
+    stopped = asyncio.create_task(stop.wait())
     try:
         await asyncio.wait({step_task, stopped}, return_when=asyncio.FIRST_COMPLETED)
         if not step_task.done():

@@ -54,7 +54,8 @@ def tables_of(text: str, file: str, settings: Collection[str] = ()) -> list[Tabl
         ValueError: the text is not TOML.
         BadRequest: a table is invalid; the message names `file` and the line.
     """
-    document, known = parse_toml(text), [*KINDS, *map(_key, settings)]
+    document = parse_toml(text)
+    known = [*KINDS, *map(_key, settings)]
     for name in document:
         if settings and _key(name) not in known:
             from difflib import get_close_matches  # every command imports this module

@@ -50,7 +50,8 @@ async def cancel_request(
     except MalformedMessage as error:
         raise ValueError(str(error)) from None
     results: dict[int | str | None, CancelResult] = {}
-    redis, end_s = StoreClient(address, answer_s_max=timeout_s + ANSWER_S_MAX), time.monotonic() + timeout_s
+    redis = StoreClient(address, answer_s_max=timeout_s + ANSWER_S_MAX)
+    end_s = time.monotonic() + timeout_s
     try:
         await call_despite_full(call_of(redis), "LPUSH", keys.CANCELLATIONS, entry)  # it frees memory
         while not _is_complete(results) and (left_s := end_s - time.monotonic()) > 0:

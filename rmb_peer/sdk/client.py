@@ -331,7 +331,8 @@ class _LoopClient(BaseLoopClient):
         check_timeout(timeout_s)
         if len(self._receipts) >= SENDS_MAX:
             raise ValueError(f"more than {SENDS_MAX} durable messages await receipts at the same time")
-        began_s, entry = time.monotonic(), message.entry(self._list)
+        began_s = time.monotonic()
+        entry = message.entry(self._list)
         arrived = self._receipts[message.reference] = asyncio.Queue()
         outcome: Receipt | CallError | None = None
         try:

@@ -438,7 +438,8 @@ class DirectClient(BaseLoopClient):
         The request is acknowledged to the relay first, because the function may outlast the relay's timeout.
         """
         arrival.settle()
-        envelope, name = arrival.envelope, arrival.envelope.request.command
+        envelope = arrival.envelope
+        name = arrival.envelope.request.command
         command = self._commands.get(name)
         if command is None:
             raise UnknownCommand(name)

@@ -58,7 +58,8 @@ def private_loop() -> Iterator[None]:
         yield
         return
     greenlet = import_module("greenlet")
-    owner, earlier = greenlet.getcurrent(), greenlet.gettrace()
+    owner = greenlet.getcurrent()
+    earlier = greenlet.gettrace()
     hidden: asyncio.AbstractEventLoop | None = None
 
     def on_switch(event: str, origin_and_target: tuple[object, object]) -> None:
@@ -89,7 +90,8 @@ def _gevent() -> Library:
 
 @cache
 def _eventlet() -> Library:
-    real, hubs = import_module("eventlet.patcher").original("_thread"), import_module("eventlet.hubs")
+    real = import_module("eventlet.patcher").original("_thread")
+    hubs = import_module("eventlet.hubs")
 
     def selector() -> Any:
         hubs.use_hub(hubs.get_default_hub())  # for this thread only: eventlet's asyncio hub would be a second loop
@@ -150,7 +152,8 @@ class SharedLoop:
         """
         if self._loop is None or (library := patched_by()) is None:
             return
-        halted, never = library.real_lock(), library.real_lock()
+        halted = library.real_lock()
+        never = library.real_lock()
         halted.acquire()
         never.acquire()
 

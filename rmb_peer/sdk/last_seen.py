@@ -36,7 +36,9 @@ SITES_MAX = 10
 PAGE = 8
 """Number of batches of journal events that are read with one Redis command."""
 
-AT_GATEWAY, AT_RELAY, AT_PEER = "taken", "stored-at-relay", "stored-at-peer"
+AT_GATEWAY = "taken"
+AT_RELAY = "stored-at-relay"
+AT_PEER = "stored-at-peer"
 
 _SENTENCES = {
     AT_GATEWAY: "last seen in the local gateway at {time}; no relay is known to have accepted it",
@@ -57,7 +59,9 @@ def explain(error: NoAnswer, events: Sequence[Event], site: str) -> None:
     for event in events:
         concerns = error.name is not None or event.fields.get("twin") == error.twin
         if event.code == AT_GATEWAY or (event.code in _SENTENCES and concerns):
-            error.uid, error.last_seen, error.last_seen_s = event.uid, event.code, event.at_ms / 1000
+            error.uid = event.uid
+            error.last_seen = event.code
+            error.last_seen_s = event.at_ms / 1000
             clock = time.strftime("%H:%M:%S", time.localtime(error.last_seen_s))
             error.explanation = _SENTENCES[event.code].format(time=clock, site=site)
 

@@ -298,7 +298,8 @@ class LeaseHeartbeat:
         while True:
             await asyncio.sleep(WATCH_S)
             busy = {slot: slot.in_hand for slot in self._slots if slot.in_hand is not None and not slot.is_lost}
-            slow, earlier = [slot for slot in busy if earlier.get(slot) is busy[slot]], busy
+            slow = [slot for slot in busy if earlier.get(slot) is busy[slot]]
+            earlier = busy
             if not slow:
                 continue
             with contextlib.suppress(*AWAY):  # the heartbeat reports a Redis outage

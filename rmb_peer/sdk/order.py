@@ -142,7 +142,8 @@ class Order:
             GatewayError: the gateway rejected the message, for example because it is too large.
             StoreUnavailable: Redis is unavailable.
         """
-        payload, reference = encode(value), uuid.uuid4().hex
+        payload = encode(value)
+        reference = uuid.uuid4().hex
         raw = write_request(OrderedRequest(reference, self.group, payload.data, payload.schema, self._reply_to))
         async with self._send_slots:
             receipt = self._open[reference] = asyncio.get_running_loop().create_future()
@@ -212,7 +213,8 @@ class Order:
             if not entry.missed:
                 self._recent.clear()
             raise OrderGap(entry.error[1], range(entry.missed[0], entry.missed[1] + 1) if entry.missed else range(0))
-        number, payload = entry.number or 0, entry.data or b""
+        number = entry.number or 0
+        payload = entry.data or b""
         return OrderedMessage(number, twin, payload, entry.schema, entry.reference, entry.now_s, entry.member)
 
     async def _check_group_received(self) -> None:
@@ -242,7 +244,8 @@ class Order:
 
         Confirmations are removed from the list only afterwards, so that a lost Redis connection loses none.
         """
-        store, name = RetryingStore(self._receipts), self._reply_to
+        store = RetryingStore(self._receipts)
+        name = self._reply_to
         wait: list[Command] = [("BLMOVE", name, name, "RIGHT", "RIGHT", _WAIT_S), ("LRANGE", name, 0, -1)]
         while True:
             _, receipts = await store.call_many(wait)

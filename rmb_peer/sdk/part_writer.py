@@ -115,7 +115,8 @@ class PartWriter:
         while not self._credit.allows(self.count, self._bytes):
             self._credit_changed.clear()
             await self._credit_changed.wait()
-        return_to, now_s = self._entry.return_to, int(self._unix_time())
+        return_to = self._entry.return_to
+        now_s = int(self._unix_time())
         part = answer_json(
             return_to, payload=payload.data, schema=payload.schema, now_s=now_s, more=True, part=self.count
         )
@@ -141,7 +142,8 @@ class PartWriter:
         return False
 
     async def _read_credits(self) -> None:
-        name, silence_s = self._entry.credit_list, self._entry.expiration_s + CREDIT_SILENCE_S
+        name = self._entry.credit_list
+        silence_s = self._entry.expiration_s + CREDIT_SILENCE_S
         try:
             while name is not None and (raw := await self._redis.pops.pop(name, silence_s)) is not None:
                 self._credit = read_credit(raw)
@@ -180,7 +182,8 @@ async def _cancel_once(handler: "asyncio.Task[HandlerResult]") -> None:
     """
     if not handler.cancel():
         return
-    ends_s, cancelled = time.monotonic() + CLOSE_S_MAX, None
+    ends_s = time.monotonic() + CLOSE_S_MAX
+    cancelled = None
     while not handler.done() and (left_s := ends_s - time.monotonic()) > 0:
         try:
             await asyncio.wait([handler], timeout=left_s)

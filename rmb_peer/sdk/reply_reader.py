@@ -52,14 +52,17 @@ class ReplyReader:
         return [popped[1]] if popped else []
 
     async def _read_batch(self) -> list[bytes]:
-        name, connection = self._list, await self._redis.connect()
+        name = self._list
+        connection = await self._redis.connect()
         if connection is not self._read_on:
             await self._begin_on(connection)
-        self._read_on, count = None, batch_size(self._latest)
+        self._read_on = None
+        count = batch_size(self._latest)
         commands = [self._removal()] if self._latest else []
         replies = await connection.send_many([*commands, self._wait, pack(("LRANGE", name, -count, -2))])
         raise_unless_full(replies)
-        self._latest, self._number = [], self._number + 1
+        self._latest = []
+        self._number = self._number + 1
         oldest, newer = replies[-2:]
         if isinstance(oldest, Exception):  # a full Redis rejects BLMOVE
             self._latest = await connection.send(pack(("LRANGE", name, -count, -1)))

@@ -184,7 +184,8 @@ class OrderedReader(RequestReader):
         self._batch = 1
         connection = await self._redis.connect()
         if connection is not self._identified:
-            self._client_id, self._identified = await _client_id(connection), connection
+            self._client_id = await _client_id(connection)
+            self._identified = connection
         if self._stopping.is_set():
             return [None] * len(names)
         if len(names) == 1:

@@ -307,7 +307,8 @@ class Service:
         now_s = int(self._unix_time())
         if outcome.error is not None:
             return _error(entry.return_to, now_s, *outcome.error)
-        payload, trace = outcome.payload, outcome.traceparent
+        payload = outcome.payload
+        trace = outcome.traceparent
         answer = answer_json(
             entry.return_to, payload=payload.data, schema=payload.schema, now_s=now_s, traceparent=trace, part=part
         )

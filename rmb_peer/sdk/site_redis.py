@@ -36,7 +36,8 @@ class EmbeddedUrl(str):
         """
         from rmb_peer.embedded.valkey_socket import checked_url_in, url_in
 
-        port, socket_url = embedded_port(setting), url_in(data)
+        port = embedded_port(setting)
+        socket_url = url_in(data)
         socket = Path(unquote(socket_url.removeprefix("unix://")))
         is_closed = os.path.lexists(data) and not os.access(data, os.X_OK)
         is_reachable = os.access(socket, os.W_OK) or (socket.parent == data.resolve() and not is_closed)

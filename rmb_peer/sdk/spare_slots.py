@@ -103,6 +103,7 @@ class SpareReader(RequestReader):
         if isinstance(found, bytes):
             self._skipped = 0
             return [found]
-        self._skipped, step_s = found, min(time.monotonic() - began_s, POLL_S)
+        self._skipped = found
+        step_s = min(time.monotonic() - began_s, POLL_S)
         await is_set_within(self._stopping, PAUSE_FACTOR * step_s + (0 if found else POLL_S))
         return [None]

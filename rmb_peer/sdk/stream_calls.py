@@ -62,8 +62,11 @@ class StreamCalls:
         """Send `call` as a request for a stream, and yield its parts. Errors are as in `Client.stream`."""
         if len(self._open) >= STREAMS_MAX:
             raise ValueError(f"more than {STREAMS_MAX} streams at the same time")
-        reference, began_s, span = uuid.uuid4().hex, time.monotonic(), begin_call(call)
-        reply_list, sequence = REPLY_LIST_PREFIX + reference, PartSequence(call)
+        reference = uuid.uuid4().hex
+        began_s = time.monotonic()
+        span = begin_call(call)
+        reply_list = REPLY_LIST_PREFIX + reference
+        sequence = PartSequence(call)
         entry = request_entry(call, reference, reply_list, timeout_s, span.traceparent, stream=True)
         stream = self._open[reference] = _Open(reference, reply_list, entry, timeout_s, sequence)
         try:
@@ -93,7 +96,8 @@ class StreamCalls:
 
     async def _pop(self, stream: _Open, site: int | str) -> bytes | None:
         """Pop the next entry, or `None` at the timeout. Raise `GatewayError` if the gateway cannot use `site`."""
-        ends_s, check = time.monotonic() + stream.timeout_s, self._other_gateway
+        ends_s = time.monotonic() + stream.timeout_s
+        check = self._other_gateway
         with exceptions.suppress_away():  # the last pop reports a lasting failure
             while isinstance(site, str) and not stream.sequence.count and check.is_needed:
                 if ends_s - time.monotonic() <= 2 * CHECK_S:
@@ -106,7 +110,8 @@ class StreamCalls:
 
     async def _overdue(self, stream: _Open, call: Call, began_s: float) -> NoAnswer:
         """End a stream whose next part did not arrive in time, and return the error for the caller."""
-        tracker, count = ResponseTracker(call), stream.sequence.count
+        tracker = ResponseTracker(call)
+        count = stream.sequence.count
         taken = await self._end(stream)
         (error,) = tracker.overdue(stream.timeout_s, taken)
         if count:

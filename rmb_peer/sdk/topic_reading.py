@@ -123,14 +123,16 @@ class TopicReader:
                 return None
             self._interruptions += 1
             return TopicGap(reason=entry.error[1])
-        source, number = entry.source, entry.number
+        source = entry.source
+        number = entry.number
         seen = self._runs.get((source, entry.run)) or 0
         if number <= seen:
             return None
         if entry.run:
             self._runs.put((source, entry.run), number)
         first = max(seen + 1, entry.missed[0] if entry.missed else number)
-        last, restarted = self._authors.get(source), entry.restarted and not seen
+        last = self._authors.get(source)
+        restarted = entry.restarted and not seen
         if last is not None and number <= last.number:
             if entry.data is None and not entry.run and not restarted:
                 return None
@@ -139,7 +141,9 @@ class TopicReader:
         # After a publisher's rollback, a new run reuses numbers that were already read in the earlier run.
         may_be_reused = last is not None and entry.run != last.run and bool(entry.missed) and first <= last.number
         if last is not None and not restarted and not may_be_reused:
-            first, unreported, restarted = last.number + 1, last.unreported, last.restarted
+            first = last.number + 1
+            unreported = last.unreported
+            restarted = last.restarted
         interruptions = self._interruptions if last is None else last.interruptions
         has_gap = first < number or entry.data is None or (restarted and not entry.restarted)
         if last is not None and entry.run != last.run and has_gap:
@@ -148,7 +152,8 @@ class TopicReader:
             self._authors.put(source, _Author(number, unreported, restarted, entry.run, interruptions))
             return TopicGap(int(source), range(first, number + 1))
         self._authors.put(source, _Author(number, number + 1, False, entry.run, self._interruptions))
-        missed, interrupted = range(unreported, number), interruptions != self._interruptions
+        missed = range(unreported, number)
+        interrupted = interruptions != self._interruptions
         return TopicMessage(
             int(source), number, entry.data, entry.schema, entry.now_s, missed, entry.run, restarted, interrupted
         )

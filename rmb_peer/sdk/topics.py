@@ -45,7 +45,8 @@ from rmb_peer.store.url import public_url
 LIST_PREFIX = "rmb-call.topic."
 """Prefix of the Redis lists that receive topic messages. It shares `rmb-call.` with the lists for RPC responses."""
 
-LIVES_S, RENEW_S = 60, 20
+LIVES_S = 60
+RENEW_S = 20
 """Seconds after which a topic subscription expires unless it is renewed, and seconds between its renewals."""
 
 BEGIN_S = 20.0
@@ -174,7 +175,8 @@ class Topic:
             values: the messages, as for `say`.
             on_wait: if given, wait indefinitely while Redis or the gateway is down, and call this with the reason.
         """
-        unpublished, numbers = map(encode, values), list[int]()
+        unpublished = map(encode, values)
+        numbers = list[int]()
         async with self._publish_lock:
             while some := [
                 NewPublication(uuid.uuid4().hex, self.name, payload.data, payload.schema, self._receipts, *self._via)

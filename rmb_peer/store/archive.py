@@ -218,7 +218,8 @@ def _entries(file: BinaryIO, path: Path, *, with_values: bool = True) -> Iterato
             return
         if key_bytes > _KEY_BYTES_MAX or expires_ms > _EXPIRES_MS_MAX:
             raise BackupBad(f"{path} is damaged: key {count + 1} has an impossible length or expiry time")
-        key, value = read(key_bytes), b""
+        key = read(key_bytes)
+        value = b""
         digest.update(key)
         if with_values:
             value = read(value_bytes)

@@ -350,13 +350,15 @@ class _Target:
 
     def write(self, entries: Iterable[Entry]) -> int:
         """Write keys and values from a backup to Redis, and return how many were skipped as already expired."""
-        now_ms, expired = time.time() * 1000, 0
+        now_ms = time.time() * 1000
+        expired = 0
         for batch in _batches(entries):
             alive = [entry for entry in batch if not entry.expires_ms or entry.expires_ms > now_ms]
             expired += len(batch) - len(alive)
             with self._redis.pipeline(transaction=False) as pipe:
                 for entry in alive:
-                    key, payload = self._prefix + entry.key, self._payload(entry)
+                    key = self._prefix + entry.key
+                    payload = self._payload(entry)
                     pipe.restore(key, entry.expires_ms, payload, replace=True, absttl=bool(entry.expires_ms))
                     self.written.append(key)
                 results = pipe.execute(raise_on_error=False)  # a raised error would quote the value, perhaps a secret
@@ -453,7 +455,8 @@ def _batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
         length += len(entry.key) + len(entry.value)
         if len(batch) >= BATCH_KEYS_MAX or length >= BATCH_BYTES:
             yield batch
-            batch, length = [], 0
+            batch = []
+            length = 0
     yield batch
 
 

@@ -33,7 +33,8 @@ class _Confirmed(AbstractConnection):
     _is_pipeline = False
 
     async def disconnect(self, *arguments: Any, **options: Any) -> None:
-        self._confirmation, self._unread = None, 0
+        self._confirmation = None
+        self._unread = 0
         await super().disconnect(*arguments, **options)
 
     async def send_packed_command(self, command: Any, check_health: bool = True) -> None:
@@ -42,14 +43,17 @@ class _Confirmed(AbstractConnection):
         has_data = not _WITHOUT_DATA.issuperset(names)
         if self._confirmation is None and has_data:
             await self.connect()  # type: ignore[no-untyped-call]
-            primary, place = getattr(self, "primary", None), getattr(self, "_place", None)  # see `watched`
+            # see `watched`
+            primary = getattr(self, "primary", None)
+            place = getattr(self, "_place", None)
             confirmation = Confirmation(
                 self.replicas, self._send_unconfirmed, self.server, primary=primary, place=place
             )
             await self._confirm(confirmation)
             self._confirmation = confirmation
         await super().send_packed_command(pieces, check_health)
-        self._unread, self._is_pipeline = len(names) * has_data, len(names) > 1
+        self._unread = len(names) * has_data
+        self._is_pipeline = len(names) > 1
 
     async def read_response(self, *arguments: Any, **options: Any) -> Any:
         try:
@@ -96,7 +100,8 @@ def confirmed(kind: type[AbstractConnection], replicas: int, server: str) -> typ
 
 def _names(pieces: Iterable[bytes]) -> list[bytes]:
     """Return the names of RESP-encoded commands."""
-    reader, names = Reader(), []
+    reader = Reader()
+    names = []
     for piece in pieces:
         reader.feed(piece)
         while command := reader.gets():

@@ -176,7 +176,8 @@ class StoreConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Parse received bytes and resolve the future of each complete reply."""
-        reader, pending = self._reader, self._pending
+        reader = self._reader
+        pending = self._pending
         self._reply_bytes += len(data)
         try:
             reader.feed(data)
@@ -225,7 +226,8 @@ class StoreConnection(asyncio.Protocol):
     ) -> None:
         if self.lost:
             raise exceptions.ConnectionError(self._refusal or "the connection is closed")
-        transport, is_idle = self._transport, not self._pending
+        transport = self._transport
+        is_idle = not self._pending
         size_bytes = len(pieces[0]) if len(pieces) == 1 else sum(map(len, pieces))
         self._pending += waiting
         fits_one_write = size_bytes <= LARGE_BYTES or (len(pieces) == 1 and size_bytes <= _SLICE_BYTES)
@@ -305,7 +307,8 @@ class StoreConnection(asyncio.Protocol):
     def _fail(self, error: "exceptions.RedisError | str") -> None:
         if self.lost:
             return
-        self.lost, self.ready = True, False
+        self.lost = True
+        self.ready = False
         if self._timeout_timer is not None:
             self._timeout_timer.cancel()
         if self._transport is not None:

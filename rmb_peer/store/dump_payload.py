@@ -14,12 +14,17 @@ VERSION_OLDEST = 9
 Redis 7.0 has 10; Redis 7.2 and Valkey 8 have 11.
 """
 
-_LIST, _SET, _ZSET, _HASH, _STREAM_1 = 1, 2, 3, 4, 15
+_LIST = 1
+_SET = 2
+_ZSET = 3
+_HASH = 4
+_STREAM_1 = 15
 _HASH_LISTPACK, _ZSET_LISTPACK, _QUICKLIST_2, _STREAM_2, _SET_LISTPACK, _STREAM_3 = range(16, 22)
 _FROM_LISTPACK = {_HASH_LISTPACK: _HASH, _ZSET_LISTPACK: _ZSET, _SET_LISTPACK: _SET}
 _PLAIN_NODE = 1
 _FOOTER = struct.Struct("<HQ")
-_ID_BYTES, _TIME_BYTES = 16, 8
+_ID_BYTES = 16
+_TIME_BYTES = 8
 
 
 def _crc_of_byte(value: int) -> int:
@@ -126,7 +131,8 @@ class _Reader:
         if 0xC0 <= first <= 0xC2:
             return self.integer(1 << (first & 3))
         if first == 0xC3:
-            compressed_bytes, _ = self.length(), self.length()
+            compressed_bytes = self.length()
+            _ = self.length()
             compressed = self.read(compressed_bytes)
             return compressed if skip else _decompress(compressed)
         self.at -= 1
@@ -138,7 +144,8 @@ def _stream(reader: _Reader, kind: int, older: int) -> bytes:
 
     Statistics that the older type lacks are dropped. Entries, consumer groups and pending entries are kept.
     """
-    parts, start = [bytes([older])], 0
+    parts = [bytes([older])]
+    start = 0
 
     def drop(read: Callable[[], object]) -> None:
         nonlocal start
@@ -174,7 +181,8 @@ def _stream(reader: _Reader, kind: int, older: int) -> bytes:
 
 def _list_items(reader: _Reader) -> Iterator[bytes]:
     for _ in range(reader.length()):
-        container, node = reader.length(), reader.string()
+        container = reader.length()
+        node = reader.string()
         yield from [node] if container == _PLAIN_NODE else _listpack(node)
 
 
@@ -217,7 +225,8 @@ def _listpack(data: bytes) -> Iterator[bytes]:
 
 def _decompress(data: bytes) -> bytes:
     """Decompress LZF data."""
-    reader, out = _Reader(data), bytearray()
+    reader = _Reader(data)
+    out = bytearray()
     while reader.at < len(data):
         control = reader.byte()
         if control < 0x20:
@@ -238,7 +247,8 @@ def _with_footer(body: bytes, version: int) -> bytes:
 
 
 def _crc(data: bytes) -> int:
-    crc, table = 0, _CRC_TABLE
+    crc = 0
+    table = _CRC_TABLE
     for byte in data:
         crc = table[(crc ^ byte) & 0xFF] ^ crc >> 8
     return crc

@@ -211,12 +211,14 @@ class FencedLease(BaseLease):
         await self._end("release", successor)
 
     async def _end(self, step: str, successor: str = "") -> None:
-        self._fence, self._until_s = None, 0.0
+        self._fence = None
+        self._until_s = 0.0
         await self._attempt(self._step(step, successor))
 
     async def _step(self, step: str, token: str = "", *before: Command) -> list[Any]:
         """Run one step of the script. Return the replies to the commands `before` it, and the lease's value."""
-        keys, details = lease_keys(self.name), json.dumps(self._details | self.report())
+        keys = lease_keys(self.name)
+        details = json.dumps(self._details | self.report())
         script = ("EVAL", _STEP, len(keys), *keys, self._holder, step, token, self._milliseconds, details)
         try:
             *replies, (current, found, renewals, now_ms, members) = await self._client.call_many([*before, script])

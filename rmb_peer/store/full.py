@@ -138,7 +138,8 @@ class Reserve:
         if self.trouble is None:
             self._steps = 0
             event(_LOG, logging.WARNING, "Redis is full: new messages are rejected until the queues have drained")
-        self._rejected_s, self._reason = time.monotonic(), str(error)
+        self._rejected_s = time.monotonic()
+        self._reason = str(error)
 
     async def allows(self, error: "exceptions.OutOfMemoryError", reserves: int = 1) -> bool:
         """Return whether a step that failed with `error` may run anyway, given `reserves` times `RESERVE_BYTES`."""
@@ -148,6 +149,7 @@ class Reserve:
             return self._steps <= reserves * UNMEASURED_STEPS
         limit_bytes, used_bytes = memory
         if limit_bytes != self._limit_bytes:
-            self._limit_bytes, self._lowest_bytes = limit_bytes, math.inf
+            self._limit_bytes = limit_bytes
+            self._lowest_bytes = math.inf
         self._lowest_bytes = min(self._lowest_bytes, used_bytes)
         return used_bytes < max(limit_bytes, self._lowest_bytes) + reserves * RESERVE_BYTES

@@ -19,19 +19,24 @@ from rmb_peer.store.lease_members import Member
 NO_RELAY_S = 15.0
 """Seconds without a relay after which the holder hands over. A term with a relay for this long is a success."""
 
-HEAD_START_S, OUTAGE_SHARE, OUTAGE_S_MAX = 5.0, 0.1, 300.0
+HEAD_START_S = 5.0
+OUTAGE_SHARE = 0.1
+OUTAGE_S_MAX = 300.0
 """A standby must reach a relay for `HEAD_START_S` plus a share of the outage, while the holder does not.
 
 That is longer than the holder's reconnect delay, so a relay that comes back causes no handover.
 """
 
-CHECK_S_MIN, CHECK_S, METERED_CHECK_S = 2.0, 30.0, 900.0
+CHECK_S_MIN = 2.0
+CHECK_S = 30.0
+METERED_CHECK_S = 900.0
 """Seconds between a standby's checks: while the holder has no relay, normally, and on a metered link."""
 
 DEFER_S = 3.0
 """Seconds for which a process leaves a free lease to a better one."""
 
-REST_S_FIRST, REST_S_MAX = 60.0, 900.0
+REST_S_FIRST = 60.0
+REST_S_MAX = 900.0
 """Range of the backoff for which a process is not handed the lease again after a term without success.
 
 It limits the handovers between processes that pass their checks, and then cannot work.
@@ -88,7 +93,9 @@ class Handover:
         """Record the result of a check: why no relay was reached, and the delay that the relays asked for."""
         if self._failure is None:
             self._failing_since_s = now_s
-        self._checked_at_s, self._failure, self._retry_at_s = now_s, failure, now_s + retry_after_s
+        self._checked_at_s = now_s
+        self._failure = failure
+        self._retry_at_s = now_s + retry_after_s
 
     def may_take(self, now_s: float, is_free: bool, members: Sequence[Member]) -> bool:
         """Return whether to acquire the lease now. Even a process that cannot work does so if no other does."""
@@ -102,17 +109,25 @@ class Handover:
 
     def began(self, now_s: float) -> None:
         """Record that this process has acquired the lease."""
-        self._is_active, self._has_relay, self._has_worked = True, False, False
-        self._changed_at_s, self._free_since_s, self._heirs = now_s, None, {}
+        self._is_active = True
+        self._has_relay = False
+        self._has_worked = False
+        self._changed_at_s = now_s
+        self._free_since_s = None
+        self._heirs = {}
 
     def heir(self, now_s: float, has_relay: bool, members: Sequence[Member]) -> Member | None:
         """Return the standby for which the holder must now release the lease, if any. Call this often."""
         if has_relay != self._has_relay:
-            self._has_relay, self._changed_at_s, self._heirs = has_relay, now_s, {}
+            self._has_relay = has_relay
+            self._changed_at_s = now_s
+            self._heirs = {}
         lasted_s = now_s - self._changed_at_s
         if has_relay:
             if lasted_s >= NO_RELAY_S:
-                self._has_worked, self._rest_s, self._rest_until_s = True, 0.0, 0.0
+                self._has_worked = True
+                self._rest_s = 0.0
+                self._rest_until_s = 0.0
             return None
         passed = [
             (one, now_s - one.heard_s - age_s)

@@ -137,7 +137,8 @@ class BaseLease(ABC):
 
     async def _while_held(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         event(_LOG, logging.DEBUG, "lease acquired", name=self.name)
-        working, renewing = asyncio.create_task(work()), asyncio.create_task(self.renew_until_lost())
+        working = asyncio.create_task(work())
+        renewing = asyncio.create_task(self.renew_until_lost())
         try:
             await asyncio.wait((working, renewing), return_when=asyncio.FIRST_COMPLETED)
         finally:

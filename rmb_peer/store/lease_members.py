@@ -64,7 +64,8 @@ def members_of(token: bytes | None, members: Mapping[bytes, bytes], now_s: float
     for holder, entry in members.items():
         heard_ms, _, text = entry.partition(b" ")
         try:
-            heard_s, details = max(0.0, now_s - int(heard_ms) / 1000), json.loads(text)
+            heard_s = max(0.0, now_s - int(heard_ms) / 1000)
+            details = json.loads(text)
         except ValueError:
             continue
         if isinstance(details, dict) and heard_s <= FORGET_S:

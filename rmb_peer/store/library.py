@@ -44,7 +44,8 @@ _CLOSED = "the client was closed"
 T = TypeVar("T")
 
 
-REPEAT_S_FIRST, REPEAT_S_MAX = 0.01, 1.0
+REPEAT_S_FIRST = 0.01
+REPEAT_S_MAX = 1.0
 """The base and the cap, in seconds, of the exponential backoff before a failed Redis command is retried."""
 
 
@@ -178,7 +179,8 @@ class _Script(AsyncScript):
     """A registered script that also runs if the server flushes it again right after it was loaded."""
 
     async def __call__(self, keys: Any = None, args: Any = None, client: Any = None) -> Any:
-        keys, args = tuple(keys or ()), tuple(args or ())
+        keys = tuple(keys or ())
+        args = tuple(args or ())
         try:
             return await super().__call__(keys, args, client)
         except exceptions.NoScriptError:

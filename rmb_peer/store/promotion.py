@@ -20,7 +20,8 @@ from dataclasses import dataclass
 LAG_S = 0.5
 """Seconds for which a write waits for all online replicas, before it goes on with the required number."""
 
-RETRY_S, RETRY_WAIT_S = 2.0, 0.1
+RETRY_S = 2.0
+RETRY_WAIT_S = 0.1
 """How often, and for how long, a write waits again for a replica that was left behind."""
 
 
@@ -131,7 +132,9 @@ class Pace:
     def note(self, online: int, wanted: int, confirmed: int, now_s: float) -> bool:
         """Record the result of a planned wait, and return whether it has left a replica behind."""
         if confirmed < min(wanted, self._keeping_up):
-            self._keeping_up, self.since_s, self._tried_s = confirmed, now_s, now_s
+            self._keeping_up = confirmed
+            self.since_s = now_s
+            self._tried_s = now_s
             return True
         self._keeping_up = math.inf if confirmed >= online else max(self._keeping_up, confirmed)
         return False

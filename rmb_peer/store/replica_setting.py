@@ -36,7 +36,8 @@ def split_replicas(url: str) -> tuple[str, int]:
         ValueError: the URL or the value is invalid.
     """
     server, _, query = normal_url(url).partition("?")
-    replicas, others = 0, []
+    replicas = 0
+    others = []
     for parameter in filter(None, query.split("&")):
         name, _, value = parameter.partition("=")
         if name == "replicas":

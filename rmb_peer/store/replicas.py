@@ -85,12 +85,14 @@ class _Procedure:
             return
         if time.monotonic() >= self._shard_due_s:
             yield from self._read_shard()
-        needed, wait_s = self._shard.needed(self._replicas), min(wait_s, wait_s_max)
+        needed = self._shard.needed(self._replicas)
+        wait_s = min(wait_s, wait_s_max)
         self._judge((yield from self._write_and_wait(needed, wait_s)), needed, wait_s)
 
     def _with_sentinels(self, watch: SentinelWatch, doubt_s: float, wait_s: float) -> _Steps[bool]:
         """Return false if a replica has come online meanwhile, which must be waited for too."""
-        seen, pace = watch.replicas(), watch.pace(self._place)
+        seen = watch.replicas()
+        pace = watch.pace(self._place)
         needed = seen.needed(self._replicas)
         wanted, first_s = pace.plan(seen.online, time.monotonic())
         first_s = min(first_s, wait_s / 2) if wanted > needed else wait_s
@@ -181,7 +183,8 @@ class Confirmation:
             TooFewReplicas, CannotConfirm: see there.
             exceptions.RedisError: the connection failed, or the server rejects writes or is no longer the primary.
         """
-        steps, replies = self._procedure.steps(CONFIRM_S, self._wait_s_max), None
+        steps = self._procedure.steps(CONFIRM_S, self._wait_s_max)
+        replies = None
         try:
             while True:
                 step = steps.send(replies)

@@ -20,7 +20,8 @@ from rmb_peer.store.script import with_source
 from rmb_peer.store.slots import UNKNOWN_HOST, Node, slot_of
 from rmb_peer.store.topology import Topology
 
-PAUSE_S_FIRST, PAUSE_S_MAX = 0.01, 0.25
+PAUSE_S_FIRST = 0.01
+PAUSE_S_MAX = 0.25
 """Range of the delay before a call is sent again while its slot moves or the cluster is down."""
 
 UNAVAILABLE_S_MAX = 5.0
@@ -74,7 +75,8 @@ class RoutedClient:
         Raises:
             exceptions.RedisError: as in `StoreClient.call`.
         """
-        topology, loop = self.topology, asyncio.get_running_loop()
+        topology = self.topology
+        loop = asyncio.get_running_loop()
         give_up_at = loop.time() + self._answer_s_max
         backoff: Backoff | None = None
         importing: Node | None = None
@@ -140,7 +142,8 @@ class RoutedClient:
                 if load is None:
                     raise
             if was_loaded:  # and flushed again
-                packed, load = with_source(packed, load), None
+                packed = with_source(packed, load)
+                load = None
             else:
                 await client.call(load)
                 was_loaded = True

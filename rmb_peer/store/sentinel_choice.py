@@ -78,9 +78,12 @@ class Choice:
             return
         self._named[index] = report
         if report.place == self.place:
-            self._epoch, self._confirmed_s = max(self._epoch, report.epoch), report.at_s
+            self._epoch = max(self._epoch, report.epoch)
+            self._confirmed_s = report.at_s
         elif report.epoch > self._epoch or self._outvotes(report) or self._is_overridden(report):
-            self.place, self._epoch, self._confirmed_s = report.place, report.epoch, report.at_s
+            self.place = report.place
+            self._epoch = report.epoch
+            self._confirmed_s = report.at_s
 
     def is_settled(self, since_s: float, now_s: float) -> bool:
         """Return whether a connection that has waited since `since_s` can rely on `place`, which may be `None`."""

@@ -53,7 +53,8 @@ class SlotMap:
             own_host: the host that replied. It stands for each host that the reply leaves empty.
         """
         owners: list[Node | None] = [None] * SLOTS
-        primaries, replicas = set[Node](), set[Node]()
+        primaries = set[Node]()
+        replicas = set[Node]()
         for first, last, *servers in reply:
             primary, *others = [_node(server, own_host) for server in servers]
             owners[first : last + 1] = [primary] * (last + 1 - first)
@@ -86,7 +87,8 @@ def _node(server: list[Any], own_host: str) -> Node | None:
 def own_slots(nodes: bytes) -> tuple[set[int], set[int]]:
     """Return the slots of the server that gave this reply to CLUSTER NODES, and those that move from or to it."""
     words = next((words for words in map(bytes.split, nodes.splitlines()) if b"myself" in words[2]), [])
-    owned, moving = set[int](), set[int]()
+    owned = set[int]()
+    moving = set[int]()
     for word in words[8:]:  # 5, 5-9, [5->-ID] or [5-<-ID]
         first, _, last = word.partition(b"-")
         if first.startswith(b"["):

@@ -220,7 +220,8 @@ class SentinelWatch(Watch):
         return place
 
     def _poll(self, index: int) -> None:
-        url, failures = self._primary.urls[index], 0
+        url = self._primary.urls[index]
+        failures = 0
         with _connection(url) as connection:
             while self._continues():
                 self._wanted[index].clear()
@@ -238,16 +239,19 @@ class SentinelWatch(Watch):
 
     def _request(self, connection: Any, index: int) -> Report:
         # During a failover only the second command names the promoted replica, and the first already has its epoch.
-        at_s, name = time.monotonic(), self._primary.name
+        at_s = time.monotonic()
+        name = self._primary.name
         lists = self._primary.lists_replicas and at_s - self._denied_s.get(index, -math.inf) > ALONE_POLL_S
         words = ["MASTER", "GET-MASTER-ADDR-BY-NAME", *["REPLICAS"] * lists]
         try:
             connection.send_packed_command(connection.pack_commands([("SENTINEL", word, name) for word in words]))
-            state, (host, port) = fields_of(connection.read_response()), connection.read_response()
+            state = fields_of(connection.read_response())
+            (host, port) = connection.read_response()
             try:
                 listed = list(map(fields_of, connection.read_response())) if lists else None
             except exceptions.ResponseError:
-                listed, self._denied_s[index] = None, at_s
+                listed = None
+                self._denied_s[index] = at_s
             return Report(
                 at_s,
                 (host.decode(), int(port)),
@@ -263,7 +267,8 @@ class SentinelWatch(Watch):
     def _note(self, index: int, report: Report) -> None:
         with _LOCK:
             self._choice.note(index, report)
-            former, place = self._chosen, self._choice.place
+            former = self._chosen
+            place = self._choice.place
             if former is None or place is None:
                 return
             self._chosen = place
@@ -315,7 +320,8 @@ class AddressWatch(Watch):
             if self._run_id and self._was_silent:
                 self._cut()
                 event(_LOG, logging.WARNING, _REPLACED, redis=self._primary.label)
-        self._run_id, self._was_silent = info["run_id"], False
+        self._run_id = info["run_id"]
+        self._was_silent = False
 
 
 _LOCK = threading.RLock()

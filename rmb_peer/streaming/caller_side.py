@@ -148,7 +148,8 @@ class CallerSide:
         self._wire.send_ack(stream.source, stream.uid, closed_frame(stream.core.stored))
 
     def _release_unverified(self, stream: _Stream, *, is_requested: bool) -> None:
-        arrivals, stream.unverified = stream.unverified or [], None
+        arrivals = stream.unverified or []
+        stream.unverified = None
         for arrival, frame in arrivals:
             if is_requested:
                 self._apply(stream, arrival, frame)
@@ -168,7 +169,8 @@ class CallerSide:
         """Push the accepted parts, if any, and measure the reply list. Return whether the stream is still open."""
         if error := self._wire.gate.why_unreachable(stream.source.twin):
             stream.core.fail(*error)
-        core, batch = stream.core, stream.core.take()
+        core = stream.core
+        batch = stream.core.take()
         values = [
             await self._json(stream, request, number, part) for number, part in enumerate(batch.parts, batch.first)
         ]

@@ -150,7 +150,8 @@ class ServiceSide:
             payload=response.payload, schema=response.schema, traceparent=response.traceparent, more=response.more
         )
         if response.error is not None:
-            part.error.code, part.error.text = response.error[0], response.error[1][: limits.TEXT_CHARS_MAX]
+            part.error.code = response.error[0]
+            part.error.text = response.error[1][: limits.TEXT_CHARS_MAX]
         stream.core.add(entry, entry_order(entry.encode()), part, response.part)
         stream.woken.set()
 
@@ -217,7 +218,9 @@ class ServiceSide:
         self._wire.send_error(stream.caller, stream.uid, *error)
 
     async def _carry(self, stream: _Stream) -> None:
-        core, saved, save_at_s = stream.core, None, 0.0
+        core = stream.core
+        saved = None
+        save_at_s = 0.0
         while not core.ended:
             if error := self._wire.gate.why_unreachable(stream.caller.twin):
                 core.close(*error)
@@ -231,7 +234,8 @@ class ServiceSide:
             core.grant(window_bytes)
             entries = core.take_finished_entries()
             if core.saved != saved or time.monotonic() >= save_at_s:
-                saved, save_at_s = core.saved, time.monotonic() + limits.KEEPALIVE_S
+                saved = core.saved
+                save_at_s = time.monotonic() + limits.KEEPALIVE_S
                 await self._store.save_sent(stream.id, stream.caller, stream.uid, saved, command=stream.command)
             if entries:
                 self._outbox.acknowledge(entries)
@@ -244,7 +248,8 @@ class ServiceSide:
                 stream.woken.clear()
 
     def _note_end(self, stream: _Stream) -> None:
-        error, (parts, size_bytes, _, _) = stream.core.credit.error, stream.core.acknowledged
+        error = stream.core.credit.error
+        (parts, size_bytes, _, _) = stream.core.acknowledged
         facts = {"twin": stream.caller.twin, "parts": parts, "bytes": size_bytes}
         self._wire.counts["part sent"] += parts
         if error is None:

@@ -26,7 +26,8 @@ FRAME_LIFETIME_S = 300
 INLINE_BYTES_MAX = 2**20
 """Size up to which a frame is sealed on the event loop, which takes about a millisecond."""
 
-SMALL_UNSENT_MAX, SMALL_UNSENT_BYTES_MAX = 4096, 4 * 2**20
+SMALL_UNSENT_MAX = 4096
+SMALL_UNSENT_BYTES_MAX = 4 * 2**20
 """Limits on the acknowledgements and errors that no relay has accepted yet. Further ones are dropped and counted."""
 
 FRAME_PARTS_MAX = 2 * WINDOW_PARTS
@@ -71,9 +72,11 @@ class Wire:
 
         A `live` frame is not stored for an offline receiver, and later messages may overtake it.
         """
-        envelope, large = _frame_envelope(to, uid), None
+        envelope = _frame_envelope(to, uid)
+        large = None
         if live:
-            envelope.tags, envelope.unordered = FAIL_FAST, True
+            envelope.tags = FAIL_FAST
+            envelope.unordered = True
         if len(data) <= INLINE_BYTES_MAX:
             envelope.plain = data
         else:
@@ -90,7 +93,8 @@ class Wire:
         """Send a plain error response, which every implementation understands."""
         envelope = Envelope(uid=uid, expiration=ERROR_LIFETIME_S)
         to.write_to(envelope.destination)
-        envelope.error.code, envelope.error.message = code, text
+        envelope.error.code = code
+        envelope.error.message = text
         self._send_small(envelope)
 
     def _send_small(self, envelope: Envelope) -> None:

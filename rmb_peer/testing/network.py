@@ -71,7 +71,8 @@ class TestNetwork:
         asyncio.run(self._serve())
 
     async def _serve(self) -> None:
-        self._loop, self._stop = asyncio.get_running_loop(), asyncio.Event()
+        self._loop = asyncio.get_running_loop()
+        self._stop = asyncio.Event()
         network = Network(lambda _: None)
         try:
             async with AsyncExitStack() as stack:

@@ -23,7 +23,8 @@ PROBE_AFTER_TRANSFER_S = 2
 The delay is short, because a broken connection may be the reason for the stop.
 """
 
-TEST_S_MIN, TEST_ROUND_TRIPS = 2.5, 4
+TEST_S_MIN = 2.5
+TEST_ROUND_TRIPS = 4
 """Timeout of the second connection that tests whether a silent server is reachable.
 
 The timeout is `TEST_ROUND_TRIPS` round trips, but at least `TEST_S_MIN` seconds.
@@ -45,8 +46,10 @@ async def watch_address(transport: asyncio.Transport, probe_s: int, clock: Calla
     Raises:
         AddressChanged: the connection was aborted.
     """
-    own, server = transport.get_extra_info("sockname"), transport.get_extra_info("peername")
-    detector, probing_s = StallDetector(), probe_s
+    own = transport.get_extra_info("sockname")
+    server = transport.get_extra_info("peername")
+    detector = StallDetector()
+    probing_s = probe_s
     probe_after(transport, probe_s)
     while True:
         await next_tick(LOOK_S)

@@ -95,12 +95,14 @@ class SignIn:
         """
         missed = not answer.by_our_relay or answer.body.startswith(_MISSING)
         if self._in_header and missed and answer.status in _MAY_MISS_THE_QUERY:
-            self._takes_header, self._loses_header = False, answer.by_our_relay
+            self._takes_header = False
+            self._loses_header = answer.by_our_relay
             return True
         name = None if self._renamed else self._advertised_name(answer.body)
         if name is None:
             return False
-        self._name, self._renamed = name, True
+        self._name = name
+        self._renamed = True
         return True
 
     def _advertised_name(self, body: bytes) -> str | None:

@@ -313,7 +313,8 @@ class ClientSocket(asyncio.Protocol):
         self._fragments += frame.data
         if not frame.fin or self._closing:
             return
-        data, self._fragments = bytes(self._fragments), bytearray()
+        data = bytes(self._fragments)
+        self._fragments = bytearray()
         try:
             message = data.decode() if self._is_text else data
         except UnicodeDecodeError as error:  # RFC 6455, 8.1

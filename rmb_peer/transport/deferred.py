@@ -11,13 +11,15 @@ from heapq import heapify, heappop, heappush
 from rmb_peer.protocol.link.outcomes import LinkOutcome
 from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope
 
-POSTPONED_MAX, POSTPONED_BYTES_MAX = 32_768, 64 * 1024 * 1024
+POSTPONED_MAX = 32_768
+POSTPONED_BYTES_MAX = 64 * 1024 * 1024
 """Limits on the waiting envelopes that no longer count against their owners' limits on messages in flight.
 
 Beyond them a request still waits, and slows its owner. A response is rejected: a remote caller must not slow it.
 """
 
-RATE_MIN, RATE_PERIOD_S = 50, 15.0
+RATE_MIN = 50
+RATE_PERIOD_S = 15.0
 """Requests beyond those limits fail if their destination took fewer envelopes per second in the last period.
 
 A relay slows a sender that cannot wait down to this rate, so a burst that would succeed there does not fail here.
@@ -25,7 +27,8 @@ A relay slows a sender that cannot wait down to this rate, so a burst that would
 
 LIMITS_TEXT = f"{POSTPONED_MAX:,} messages or {POSTPONED_BYTES_MAX // 2**20} MiB"
 
-BATCH_FIRST, BATCH_MAX = 256, 2048
+BATCH_FIRST = 256
+BATCH_MAX = 2048
 """Envelopes per batch. The maximum is half of a relay's window."""
 
 BATCH_ENTRY_BYTES = 8192
@@ -97,7 +100,8 @@ class Deferred:
         """Keep an envelope that a relay has deferred. `in_flight` are that relay's others for the same destination."""
         backlog = self.backlogs.setdefault(parcel.destination, _Backlog(why, now_s))
         if backlog.resume_at_s is None:
-            backlog.why, backlog.batch = why, max(1, backlog.batch // 4)
+            backlog.why = why
+            backlog.batch = max(1, backlog.batch // 4)
             backlog.resume_at_s = now_s + why.retry_after_ms / 1000 + len(parcel.data) / RESENT_BYTES_PER_S
             backlog.sent.update(other for other in in_flight if not other.ended)
         self.hold(parcel)
@@ -155,7 +159,9 @@ class Deferred:
                 self._held.remove(parcel)
                 batch.append(parcel)
                 left_bytes -= len(parcel.data)
-        backlog.sent, backlog.resume_at_s, backlog.moved = set(batch), None, False
+        backlog.sent = set(batch)
+        backlog.resume_at_s = None
+        backlog.moved = False
         if batch:
             self._send(batch)
         else:
@@ -173,7 +179,8 @@ class Deferred:
                         self._fail(parcel, replace(backlog.why, reason=reason, retry_after_ms=0))
             if (period_s := now_s - backlog.rated_at_s) >= RATE_PERIOD_S:
                 backlog.is_overloaded = backlog.taken < RATE_MIN * period_s
-                backlog.rated_at_s, backlog.taken = now_s, 0
+                backlog.rated_at_s = now_s
+                backlog.taken = 0
                 self._hold_again(backlog)
             self.advance(destination, now_s)
 

@@ -17,8 +17,10 @@ GATHERED_BYTES_MAX = 64 * 1024
 Equal to the transport's default high-water mark.
 """
 
-_SMALL, _MEDIUM = 126, 65_536
-_HEAD_16, _HEAD_64 = Struct("!BBH"), Struct("!BBQ")
+_SMALL = 126
+_MEDIUM = 65_536
+_HEAD_16 = Struct("!BBH")
+_HEAD_64 = Struct("!BBQ")
 _MASKED = 0x80
 
 
@@ -30,7 +32,8 @@ def frame_of(first: int, payload: bytes, *, masked: bool = False) -> bytes:
         payload: at most 125 bytes for a control frame.
         masked: mask the payload with a random key, as a client must.
     """
-    size_bytes, mask = len(payload), _MASKED if masked else 0
+    size_bytes = len(payload)
+    mask = _MASKED if masked else 0
     if size_bytes < _SMALL:
         head = bytes((first, mask | size_bytes))
     elif size_bytes < _MEDIUM:

@@ -102,7 +102,8 @@ class Inbox:
     def take(self, count_max: int) -> list[ReceivedFrame]:
         """Remove and return up to `count_max` frames, oldest first, without waiting."""
         if len(self._frames) <= count_max:
-            frames, self._bytes = list(self._frames), 0
+            frames = list(self._frames)
+            self._bytes = 0
             self._frames.clear()
             self._filled.clear()
         else:

@@ -81,7 +81,8 @@ class LinkWriter:
         if self._running.done():
             return
         self.is_awake = False
-        link, outgoing = self._link, self._link.outgoing
+        link = self._link
+        outgoing = self._link.outgoing
         try:
             while self._sending is None:
                 has_more = self._fill is not None and self._fill()

@@ -132,7 +132,8 @@ class UrlLoginClient(SingleUseClient):
         if uri.password is None:
             options["auth_token"] = unquote(uri.username)
         else:
-            options["user"], options["pass"] = unquote(uri.username), unquote(uri.password)
+            options["user"] = unquote(uri.username)
+            options["pass"] = unquote(uri.password)
         return b"CONNECT " + json.dumps(options).encode() + b"\r\n"
 
 
@@ -186,28 +187,34 @@ class _Parser(Parser):
         self._input += data
         if len(self._input) < self._needed_bytes:
             return
-        buffer, at, self._needed_bytes = bytes(self._input), 0, 0
+        buffer = bytes(self._input)
+        at = 0
+        self._needed_bytes = 0
         try:
             while (end := buffer.find(b"\r\n", at)) >= 0:
-                line, start = buffer[at:end], end + 2
+                line = buffer[at:end]
+                start = end + 2
                 if not line.startswith((b"MSG ", b"HMSG ")):
                     at = start
                     await self._parse_other(line)
                     continue
                 try:
                     operation, name, number, *rest = line.split(b" ")
-                    sid, stop = int(number), start + int(rest.pop())
+                    sid = int(number)
+                    stop = start + int(rest.pop())
                     middle = start + int(rest.pop()) if operation == b"HMSG" else start
                 except (ValueError, IndexError):
                     raise nats.errors.ProtocolError from None
                 if len(buffer) < stop + 2:
                     self._needed_bytes = stop + 2 - at
                     return
-                at, reply = stop + 2, rest[0] if rest else b""
+                at = stop + 2
+                reply = rest[0] if rest else b""
                 if (taker := self._client._handlers.get(sid)) is None:
                     await self._client._process_msg(sid, name, reply, buffer[middle:stop], buffer[start:middle])
                 else:
-                    subject, inbox = name.decode("utf-8", _MARK_INVALID), reply.decode("utf-8", _MARK_INVALID)
+                    subject = name.decode("utf-8", _MARK_INVALID)
+                    inbox = reply.decode("utf-8", _MARK_INVALID)
                     size_bytes = len(name) + len(reply) + stop - start
                     taker(Raw(subject, inbox, buffer[start:middle], buffer[middle:stop], size_bytes))
         finally:

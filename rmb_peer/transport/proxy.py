@@ -31,7 +31,8 @@ async def connect_through(
     Raises:
         OSError: the connection failed; `ProxyFailed` if the proxy did not open the tunnel.
     """
-    loop, name = asyncio.get_running_loop(), host if tls else None
+    loop = asyncio.get_running_loop()
+    name = host if tls else None
     if proxy.is_socks:
         sock = await _socks(proxy, address or host, port)
         await loop.create_connection(lambda: connection, sock=sock, ssl=tls, server_hostname=name)

@@ -63,7 +63,9 @@ class RelayCheck:
         respond. It raises `LocalError` if the process could not start. `find_relays` returns the URLs to use in place
         of `urls`; it is called before the first check and after each failure.
         """
-        self._identity, self._ticket_of, self._find_twin = identity, ticket_of, find_twin
+        self._identity = identity
+        self._ticket_of = ticket_of
+        self._find_twin = find_twin
         self._session = f"standby-{secrets.token_hex(4)}"
         self._twin: int | None = None
         self._is_doubted = False
@@ -85,7 +87,8 @@ class RelayCheck:
         self._has_passed = False
         try:
             if self._twin is None or self._is_doubted:
-                self._twin, self._is_doubted = await self._find_twin(), False
+                self._twin = await self._find_twin()
+                self._is_doubted = False
         except LocalError as error:
             return Unreachable(error.detail if isinstance(error, OtherError) else str(error))
         failures = {}
@@ -103,7 +106,8 @@ class RelayCheck:
         return make_token(self._identity.signer, Address(self._twin, self._session), int(time.time()), audience=relay)
 
     async def _check(self, url: str) -> Unreachable | None:
-        sign_in, offer = self._sign_ins[url], self._offers[url]
+        sign_in = self._sign_ins[url]
+        offer = self._offers[url]
         while True:
             offered = offer.make()
             target, headers = (url, {}) if self._twin is None else sign_in.request(offered)

@@ -100,7 +100,8 @@ def listed_urls(relays: NetworkRelays, listed: Collection[str], configured: Sequ
     """
     own = {relays.present_name(relay_of_url(url)) for url in configured}
     is_ours = not own.isdisjoint(map(relays.present_name, listed))
-    scheme, urls = configured[0].partition(":")[0], []
+    scheme = configured[0].partition(":")[0]
+    urls = []
     for name in sorted(listed):
         if (relay := relays.find(name)) is not None:
             urls.append(relay.url)
@@ -118,7 +119,8 @@ def names_to_list(
     all wanted ones are, and one of those is connected; retired ones do not. The last name is never removed.
     """
     old = {relays.present_name(name): name for name in sorted(listed) if not relays.is_retired(name)}
-    names, is_complete = [], any(url in connected for url in wanted)
+    names = []
+    is_complete = any(url in connected for url in wanted)
     for url in wanted:
         name = relay_of_url(url)
         former = old.pop(name, None)

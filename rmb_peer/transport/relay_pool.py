@@ -304,7 +304,9 @@ class RelayPool:
         Skip the callback if a copy of the envelope is still queued or in flight on another relay, or if the relay
         has only deferred it.
         """
-        lane, destination, now_s = self._lane_of[link], parcel.destination, self._clock()
+        lane = self._lane_of[link]
+        destination = parcel.destination
+        now_s = self._clock()
         self._ended_on(lane, parcel)
         if outcome.deferred:
             lane.paused.add(destination)
@@ -319,7 +321,8 @@ class RelayPool:
 
         They keep their order. An envelope is skipped if it is also queued or in flight on another usable relay.
         """
-        lane, now_s = self._lane_of[link], self._clock()
+        lane = self._lane_of[link]
+        now_s = self._clock()
         reliable = self._bits(other for other in self._lanes if other is not lane and other.takes(now_s))
         lane.paused.clear()
         again = []
@@ -339,7 +342,8 @@ class RelayPool:
         self.on_link(link.url, link.connected)
         if self.on_socket is not None:
             self.on_socket(link.url, link.socket)
-        lane, now_s = self._lane_of[link], self._clock()
+        lane = self._lane_of[link]
+        now_s = self._clock()
         if link.connected:
             lane.health.connected(now_s)
             self.anyone_connected.set()
@@ -485,7 +489,8 @@ class RelayPool:
         for destination, conversation in self._conversations.items():
             if conversation.lane is lane and destination not in stay:
                 conversation.lane = None
-        waiting, kept = [], deque[OutgoingEnvelope]()
+        waiting = []
+        kept = deque[OutgoingEnvelope]()
         for parcel in lane.queue:
             if parcel.destination in stay:
                 kept.append(parcel)

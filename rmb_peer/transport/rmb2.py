@@ -152,7 +152,8 @@ class Rmb2(ProtocolDriver):
         self.pulse.heard()
         if isinstance(data, str):
             raise LinkBroken("received a text message, expected a binary frame")
-        around, heard = self._around, self._link.received(data)
+        around = self._around
+        heard = self._link.received(data)
         self.understood = True
         for parcel, outcome in heard.ended:
             if (reached := _REACHED.get(outcome.ending)) is not None:
@@ -191,7 +192,8 @@ class Rmb2(ProtocolDriver):
 
         The rest stay queued, so that they can still fail over to another relay. Return whether the frame is full.
         """
-        around, outgoing = self._around, self._link.outgoing
+        around = self._around
+        outgoing = self._link.outgoing
         full_bytes = outgoing.unended_bytes + FRAME_BYTES_MAX
         for _ in range(FRAME_MESSAGES_MAX):
             if (parcel := around.next_parcel()) is None:
@@ -203,7 +205,8 @@ class Rmb2(ProtocolDriver):
         return True
 
     def _settle(self, number: int) -> None:
-        incoming, writer = self._link.incoming, self._writer
+        incoming = self._link.incoming
+        writer = self._writer
         incoming.settle(number, IS_SAFE)
         if writer.is_awake:
             return

@@ -18,18 +18,28 @@ RAW = 0
 In the results it takes the place of a frame's first header byte.
 """
 
-BINARY, PING, PONG = 0x82, 0x89, 0x8A
+BINARY = 0x82
+PING = 0x89
+PONG = 0x8A
 """First bytes of unfragmented binary, ping and pong frames: FIN is set, and no extension bit."""
 
 CONTROL_BYTES_MAX = 125
 """Maximum payload size of a control frame (RFC 6455, 5.5)."""
 
-_FIN, _OPCODE, _CONTINUATION, _TEXT, _BINARY, _CLOSE = 0x80, 0x0F, 0x0, 0x1, 0x2, 0x88
-_MASKED, _LENGTH = 0x80, 0x7F
-_LENGTH_16, _LENGTH_64 = 126, 127
+_FIN = 0x80
+_OPCODE = 0x0F
+_CONTINUATION = 0x0
+_TEXT = 0x1
+_BINARY = 0x2
+_CLOSE = 0x88
+_MASKED = 0x80
+_LENGTH = 0x7F
+_LENGTH_16 = 126
+_LENGTH_64 = 127
 _RESERVED = 0x70
 _KEY_BYTES = 4
-_UINT16, _UINT64 = Struct("!H"), Struct("!Q")
+_UINT16 = Struct("!H")
+_UINT64 = Struct("!Q")
 _OPCODES = frozenset((_CONTINUATION, _TEXT, _BINARY, _CLOSE & _OPCODE, PING & _OPCODE, PONG & _OPCODE))
 _PLAIN = frozenset((BINARY, PING, PONG))
 
@@ -108,12 +118,14 @@ class Splitter:
 
     def _split(self, data: bytes, at: int, found: list[tuple[int, bytes]]) -> None:
         """Parse the frames in `data` from offset `at`, and append them to `found` as (first header byte, payload)."""
-        end, mask = len(data), self._mask
+        end = len(data)
+        mask = self._mask
         while at < end:
             if end - at < 2:
                 self._head = data[at:]
                 return
-            first, second = data[at], data[at + 1]
+            first = data[at]
+            second = data[at + 1]
             size_bytes = second & _LENGTH
             start = at + 2
             if size_bytes >= _LENGTH_16:
@@ -144,7 +156,9 @@ class Splitter:
                 self._head = data[at:]
                 return
             else:
-                self._first, self._key, self._left = first, data[start - _KEY_BYTES : start], stop - end
+                self._first = first
+                self._key = data[start - _KEY_BYTES : start]
+                self._left = stop - end
                 self._payload = bytearray(data[start:])
             at = stop
 

@@ -23,13 +23,15 @@ Normally, after a successful test connection, the detector waits for one more re
 does so only if the connection carries a large transfer.
 """
 
-REPLY_S_MIN, REPLY_ROUND_TRIPS = 0.5, 2
+REPLY_S_MIN = 0.5
+REPLY_ROUND_TRIPS = 2
 """How long to wait for the acknowledgement of a TCP retransmission before the connection counts as broken.
 
 The wait is `REPLY_ROUND_TRIPS` round trips, but at least `REPLY_S_MIN` seconds.
 """
 
-TRANSFER_BYTES, TRANSFER_S = 8 * 1024, 3.0
+TRANSFER_BYTES = 8 * 1024
+TRANSFER_S = 3.0
 """The threshold for treating a connection's traffic as a large transfer: about this many bytes in this many seconds.
 
 The seconds are counted back from the last time that bytes moved.
@@ -73,8 +75,10 @@ class StallDetector:
 
         From now on, `look` may declare the watched connection broken if it stays silent.
         """
-        self._test_began_s, self._test_took_s = began_s, now_s - began_s
-        self._retries_at_test, self._broken_at_s = None, math.inf
+        self._test_began_s = began_s
+        self._test_took_s = now_s - began_s
+        self._retries_at_test = None
+        self._broken_at_s = math.inf
 
     def look(self, now_s: float, state: TcpState) -> Verdict:
         """Decide whether to keep waiting, test the server with a second connection, or treat this connection as broken.
@@ -100,4 +104,5 @@ class StallDetector:
         if moved_bytes > self._moved_bytes:
             self._recent_bytes *= math.exp((self._moved_at_s - now_s) / TRANSFER_S)
             self._recent_bytes += moved_bytes - self._moved_bytes
-            self._moved_bytes, self._moved_at_s = moved_bytes, now_s
+            self._moved_bytes = moved_bytes
+            self._moved_at_s = now_s

@@ -71,7 +71,8 @@ class Tickets:
 
     def _read(self) -> dict[str, str]:
         if self._file is None:
-            origin, text = TICKET_VARIABLE, variable(TICKET_VARIABLE) or ""
+            origin = TICKET_VARIABLE
+            text = variable(TICKET_VARIABLE) or ""
         else:
             origin = str(self._file)
             try:
@@ -127,14 +128,17 @@ def _parse(text: str, origin: str, relays: Sequence[str]) -> tuple[dict[str, str
     of the known relays.
     """
     own_names = _names(relays)
-    tickets, foreign = {}, list[int]()
+    tickets = {}
+    foreign = list[int]()
     for number, line in enumerate(text.splitlines(), 1):
         line = plain(visible(line.partition("#")[0]))
         if not line:
             continue
         name, ticket = first_field(line)
         if len(relays) == 1 and len(line.split()) == 1 and (not ticket or _name(name) not in own_names):
-            name, ticket = relays[0], line  # a bare ticket, which may contain any punctuation
+            # a bare ticket, which may contain any punctuation
+            name = relays[0]
+            ticket = line
         if not ticket or " " in ticket:
             raise BadRequest(
                 f"{origin}, line {number}: expected the name of a relay and its ticket, as HOST[:PORT] TICKET"

@@ -104,7 +104,8 @@ class RelayPolicy:
 
     def _is_own(self) -> bool:
         """Return whether the remote relay has authenticated as one of this network, and still is."""
-        border, via = self._exchange.border, self.via
+        border = self._exchange.border
+        via = self.via
         return border is not None and via is not None and via.is_own and border.is_own_relay(via.name)
 
     def _refuse_guest(self, border: "Border", envelope: Envelope, destination: Address) -> Refusal | None:

@@ -86,7 +86,8 @@ class PartnerIntake(Rmb2Intake):
         policy = PartnerPolicy(exchange, relay)
         super().__init__(exchange, policy, sender, spawn, message_bytes_max=message_bytes_max)
         self._bucket = policy.border.bucket(relay.partner)
-        self._border, self._partner = policy.border, relay.partner
+        self._border = policy.border
+        self._partner = relay.partner
 
     def allowance(self) -> Allowance:
         """Return the state of the partner's rate limit, by which its relay sizes its batches."""

@@ -14,7 +14,9 @@ from relay.directory.sealing import decrypt, encrypt
 from rmb_peer.protocol.directory.entry import Entry, Place, Version
 from rmb_peer.protocol.signatures import Ed25519Signer
 
-BY_COMMANDS, BY_RELAY, BY_PARTNERS = "history", "history.relay", "history.partners"
+BY_COMMANDS = "history"
+BY_RELAY = "history.relay"
+BY_PARTNERS = "history.partners"
 
 KEPT = {BY_COMMANDS: 4000, BY_RELAY: 4000, BY_PARTNERS: 800}
 """Number of records that each channel keeps. Sites and partners thus cannot push out those of commands."""
@@ -82,7 +84,8 @@ def lacks_record(entries: Collection[Entry], seed: bytes) -> Callable[[Version],
     """Return the test for whether a version has no record among `entries`, although it is recent enough for one."""
     kept = by_channel(entries)
     cuts = (kept[name][0].version for name in (BY_COMMANDS, BY_RELAY) if len(kept[name]) == KEPT[name])
-    since, ordered = max(cuts, default=Version(0, -1)), heapq.merge(*kept.values(), key=_age)
+    since = max(cuts, default=Version(0, -1))
+    ordered = heapq.merge(*kept.values(), key=_age)
     spans = [(one.version, record.first) for one in ordered if (record := read_record(one, seed)) and record.first]
     lasts = [last for last, _ in spans]
     firsts = list(accumulate((Version(last.epoch, first) for last, first in reversed(spans)), min))[::-1]

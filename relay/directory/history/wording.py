@@ -60,7 +60,9 @@ def describe_all(
 
 def describe(fact: Fact, before: Fact | None, names: Directory, seed: bytes | None) -> Line | None:
     """Describe a fact that replaces `before`; `None` if it tells an operator nothing. `seed` decrypts invitations."""
-    twin_id, name, partner = _twin_of(fact), None, ""
+    twin_id = _twin_of(fact)
+    name = None
+    partner = ""
     if isinstance(fact, (Share, *DERIVED)):
         partner = known.name if (known := names.partners.known.get(fact.partner)) else fingerprint(fact.partner)
     if isinstance(fact, Guest):
@@ -71,9 +73,11 @@ def describe(fact: Fact, before: Fact | None, names: Directory, seed: bytes | No
     if isinstance(fact, Slot):
         slot = fact if fact.sealed else before
         terms = unseal(slot.sealed, seed) if seed and isinstance(slot, Slot) else None
-        text, name = _of_invitation(terms, is_new=bool(fact.sealed)), terms.site if terms else None
+        text = _of_invitation(terms, is_new=bool(fact.sealed))
+        name = terms.site if terms else None
     elif isinstance(fact, Naming):
-        text, name = f"gave the name {fact.name} to {label}" if twin_id else f"freed the name {fact.name}", fact.name
+        text = f"gave the name {fact.name} to {label}" if twin_id else f"freed the name {fact.name}"
+        name = fact.name
     elif partner:
         text = _of_sharing(fact, before, label, partner)
     else:

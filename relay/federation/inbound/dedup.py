@@ -48,7 +48,10 @@ CALLS_MAX = 16
 This bounds the number of Redis connections that deduplication uses.
 """
 
-_NEW, _BEGUN, _STORED, _REFUSED = b"", b"b", b"s", b"r"
+_NEW = b""
+_BEGUN = b"b"
+_STORED = b"s"
+_REFUSED = b"r"
 
 _BEGIN = """
 local held = redis.call('GET', KEYS[1])

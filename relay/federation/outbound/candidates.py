@@ -97,7 +97,8 @@ class Candidates:
         Raises:
             AddressForbidden: all of the twin's relays are excluded.
         """
-        names, why = [], ""
+        names = []
+        why = ""
         for relay in sorted(twin.relays)[: 2 * CANDIDATES_MAX]:
             try:
                 name = normalize_relay(relay)

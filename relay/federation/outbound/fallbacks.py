@@ -77,7 +77,8 @@ class Fallbacks:
             return border.is_outbox(name)
         if (refusal := border.refuse_queued(envelope, name)) is None:
             return False
-        source, destination = envelope.source.twin, envelope.destination.twin
+        source = envelope.source.twin
+        destination = envelope.destination.twin
         border.count(source if source in border.guests else destination, "withdrawn")
         return await self._give_up(queued, refusal.text)
 

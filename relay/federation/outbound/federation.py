@@ -39,7 +39,8 @@ relays with queued envelopes.
 COUNTED_FRACTION = 1 / 64
 """The backlog, as a part of one outbox, from which entries are counted per twin. Ordinary traffic stays below it."""
 
-STALLED_MAX, STALLED_FOR_S = 1024, 1.0
+STALLED_MAX = 1024
+STALLED_FOR_S = 1.0
 """How many twins `note_stalled` remembers, and for how long."""
 
 RETRY_FULL_MS = 5000
@@ -271,12 +272,14 @@ class Federation:
         """
         name = self._candidates.choose(twin, self._now_s())
         (view,) = await self._outboxes.look([name])
-        count, size = view.count, view.size_bytes if view.count else 0
+        count = view.count
+        size = view.size_bytes if view.count else 0
         if parts > 1 and count and source:
             count, size = await self._outboxes.charged(name, Flow(False, source, twin.id).counter)
         elif parts > 1 and count:
             own, own_size = await self._outboxes.charged(name, f">{twin.id}")
-            count, size = own + (count - own) // parts, own_size + (size - own_size) // parts
+            count = own + (count - own) // parts
+            size = own_size + (size - own_size) // parts
         elif parts == 1 and self._is_guest(twin):
             count, size = map(max, (count, size), self._partner_shares.used(name))
         return count, size, self.relays.works(name) or self.relays.is_busy(name)
@@ -296,12 +299,14 @@ class Federation:
         Quotas for failing relays alone are not enough: an attacker's relays may accept just enough envelopes to look
         healthy.
         """
-        settings, relays = self._settings, self.relays
+        settings = self._settings
+        relays = self.relays
         many = relays.count > max(settings.entries_max, settings.all_entries_max // 8)
         return many or relays.size_bytes > max(settings.bytes_max, settings.all_bytes_max // 8)
 
     def _check_capacity(self, name: str, size: int, payers: str) -> None:
-        settings, relays = self._settings, self.relays
+        settings = self._settings
+        relays = self.relays
         if not relays.has_answered(name):
             self._check_unproven(name, size, payers)
         if relays.count >= settings.all_entries_max:
@@ -314,7 +319,9 @@ class Federation:
 
         Relay names cost nothing to invent, so unproven relays together get only half of the total capacity.
         """
-        settings, relays, unproven = self._settings, self.relays, self.relays.unproven
+        settings = self._settings
+        relays = self.relays
+        unproven = self.relays.unproven
         if unproven.count >= settings.all_entries_max // 2 or unproven.size_bytes + size > settings.all_bytes_max // 2:
             raise OutboxFull("too much waits for relays that have never answered")
         if name in relays.views:

@@ -279,7 +279,8 @@ class _Connection:
             self._run.changed.set()
 
     def _next_parcel(self) -> OutgoingEnvelope | None:
-        run, rmb2 = self._run, self._rmb2
+        run = self._run
+        rmb2 = self._rmb2
         if run is None or rmb2 is None:
             return None
         return run.next_parcel(rmb2.has_room)

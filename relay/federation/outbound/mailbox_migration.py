@@ -167,7 +167,8 @@ class MailboxMigrator:
 
         If so, its stored messages are forwarded. The twin may have changed relays while this relay was down.
         """
-        known, now = self._lookup.peek(twin_id), asyncio.get_running_loop().time()
+        known = self._lookup.peek(twin_id)
+        now = asyncio.get_running_loop().time()
         if isinstance(known, Twin):
             if is_foreign(known, self._domains):
                 self._schedule_check(twin_id)
@@ -266,7 +267,8 @@ class MailboxMigrator:
         try:
             while True:
                 appending = self._delivery.appends_for(twin.id)
-                stays, found = False, 0
+                stays = False
+                found = 0
                 for owner in await self._upkeep.mailboxes_of(twin.id):
                     if await self._delivery.connected_anywhere(owner):
                         stays = True

@@ -51,7 +51,8 @@ def federation_families(
 
 
 def _samples(values: Iterable[tuple[str, int]]) -> list[Sample]:
-    samples, other = list[Sample](), 0
+    samples = list[Sample]()
+    other = 0
     for number, (name, value) in enumerate(values):
         if number < LABELS_MAX:
             samples.append(({"relay": name}, value))

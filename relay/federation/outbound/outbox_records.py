@@ -108,7 +108,8 @@ class OutboxShare:
 
 def parse_entries(raw: Any) -> tuple[list[QueuedEnvelope], list[str]]:
     """Return the envelopes in stream entries, and the ids of the entries that hold none."""
-    entries, damaged = [], []
+    entries = []
+    damaged = []
     for id_bytes, values in raw:
         entry_id = id_bytes.decode()
         fields = dict(zip(values[::2], values[1::2], strict=True))

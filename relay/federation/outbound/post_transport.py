@@ -107,7 +107,8 @@ class PostTransport(RelayTransport):
             url = self._places.url(self._name)
         except AddressForbidden as error:
             return [Rejected("forbidden", REJECTED + str(error))] * len(batch)
-        self._failures, self._relay_failure = 0, None
+        self._failures = 0
+        self._relay_failure = None
         outcomes: dict[str, PostResult] = {}
         lanes = iter(_lanes(batch))
         async with TaskGroup() as tasks:

@@ -47,7 +47,8 @@ class OutboxReader:
         page = await self._outboxes.read(self._name, self._cursor)
         if page.last == self._cursor:
             return None
-        self._cursor, self.all_read = page.last, page.complete
+        self._cursor = page.last
+        self.all_read = page.complete
         return page
 
 
@@ -69,7 +70,8 @@ class FairReader(OutboxReader):
         self._kept_bytes = 0
 
     def allow(self, allowance: Allowance | None) -> None:
-        self._allowance, self._allowed_s = allowance, self._clock()
+        self._allowance = allowance
+        self._allowed_s = self._clock()
 
     async def read(self) -> OutboxPage | None:
         damaged = []
@@ -101,7 +103,8 @@ class FairReader(OutboxReader):
 
     def _next_ids(self) -> list[str]:
         cost_max = batch_cost_max(self._allowance, self._clock() - self._allowed_s) if self._allowance else math.inf
-        ids, cost = list[str](), 0.0
+        ids = list[str]()
+        cost = 0.0
         while self._queue and len(ids) < PAGE_ENTRIES_MAX and cost < min(cost_max, cost_of(len(ids), PAGE_BYTES_MAX)):
             entry = self._queue.pop()
             ids.append(entry.id)

@@ -225,7 +225,8 @@ class RelaySender:
         if (page := await self._reader.read()) is None:
             await self._sleep(min(self._expires_at_s, self._next_hold_s()))
             return
-        gone, batch = list(page.damaged), []
+        gone = list(page.damaged)
+        batch = []
         for queued in page.entries:
             if queued.expires_at_s <= now_s:
                 if await self._fallbacks.expired(queued):
@@ -387,7 +388,8 @@ class RelaySender:
         Each envelope is rerouted to another relay, or else its requester is sent an error.
         """
         text = f"relay {self.name} was given up by the operator of the sender's relay"
-        after, newest = START, await self._outboxes.newest(self.name)
+        after = START
+        newest = await self._outboxes.newest(self.name)
         while True:
             page = await self._outboxes.read(self.name, after, newest)
             if page.last == after:

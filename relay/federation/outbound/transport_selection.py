@@ -56,7 +56,8 @@ def offers_link(card: Card) -> bool:
     """Return whether a relay's `/.well-known/rmb` document says that it accepts WebSocket connections from other
     relays.
     """
-    protocols, federation = card.get("protocols"), card.get("federation")
+    protocols = card.get("protocols")
+    federation = card.get("federation")
     return (
         isinstance(protocols, list)
         and SUBPROTOCOL in protocols
@@ -259,7 +260,9 @@ class RelayTransportFactory:
 
     async def _link_target(self, name: str) -> LinkTarget:
         parts = urlsplit(url := self._places.url(name))
-        url, host, port = "ws" + url.removeprefix("http"), parts.hostname or "", parts.port or _PORTS[parts.scheme]
+        url = "ws" + url.removeprefix("http")
+        host = parts.hostname or ""
+        port = parts.port or _PORTS[parts.scheme]
         if has_proxy(host, port, secure=parts.scheme == "https"):
             return LinkTarget(url, (), TwoRoutes(self._resolver, host, port).connect)
         return LinkTarget(url, [address["host"] for address in await self._resolver.resolve(host, port)])

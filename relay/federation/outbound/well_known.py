@@ -85,7 +85,8 @@ class WellKnown:
 
 
 def _read(name: str, answer: HttpResponse) -> Mapping[str, Any]:
-    status, body = answer.status, answer.body
+    status = answer.status
+    body = answer.body
     if status == _NOT_FOUND and answer.by_relay:  # a proxy's 404 is temporary: its relay may be restarting
         raise KeyUnknown(f"{name} publishes no /{PATH}", final=True)
     if status != 200:

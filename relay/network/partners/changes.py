@@ -86,7 +86,8 @@ class PartnerChanges:
         check_name(directory := await self._read(), self._network, name)
         if (own := directory.relays.get(self._writer.relay_key)) is None:
             raise RegistryRefused("the directory does not list this relay yet: see `rmb-relay relays`")
-        ticket, network = secrets.token_urlsafe(_TICKET_BYTES), self._network
+        ticket = secrets.token_urlsafe(_TICKET_BYTES)
+        network = self._network
         is_private = is_private or looks_private(own.name)
         await self._invitations.add(ticket, name, int(time.time()), until_s, is_private=is_private)
         return Invitation(
@@ -104,7 +105,8 @@ class PartnerChanges:
         self, invitation: Invitation, name: str | None = None, *, is_private: bool = False
     ) -> tuple[Partner, bool]:
         """Accept an invitation, and return the partner and whether it is new. A repetition is safe."""
-        is_private, reasons = is_private or looks_private(relay_of_url(invitation.relay)), []
+        is_private = is_private or looks_private(relay_of_url(invitation.relay))
+        reasons = []
         choices = invitation.choices()
         for choice in choices:
             try:
@@ -117,7 +119,8 @@ class PartnerChanges:
         self, invitation: Invitation, name: str | None, is_private: bool, choices: list[Invitation]
     ) -> tuple[Partner, bool]:
         """Join at one relay. If it was removed, add its successors to `choices` before raising."""
-        directory, network = await self._read(), self._network
+        directory = await self._read()
+        network = self._network
         if (ticket := invitation.partner_ticket) is None or (key := invitation.network_key) is None:
             kind = "site" if invitation.relay_ticket is None else "relay"
             raise RegistryRefused(f"this invitation is for a {kind}, not for a partner: {ASK_AGAIN}")
@@ -175,7 +178,8 @@ class PartnerChanges:
         async def plan() -> Sequence[Fact]:
             partners = (await self._read()).partners
             key = self._partner(name, may_be_dormant=not is_shared).key
-            shares, facts = dict(partners.shares.get(key, {})), list[Fact]()
+            shares = dict(partners.shares.get(key, {}))
+            facts = list[Fact]()
             for word in words:
                 what, label = await self._find(word, shares, is_shared)
                 if is_changed := (what in shares and shares[what].is_shared) != is_shared:
@@ -237,7 +241,8 @@ class PartnerChanges:
 
         async def plan() -> Sequence[Fact]:
             partners = (await self._read()).partners
-            shares, exports = partners.shares.get(key, {}), partners.exports.get(key, {})
+            shares = partners.shares.get(key, {})
+            exports = partners.exports.get(key, {})
             return [
                 shares.get(one, Share(key, one, is_shared=False)) if is_share else exports[int(one)]
                 for is_share, one in left[:PAGE]

@@ -64,7 +64,8 @@ class Coverage:
         shares = list(shares)
         covered = await self.sites([share.what for share in shares if share.is_shared])
         places = self._partners.export_places[key]
-        before, held = dict(places.chosen), places.facts()
+        before = dict(places.chosen)
+        held = places.facts()
         uncovered = [export for twin, export in before.items() if twin not in covered and _is_in_force(export)]
         fates = {export.twin_id: await self._fate(export, shares) for export in uncovered}
         covered.update(twin for twin, fate in fates.items() if fate == "stays")
@@ -216,12 +217,14 @@ class ExportKeeper:
 
     async def _plan(self) -> Sequence[Fact]:
         await self._live.sync()
-        partners, coverage = self._partners, Coverage(self._live.store, self._partners)
+        partners = self._partners
+        coverage = Coverage(self._live.store, self._partners)
         facts: list[Fact] = []
         for key, partner in list(partners.known.items()):
             if partner.is_active:
                 changed, _, self._over_limit[key] = await coverage.exports(key, partners.shares.get(key, {}).values())
                 facts += changed
             else:
-                facts, self._over_limit[key] = facts + withdrawals(partners, key, keeps_shares=True), 0
+                facts = facts + withdrawals(partners, key, keeps_shares=True)
+                self._over_limit[key] = 0
         return facts

@@ -34,7 +34,8 @@ from rmb_peer.runtime.token_bucket import Rate
 READS = Rate(PAGE_BYTES_MAX / 4, 16 * PAGE_BYTES_MAX)
 """The bytes per second that a relay reads from one partner."""
 
-RETRY_S_MIN, RETRY_S_MAX = 0.1, 3.0
+RETRY_S_MIN = 0.1
+RETRY_S_MAX = 3.0
 
 AGAIN_S = 10.0
 """Seconds after which the whole extract is read again if the budget for writes has delayed a part of it."""
@@ -96,7 +97,8 @@ class PartnerFollower:
 
     async def run(self) -> None:
         """Follow until cancelled. Ask the relays in turn: one may be cut off, and each must see that it is reached."""
-        pause_s, turned_s = 0.0, time.monotonic()
+        pause_s = 0.0
+        turned_s = time.monotonic()
         while True:
             self._interrupted.clear()
             started_s = time.monotonic()
@@ -115,7 +117,8 @@ class PartnerFollower:
             if has_news or time.monotonic() - started_s > RETRY_S_MAX:
                 pause_s = 0.0
             if not has_news or time.monotonic() - turned_s >= WAIT_S:
-                self._turn, turned_s = self._turn + 1, time.monotonic()
+                self._turn = self._turn + 1
+                turned_s = time.monotonic()
             if not has_news:
                 pause_s = min(max(RETRY_S_MIN, 2 * pause_s), RETRY_S_MAX / max(1, len(self._relays())))
                 await is_set_within(self._interrupted, pause_s)
@@ -146,20 +149,25 @@ class PartnerFollower:
             self._is_reading_all = False
         self._expect_requests(is_outdated="revision" not in body)
         self._succeeded(extract.exports, result, has_more=has_more)
-        has_news, self._cursor = cursor != self._cursor, cursor
+        has_news = cursor != self._cursor
+        self._cursor = cursor
         return has_news
 
     async def _start_again_if_due(self, signing: bytes) -> None:
         """Drop the cursor if this relay may lack what it has read: after a delay, promotion, restore or new key."""
         basis = signing, self._live.directory.primary, (await self._registry.changes(None, 1)).feed
         if basis != self._basis:  # the sites with problems may no longer be in the extract
-            self._state, self._bad_records = replace(self._state, not_imported=[], over_limit=[]), {}
+            self._state = replace(self._state, not_imported=[], over_limit=[])
+            self._bad_records = {}
         if basis != self._basis or (self._again_at_s is not None and self._again_at_s <= time.monotonic()):
-            self._basis, self._cursor, self._again_at_s = basis, "", None
+            self._basis = basis
+            self._cursor = ""
+            self._again_at_s = None
             self._is_reading_all = True
 
     async def _request(self, relay: PartnerRelay) -> dict[str, Any]:
-        live, wait_s = self._live, WAIT_S if self._again_at_s is None else int(AGAIN_S)
+        live = self._live
+        wait_s = WAIT_S if self._again_at_s is None else int(AGAIN_S)
         self._asked.add(relay.key)
         if self._state.error or any(one.key not in self._asked for one in self._relays()):
             wait_s = 0  # to show at once that the link works, here and at each relay of the partner
@@ -168,7 +176,8 @@ class PartnerFollower:
             places.append(self._partner.place)  # undoes an ending that a replaced key has signed
         body = {"cursor": self._cursor, "wait": wait_s, "not_imported": self._state.not_imported}
         body["entries"] = [one.to_json() for one in filter(None, map(live.directory.get, places))]
-        path, is_private = f"/{live.network.key.hex()}/extract", self._partner.is_private
+        path = f"/{live.network.key.hex()}/extract"
+        is_private = self._partner.is_private
         posting = self._client.post(relay, path, body, is_private=is_private, wait_s=wait_s, budget=self._reads)
         try:
             reply, _ = await unless_stopped(posting, self._interrupted)
@@ -196,14 +205,19 @@ class PartnerFollower:
 
     def _expect_requests(self, *, is_outdated: bool) -> None:
         """Note how often the partner must ask this relay. 0.4.0 stays with one relay for as long as that has news."""
-        before, now_s, relays = self._state, time.time(), len(self._live.directory.relays)
+        before = self._state
+        now_s = time.time()
+        relays = len(self._live.directory.relays)
         every_s = 0.0 if is_outdated and relays > 1 else relays * CONTACT_S_MAX
         goes_on = every_s == before.asks_every_s and before.contact_s > now_s - CONTACT_S_MAX
         since_s = before.since_s if goes_on else now_s
         self._state = replace(before, asks_every_s=every_s, since_s=since_s, is_outdated=is_outdated)
 
     def _succeeded(self, ids: Iterable[int], result: Import, *, has_more: bool) -> None:
-        before, now_s, seen, name = self._state, time.time(), set(ids), self._partner.name
+        before = self._state
+        now_s = time.time()
+        seen = set(ids)
+        name = self._partner.name
         bad = {one: text for one, text in self._bad_records.items() if one not in seen} | result.bad_records
         self._bad_records = dict(list(bad.items())[:_PROBLEMS_MAX])
         is_delayed = self._again_at_s is not None
@@ -224,7 +238,8 @@ class PartnerFollower:
             event(_LOG, logging.WARNING, text, partner=name)
         if self._has_warned:
             event(_LOG, logging.INFO, "the link with a partner works again", partner=name)
-        self._failing_since_s, self._has_warned = None, False
+        self._failing_since_s = None
+        self._has_warned = False
 
     def _failed(self, reason: str) -> None:
         self._state = replace(self._state, error=reason)

@@ -55,7 +55,8 @@ class GuestRecords:
         """Store results of `successor`. The directory may not list their sites yet."""
         if not (values := {record.twin.id: orjson.dumps(record.to_json()) for record in records}):
             return
-        key, partners = keys.guests_key(partner), self._partners
+        key = keys.guests_key(partner)
+        partners = self._partners
         if (excess := await answer_of(self._redis.hlen(key)) + len(values) - RECORDS_MAX) > 0:
             stored = {*map(int, await answer_of(self._redis.hkeys(key)))}
             unlisted = stored - partners.guest_places.chosen.keys()

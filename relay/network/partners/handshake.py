@@ -38,7 +38,8 @@ def propose(signer: Ed25519Signer, directory: Directory, inviter: bytes, ticket:
 
 def pinned_keys(directory: Directory, offered: NetworkKeys) -> NetworkKeys:
     """Return the keys for a new partnership. Only `rmb-relay partner end` gives up a pinned recovery key."""
-    known, pinned = directory.partners.known.get(offered.network), directory.partners.keys_of(offered.network)
+    known = directory.partners.known.get(offered.network)
+    pinned = directory.partners.keys_of(offered.network)
     holds = known is not None and (known.is_active or known.may_resume) and pinned.recovery is not None
     is_ahead = offered.recovery == pinned.recovery and offered.generation > pinned.generation
     return pinned if holds and not is_ahead else offered
@@ -108,7 +109,8 @@ def resumption(
     """
     if not (partner.is_dormant(now_s) and extract.keys and extract.about_us):
         return []
-    stated, is_later = extract.about_us[1], extract.keys.is_later_than(directory.partners.keys_of(partner.key))
+    stated = extract.about_us[1]
+    is_later = extract.keys.is_later_than(directory.partners.keys_of(partner.key))
     if not (is_later and stated.is_active and stated.invitation == partner.invitation):
         return []
     check_name(directory, network, partner.name, partner.key)

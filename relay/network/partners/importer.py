@@ -59,7 +59,8 @@ class Importer:
 
     async def read(self, partner: Partner, body: Any) -> Extract:
         """Verify what a partner has sent, as `read_extract` does, and follow the keys that it states."""
-        live, known = self.live, self.live.directory.partners.keys_of(partner.key)
+        live = self.live
+        known = self.live.directory.partners.keys_of(partner.key)
         extract = await self.in_thread(lambda: read_extract(body, known, live.network.key))
         assert extract.keys is not None
         if extract.keys != known and live.is_primary:
@@ -72,7 +73,9 @@ class Importer:
         return extract
 
     async def _follow_keys(self, partner: Partner, known: NetworkKeys, extract: Extract) -> None:
-        live, partners, now_s = self.live, self.live.directory.partners, time.monotonic()
+        live = self.live
+        partners = self.live.directory.partners
+        now_s = time.monotonic()
         is_replaced = extract.keys is not None and extract.keys.is_later_than(known)
         is_renewed = is_replaced and not self._renewals[partner.key].wait_s(1, now_s)
         if is_replaced and not is_renewed and self._budgets[partner.key].wait_s(1, now_s):
@@ -191,7 +194,8 @@ class Importer:
 
     async def _write(self, partner: Partner, extract: Extract, plan: Callable[[], Import]) -> bool:
         """Write all withdrawals, and the additions that the budget allows; return whether those were all."""
-        live, budget = self.live, self._budgets[partner.key]
+        live = self.live
+        budget = self._budgets[partner.key]
         paid = wanted = 0
 
         async def facts() -> Sequence[Fact]:

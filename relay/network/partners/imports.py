@@ -51,7 +51,8 @@ def import_relays(
     directory: Directory, partner: Partner, extract: Extract, *, recheck: Mapping[bytes, PartnerRelay] | None = None
 ) -> Import:
     """Return what follows from the relays in an extract. The relays in `recheck` replace the known ones."""
-    result, known = Import(), directory.partners.relays.get(partner.key, {}) if recheck is None else recheck
+    result = Import()
+    known = directory.partners.relays.get(partner.key, {}) if recheck is None else recheck
     for version, key in extract.retired:
         if (before := known.get(key)) is not None and not before.is_retired:
             result.withdrawals.append(before._replace(stated=(*version,), is_retired=True))
@@ -78,7 +79,8 @@ def import_relays(
             limit = PARTNER_RELAYS_MAX if is_full else PARTNER_RELAYS_KEPT_MAX
             result.problems.append(f"a relay is not used: {fact.name} exceeds the limit of {limit}")
         else:
-            present, places = present + is_added, places + (before is None)
+            present = present + is_added
+            places = places + (before is None)
             result.usable.add(fact.key)
             result.additions += [fact] * (fact != before)
     return result
@@ -97,16 +99,22 @@ def import_page(
     `own_ids` has those of its ids that own sites have or had, and `records` the versions of its stored records.
     """
     assert extract.about_us is not None
-    result, partners, began = import_relays(directory, partner, extract), directory.partners, extract.about_us[0]
+    result = import_relays(directory, partner, extract)
+    partners = directory.partners
+    began = extract.about_us[0]
     held = partners.guest_facts(partner.key) if extract.exports else []
     own_places = _counted([one for one in held if one.slot is None], SHARED_MAX)
     present = sum(one.is_shared for one in held)
     for version, export in sorted([*extract.exports.values(), *extract.repeated], key=lambda one: one[1].is_shared):
-        twin_id, is_current = export.twin_id, version > began  # otherwise it is of an earlier partnership
-        is_shared, is_suspended = export.is_shared and is_current, export.is_suspended and is_current
+        # otherwise it is of an earlier partnership
+        twin_id = export.twin_id
+        is_current = version > began
+        is_shared = export.is_shared and is_current
+        is_suspended = export.is_suspended and is_current
         stated = Guest(partner.key, twin_id, export.account, export.name, (*version,), 0, is_shared, is_suspended)
         stated = stated._replace(former=export.former, slot=export.slot)
-        before, bound = partners.guest_places.at(stated), partners.guests.get(twin_id, stated)
+        before = partners.guest_places.at(stated)
+        bound = partners.guests.get(twin_id, stated)
         has_other_account = bound.account != export.account and bound.stated != VOID
         is_taken = twin_id in own_ids or bound.partner != partner.key or has_other_account
         result.not_imported += [twin_id] * (is_taken and is_shared)

@@ -32,8 +32,11 @@ class KeyChange(NamedTuple):
 def key_change(directory: Directory, partner: Partner, extract: Extract) -> KeyChange:
     """Return the facts after which a partner has the keys and the relays of an extract."""
     assert extract.keys is not None
-    partners, voided, switch = directory.partners, list[Fact](), list[Fact]()
-    before, held = partners.keys_of(partner.key), partners.relays.get(partner.key, {})
+    partners = directory.partners
+    voided = list[Fact]()
+    switch = list[Fact]()
+    before = partners.keys_of(partner.key)
+    held = partners.relays.get(partner.key, {})
     known = dict(held)
     if extract.keys.signing != before.signing:
         known = {key: one._replace(stated=VOID, is_retired=True) for key, one in held.items()}

@@ -70,7 +70,8 @@ class ExtractPages:
     async def run(self) -> None:
         """Follow the changes of records, from the first request on, until cancelled."""
         while True:
-            changed, wait_s = self.registry.next_change, _RETRY_S
+            changed = self.registry.next_change
+            wait_s = _RETRY_S
             with suppress(RegistryUnavailable):  # the registry logs the outage
                 await self._read_changes()
                 wait_s = 0
@@ -84,7 +85,8 @@ class ExtractPages:
                 self._position = None
                 self._changed(self._partners.known)
                 return
-            self._position, ids = (feed, changes.next), {twin_id for twin_id, _ in changes.numbers}
+            self._position = (feed, changes.next)
+            ids = {twin_id for twin_id, _ in changes.numbers}
             self._changed([key for key, exports in self._partners.exports.items() if exports.keys() & ids])
             if not changes.more:
                 return
@@ -96,7 +98,8 @@ class ExtractPages:
             raise RegistryUnavailable("this network has replaced its signing key, and has not kept the partnership")
         head = list(map(_json, head_entries(self._directory, partner)))
         has = marks if len(marks := cursor.split(",")[1:]) == PARTS else [""] * PARTS
-        entries, records = list(head), list[bytes]()
+        entries = list(head)
+        records = list[bytes]()
         room = PAGE_BYTES_MAX - _OTHER_FIELDS_BYTES - sum(map(len, head))
         for part in [at for at in range(PARTS) if has[at] != digests[at]]:
             sites = await self._sites(key, part)

@@ -92,7 +92,8 @@ class PartnerRoutes:
 
     async def _join(self, request: web.Request) -> web.Response:
         """Handle `POST /network/partners`. A partner gets the response again, in case the first one was lost."""
-        live, address = self._live, request.remote or ""
+        live = self._live
+        address = request.remote or ""
         _check_rate(self._joins, address, 1)
         body = await read_json(request, PAGE_BYTES_MAX)
         await live.sync()
@@ -108,7 +109,8 @@ class PartnerRoutes:
         return json_response(200, {"entries": [entry.to_json() for entry in entries]})
 
     async def _begin(self, keys: NetworkKeys, ticket: str, body: Any) -> None:
-        live, key = self._live, keys.network
+        live = self._live
+        key = keys.network
         terms = (await self._invitations.check(ticket, time.time())).terms
         if key == live.network.key:
             raise RegistryRefused("a network cannot be its own partner")
@@ -134,7 +136,8 @@ class PartnerRoutes:
         body = await self._meet(request)
         relay = self._caller(request)
         relays = sum(not one.is_retired for one in self._partners.relays[relay.partner].values())
-        cost, client = 1 / min(relays, _RELAYS_COUNTED_MAX), f"partner {relay.partner.hex()}"
+        cost = 1 / min(relays, _RELAYS_COUNTED_MAX)
+        client = f"partner {relay.partner.hex()}"
         _check_rate(self._requests, client, cost)
         match body := body or await read_json(request):
             case {"cursor": str(cursor), "wait": int(wait_s), "not_imported": list(ids)} if (
@@ -163,7 +166,8 @@ class PartnerRoutes:
     async def _meet(self, request: web.Request) -> Any:
         """Accept a partner's new relay or key by the entries that it sends. Return the body if it was read for that."""
         key, signer = self._keys_of(request)
-        partner, relay = self._partners.known.get(key), self._partners.relays.get(key, {}).get(signer)
+        partner = self._partners.known.get(key)
+        relay = self._partners.relays.get(key, {}).get(signer)
         is_unknown = relay is None or relay.is_retired  # a thief may have retired it
         if not (signer and partner and (partner.is_dormant(time.time()) or (partner.is_active and is_unknown))):
             return None
@@ -215,7 +219,8 @@ class PartnerRoutes:
 
     async def _next_page(self, relay: PartnerRelay, cursor: str, wait_s: float) -> dict[str, Any]:
         """Wait for a page with news. Each relay has one waiting request: a further one ends the earlier one."""
-        waiting, clock = self._pages.waiting.setdefault(relay.partner, {}), asyncio.get_running_loop().time
+        waiting = self._pages.waiting.setdefault(relay.partner, {})
+        clock = asyncio.get_running_loop().time
         if (earlier := waiting.get(relay.key)) is not None:
             earlier.set()
         waiting[relay.key] = woken = asyncio.Event()

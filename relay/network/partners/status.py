@@ -224,7 +224,8 @@ class PartnerStatus:
 
     def cells(self, now_s: float) -> tuple[str, ...]:
         """Return the columns `HEADS`. The last is untrusted text."""
-        age_s, oldest_s = self.age_s(now_s), self.oldest_s(now_s)
+        age_s = self.age_s(now_s)
+        oldest_s = self.oldest_s(now_s)
         groups = f" (with {_some([f'@{group}' for group in self.groups])})" if self.groups else ""
         return (
             self.partner.name,
@@ -308,7 +309,8 @@ async def read_partners(store: Store, partners: Partners, now_s: float) -> list[
     """
     if not partners.known:
         return []
-    states, views = await LinkStates(store).read(), await _outboxes(store)
+    states = await LinkStates(store).read()
+    views = await _outboxes(store)
     return [
         _status(partners, one, states.get(one.key), views.get(outbox_suffix(one.key), {}), now_s)
         if one.is_active
@@ -349,7 +351,8 @@ def _status(
     key = partner.key
     relays = partners.relays.get(key, {}).values()
     names = {outbox_name(relay): relay.name for relay in relays}
-    shares, exports = partners.shares.get(key, {}).values(), partners.exports.get(key, {})
+    shares = partners.shares.get(key, {}).values()
+    exports = partners.exports.get(key, {})
     return PartnerStatus(
         partner,
         state or LinkState(),

@@ -29,13 +29,15 @@ async def merge_verified(
     live: LiveDirectory, values: Iterable[Any], reject: Callable[[Exception], None]
 ) -> list[Entry]:
     """Merge and return the entries, given as JSON, that the signing key has signed; call `reject` for each other."""
-    parsed, entries = [], []
+    parsed = []
+    entries = []
     for value in values:
         try:
             parsed.append(Entry.from_json(value))
         except BadRequest as error:
             reject(error)
-    keys, directory = await live.learn(parsed), live.store
+    keys = await live.learn(parsed)
+    directory = live.store
     held = set(await directory.get(entry.place for entry in parsed))  # each entry comes back from every other relay
     for count, entry in enumerate((one for one in parsed if one not in held), 1):
         if not count % _SLICE:
@@ -69,7 +71,8 @@ class PeerRecords(CopyingStore):
             InvalidSignature: the twin did not sign the record.
             RegistryRefused: the record is not that of the site in the directory, or conflicts with one here.
         """
-        twin, kept = record.twin, await self.signed(record.twin.id)
+        twin = record.twin
+        kept = await self.signed(record.twin.id)
         if kept is None or kept.twin != twin:
             if kept is not None and (twin.version, from_primary) <= (kept.twin.version, False):
                 return
@@ -100,7 +103,8 @@ class PeerRecords(CopyingStore):
         if kept == signed or await self._directory.holder(signed.name) != signed.twin_id:
             return
         signed.verify()
-        twin, now_s = await self.get(signed.twin_id), int(self._clock())
+        twin = await self.get(signed.twin_id)
+        now_s = int(self._clock())
         if twin is None or not signed.belongs_to(twin, now_s):
             return
         if (

@@ -103,7 +103,8 @@ class PeerFollower:
         try:
             if not self._in_contact:
                 self._state = (await self._states.read()).peers.get(self._peer.relay.key, self._state)
-                self._repair, self._check_at_s = None, 0.0
+                self._repair = None
+                self._check_at_s = 0.0
             try:
                 wait_s = 0 if self._is_busy() else min(wait_s, int(self._check_at_s - self._clock() + 1))
                 with failing_alone(self._peer.relay.name):
@@ -112,7 +113,8 @@ class PeerFollower:
                 if self._rejected_in_step:
                     await self._compare_keys()
             except RegistryUnavailable as error:
-                self._in_contact, self._state = False, replace(self._state, error=error.detail)
+                self._in_contact = False
+                self._state = replace(self._state, error=error.detail)
                 if self._rejected_in_step or isinstance(error, NotAdmitted) or is_untrusted(error):
                     await self._compare_keys()
                 if isinstance(error, NotAdmitted):
@@ -120,9 +122,11 @@ class PeerFollower:
                         await self._introduce()
             await self._states.save(self._peer.relay.key, self._state)
         except RegistryUnavailable as error:  # this relay's Redis
-            self._in_contact, self._state = False, replace(self._state, error=error.detail)
+            self._in_contact = False
+            self._state = replace(self._state, error=error.detail)
         if (reason := self._state.error) != self._logged:
-            self._logged, name = reason, self._peer.relay.name
+            self._logged = reason
+            name = self._peer.relay.name
             if reason:
                 event(_LOG, logging.WARNING, "cannot follow a relay of the network", relay=name, reason=reason)
             else:
@@ -136,7 +140,8 @@ class PeerFollower:
         if await self._has_lost_data() or state.feed not in ("", feed):
             event(_LOG, logging.INFO, "a relay was restored: comparing with it", relay=self._peer.relay.name)
             self._state = replace(state, feed="", after=0, compared_to=None, compared_s=0.0)
-            self._repair, self._check_at_s = None, 0.0
+            self._repair = None
+            self._check_at_s = 0.0
             return await self._advance(0)
         self._is_behind = await self._copy_entries(page) + await self._copy_twins(page) >= PAGE
         self._state = replace(self._state, feed=feed, after=following)
@@ -144,7 +149,8 @@ class PeerFollower:
             self._repair = self._repairs()
         if self._repair is not None and not await anext(self._repair, False):
             self._repair = None
-        now_s, state = self._now_s(), self._state
+        now_s = self._now_s()
+        state = self._state
         is_current = state.compared_s and not self._is_behind and not self._gaps
         self._state = replace(state, error="", contact_s=now_s, current_s=now_s if is_current else state.current_s)
         return None
@@ -199,7 +205,8 @@ class PeerFollower:
 
     async def _push(self, channel: str, held: set[bytes]) -> AsyncIterator[None]:
         """Send the entries of a channel that are not in `held`, page by page."""
-        after, more = 0, True
+        after = 0
+        more = True
         while more:
             numbered, after, more = await self._live.store.page(channel, after)
             if entries := [entry.to_json() for _, entry in numbered if entry.signature not in held]:
@@ -222,7 +229,8 @@ class PeerFollower:
 
     async def _compare_keys(self) -> None:
         """Copy the other relay's own entry and signing key. If it proves neither, it may be behind: send it ours."""
-        live, url = self._live, self._peer.relay.url
+        live = self._live
+        url = self._peer.relay.url
         with suppress(RegistryUnavailable):  # the reason for this call is reported
             try:
                 told = await fetch_relay_entries(url, live.network.keys)
@@ -275,5 +283,6 @@ class PeerFollower:
         self._state = replace(self._state, rejected=self._state.rejected + 1)
         self._rejected_in_step += 1
         if self._clock() >= self._complain_at_s:  # `rmb-relay relays` shows the number
-            self._complain_at_s, name = self._clock() + CHECK_S, self._peer.relay.name
+            self._complain_at_s = self._clock() + CHECK_S
+            name = self._peer.relay.name
             event(_LOG, logging.ERROR, "data from a relay is not copied", relay=name, reason=str(error)[:200])

@@ -96,7 +96,8 @@ async def _apply(invitation: Invitation, identity: RelayIdentity, body: dict[str
         async with aclosing(PeerClient(inviter._replace(tls_pin=pin), identity)) as peer:
             return await peer.request("POST", "/network/relays", body=body, answer_bytes_max=_RESPONSE_BYTES_MAX)
 
-    reasons, choices = [], invitation.choices()
+    reasons = []
+    choices = invitation.choices()
     for one in choices:  # a referral extends the list
         inviter = Relay(one.relay_key, one.relay)
         try:

@@ -72,7 +72,8 @@ class NewKey:
 
     async def attempt(self) -> bool:
         """Ask the other relays in turn. Return whether the directory is valid now; otherwise report why not."""
-        live, errors = self._live, list[RegistryUnavailable]()
+        live = self._live
+        errors = list[RegistryUnavailable]()
         former = [one for one in live.directory.relays.values() if one.key != live.relay_key]
         relays = [*Directory(live.later or ()).relays.values(), *random.sample(former, min(FORMER_ASKED, len(former)))]
         for url in dict.fromkeys(one.url for one in relays if one.key != live.relay_key and one.url != self._own_url):
@@ -106,10 +107,13 @@ class NewKey:
 async def _download(peer: PeerClient, keys: NetworkKeys) -> list[Entry]:
     """Return a relay's whole directory, verified, or raise `RegistryUnavailable`."""
     found: dict[Place, Entry] = {}
-    after, more, feeds = 0, True, set()
+    after = 0
+    more = True
+    feeds = set()
     while more:
         page = await read_page(peer, "/network/entries", channel=EVERY_CHANNEL, after=after, limit=PAGE)
-        (feed, after), more = position_in(page, peer), page.get("more") is True
+        (feed, after) = position_in(page, peer)
+        more = page.get("more") is True
         feeds.add(feed)
         try:
             for entry in (entries := list(map(Entry.from_json, list_in(page, "entries", peer)))):

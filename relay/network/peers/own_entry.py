@@ -79,7 +79,8 @@ class OwnEntry:
             event(_LOG, logging.WARNING, text, former=self._moved_from)
         self._is_serving = False
         self._waiting_since_s: float | None = None
-        self._taken_at_s, self._extra_wait_s = -math.inf, 0.0
+        self._taken_at_s = -math.inf
+        self._extra_wait_s = 0.0
         self._address_checked_s = time.monotonic()
 
     async def check_at_start(self) -> None:
@@ -102,7 +103,9 @@ class OwnEntry:
         self._problem = None  # the previous holder of the lease may have stored one
         self._is_serving = True
         if (signing := self._live.network.keys.signing) != self._signing:  # epochs have started again
-            self._signing, self._listed_in, self._waiting_since_s = signing, None, None
+            self._signing = signing
+            self._listed_in = None
+            self._waiting_since_s = None
         while True:
             await self.update()
             await asyncio.sleep(LOOK_S)
@@ -132,11 +135,13 @@ class OwnEntry:
                     event(_LOG, logging.ERROR, problem)
 
     async def _update(self) -> None:
-        live, running = self._live, self._running
+        live = self._live
+        running = self._running
         is_due = bool(await self._changes())
         listed = live.directory.relays.get(running.key, running)
         if not is_due or (self._listed_in == live.directory.latest.epoch and await self._is_from_here(listed)):
-            self._listed_in, self._waiting_since_s = live.directory.latest.epoch, None
+            self._listed_in = live.directory.latest.epoch
+            self._waiting_since_s = None
             if self.is_displaced or time.monotonic() - self._address_checked_s >= OWN_ADDRESS_S:
                 self._address_checked_s = time.monotonic()
                 self.is_displaced = await rival_at(listed, self._redis, self._process) is not None
@@ -148,7 +153,9 @@ class OwnEntry:
             if self._waiting_since_s is not None:
                 self._taken_at_s = time.monotonic()
                 self._extra_wait_s = min(2 * self._extra_wait_s + GONE_S, GONE_S_MAX - GONE_S)
-            self._listed_in, self._waiting_since_s, self.is_displaced = live.directory.latest.epoch, None, False
+            self._listed_in = live.directory.latest.epoch
+            self._waiting_since_s = None
+            self.is_displaced = False
             event(_LOG, logging.INFO, "the directory now lists this relay's address", relay=running.name)
 
     async def _is_from_here(self, listed: Relay) -> bool:
@@ -181,8 +188,10 @@ class OwnEntry:
         return [] if fact == directory.relays.get(fact.key) else [fact]
 
     async def _apply(self) -> None:
-        live, key = self._live, self._running.key
-        primary, present = live.directory.primary, live.directory.get(self._running.place)
+        live = self._live
+        key = self._running.key
+        primary = live.directory.primary
+        present = live.directory.get(self._running.place)
         if primary is None or primary.relay not in live.directory.relays or present is None:
             raise RegistryUnavailable("this relay's copy of the directory is incomplete")
         signed = Application.make(

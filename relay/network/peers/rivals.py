@@ -104,7 +104,8 @@ async def _sends_heartbeats(redis: Any, process: Process, own: Process | None) -
         others = ((name, until) for name, until in stored if own is None or name.decode() != own.name)
         return {(name, until) for name, until in others if process.name in ("", name.decode())}
 
-    before, until_s = await heartbeats(), time.monotonic() + LIFE_S
+    before = await heartbeats()
+    until_s = time.monotonic() + LIFE_S
     while time.monotonic() < until_s:
         await asyncio.sleep(_POLL_S)
         if await heartbeats() - before:

@@ -58,7 +58,8 @@ class RelayRoutes:
         """Add `GET /network/relays`, which is open to all, because its caller cannot trust the connection."""
 
         async def own_entry(request: web.Request) -> web.Response:
-            live, nonce = self._live, hex_field(dict(request.query), "nonce", NONCE_BYTES)
+            live = self._live
+            nonce = hex_field(dict(request.query), "nonce", NONCE_BYTES)
             return json_response(200, signed_entries(live.directory, live.network.key, signer, nonce))
 
         handler = self._guarded(own_entry, AddressRates(OWN_ENTRY_PER_MINUTE))
@@ -77,7 +78,8 @@ class RelayRoutes:
 
     async def _join(self, request: web.Request) -> web.Response:
         """Handle `POST /network/relays`. A listed relay gets the response again, in case the first one was lost."""
-        live, body = self._live, await read_json(request)
+        live = self._live
+        body = await read_json(request)
         relay = Application.read(live.network.key, body).relay
         if not isinstance(ticket := body.get("relay_ticket"), str):
             raise BadRequest("`relay_ticket` is missing")

@@ -156,7 +156,8 @@ class Peers:
         await Lease(self._redis, "network-peers").keep(self._follow_all)
 
     def _others(self) -> list[Relay]:
-        directory, own_key = self._live.directory, self._running.key
+        directory = self._live.directory
+        own_key = self._running.key
         if directory.is_shared:  # px members get every change from their log
             return []
         return [one for one in directory.relays.values() if one.key != own_key]
@@ -222,7 +223,8 @@ class Peers:
         if primary is None or PASSED_ON in request.headers:
             raise RegistryUnavailable("the relays of the network do not agree on their primary yet: try again")
         headers = {PASSED_ON: "1"} | ({TICKET_HEADER: ticket} if (ticket := ticket_of(request)) else {})
-        path, body = request.path.removeprefix(REGISTRY_PATH), await read_json(request)
+        path = request.path.removeprefix(REGISTRY_PATH)
+        body = await read_json(request)
         async with aclosing(PeerClient(primary, self._identity, total_s=PASS_ON_S_MAX)) as peer:
             try:
                 reply = await peer.request(request.method, path, body=body, headers=headers)

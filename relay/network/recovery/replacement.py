@@ -65,10 +65,15 @@ async def replace_keys(
     user: str,
 ) -> None:
     """Make this relay the primary of a directory with the kept values, with new keys. Raises `RegistryRefused`."""
-    store, former, now_s = DirectoryStore(redis), bytes.fromhex(about.key), time.time()
-    seed, identity = secrets.token_bytes(KEY_BYTES), secrets.token_bytes(KEY_BYTES)
-    key, signer = file_key or RelayIdentity(identity).public_key, Ed25519Signer(seed)
-    former_tls, tls = await redis.get(keys.TLS_KEY), new_key()
+    store = DirectoryStore(redis)
+    former = bytes.fromhex(about.key)
+    now_s = time.time()
+    seed = secrets.token_bytes(KEY_BYTES)
+    identity = secrets.token_bytes(KEY_BYTES)
+    key = file_key or RelayIdentity(identity).public_key
+    signer = Ed25519Signer(seed)
+    former_tls = await redis.get(keys.TLS_KEY)
+    tls = new_key()
     pin = about.tls_pin and _pin_of(tls)
     kept = {place: entry for place, entry in review.kept.items() if place.channel not in KEPT}
     own = _own_entry(kept, about)._replace(key=key, tls_pin=pin, has_key=True)

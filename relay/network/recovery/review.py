@@ -33,7 +33,9 @@ from rmb_peer.protocol.directory.facts import (
 from rmb_peer.protocol.directory.partner_facts import Guest, Partner, PartnerKeys, PartnerRelay, Share
 from rmb_peer.protocol.directory.state import Directory
 
-ALL, EARLIER, RELAYS = "all", "earlier", "relays"
+ALL = "all"
+EARLIER = "earlier"
+RELAYS = "relays"
 WORDS = frozenset({ALL, RECEIVED, UNKNOWN, EARLIER, RELAYS})
 """The choices that cover several changes or relays. `RECEIVED` includes `INDIRECT`, and `ALL` also `OWN`."""
 
@@ -86,7 +88,9 @@ class Review:
         self.unlisted = {True: 0, False: 0}
         self.earlier: list[Arrival] = []
         self._arrivals = arrivals
-        self._places, self._own_key, self._seed = arrivals.places, own_key, seed
+        self._places = arrivals.places
+        self._own_key = own_key
+        self._seed = seed
         self._trusted: set[Arrival] = set()
         self._invitations: defaultdict[str, list[Arrival]] = defaultdict(list)
         self._thinned_slots = [

@@ -24,10 +24,12 @@ from rmb_peer.protocol.signatures import Ed25519Signer
 
 def sign_again(kept: Collection[Entry], first: Sequence[Fact], signer: Ed25519Signer, now_s: float) -> list[Entry]:
     """Return the entries of the facts in `first`, and then of the kept values for other places, in their order."""
-    directory, taken = Directory(kept), {fact.place for fact in first}
+    directory = Directory(kept)
+    taken = {fact.place for fact in first}
     sites = (fact for fact in map(fact_of, directory.entries(SITES)) if isinstance(fact, Site))
     accounts = {site.account for site in sites if site.twin_id not in directory.removed}
-    version, entries = BEFORE_ALL, list[Entry]()
+    version = BEFORE_ALL
+    entries = list[Entry]()
     for stated in first:
         entries.append(sign_fact(signer, stated, version := version.next(now_s)))
     others = [(one, fact_of(one)) for one in kept if one.place not in taken and one.place.channel != INVITATIONS]
@@ -66,12 +68,14 @@ def _fitted(fact: Fact, directory: Directory, accounts: set[bytes]) -> Fact | No
 
 def _covered(export: Export, directory: Directory) -> Export:
     """Return an export as the kept shares cover it. This relay may have derived it from forged entries."""
-    partners, twin_id = directory.partners, export.twin_id
+    partners = directory.partners
+    twin_id = export.twin_id
     shared = [one.what for one in partners.shares.get(export.partner, {}).values() if one.is_shared]
     is_covered = any(one == twin_id if isinstance(one, int) else twin_id in directory.members(one) for one in shared)
     is_present = partners.is_active(export.partner) and partners.exports[export.partner][twin_id] == export
     if (site := directory.site(twin_id)) is None or not (is_covered and is_present):
         return export._replace(is_shared=False, is_suspended=False)
-    name, waits = directory.name_of(twin_id), twin_id in directory.suspended
+    name = directory.name_of(twin_id)
+    waits = twin_id in directory.suspended
     former = export.former and tuple(one for one in export.former if one != name)
     return export._replace(account=site.account, name=name, is_shared=not waits, is_suspended=waits, former=former)

@@ -49,7 +49,8 @@ class NetworkReplica(RegistryReplica):
         self._found = self._script(f"redis.call('HSETNX', KEYS[1], '{_FOUND_FIELD}', ARGV[1])")
 
     async def _apply_data(self, data: bytes) -> object:
-        entry, network = network_entries.decode(data) or entries.decode(data), await agreed_network(self._redis)
+        entry = network_entries.decode(data) or entries.decode(data)
+        network = await agreed_network(self._redis)
         if isinstance(entry, Found):
             return await answer_of(self._found(keys=[keys.DIRECTORY_STATE], args=[network_entries.encode(entry)]))
         if network is None or entry is None or isinstance(entry, entries.NewPrekey):

@@ -50,7 +50,8 @@ class _CopyKeys:
         return self._redis.execute()
 
     def register_script(self, source: str) -> Callable[..., Any]:
-        script, suffix = self._redis.register_script(source), keys.COPY
+        script = self._redis.register_script(source)
+        suffix = keys.COPY
         return lambda keys, args: script(keys=[key + suffix for key in keys], args=args)
 
 
@@ -123,7 +124,8 @@ class RegistryCopy(CopyingStore):
         Raises:
             InvalidSignature: the twin did not sign the record.
         """
-        twin, kept = record.twin, await self.signed(record.twin.id)
+        twin = record.twin
+        kept = await self.signed(record.twin.id)
         if kept is None or kept.twin != twin:
             record.verify()
             if kept is not None and kept.twin.version > twin.version and kept.twin.descends_from(twin.account):

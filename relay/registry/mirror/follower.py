@@ -33,7 +33,8 @@ POLL_S = 10
 PAUSE_S = 0.2
 """Seconds between two polls, so that a burst of changes arrives in few responses."""
 
-RETRY_S_FIRST, RETRY_S_MAX = 0.5, 5.0
+RETRY_S_FIRST = 0.5
+RETRY_S_MAX = 5.0
 
 COMPARE_EVERY_S = 6 * 3600.0
 """Seconds between comparisons. They find what the feed does not report, such as the deletions of an older relay."""
@@ -80,14 +81,17 @@ class Follower:
         Raises:
             RegistryUnavailable: this relay's Redis is unavailable.
         """
-        state, reason = await self._copy.state(), ""
+        state = await self._copy.state()
+        reason = ""
         try:
             with failing_alone(self._registry.base):
                 state = await self._advance(state, wait_s if self._in_contact and state.compared_s else 0)
         except NotAdmitted as error:
-            state, reason = replace(state, condition=Condition.NOT_ALLOWED, public=False), error.detail
+            state = replace(state, condition=Condition.NOT_ALLOWED, public=False)
+            reason = error.detail
         except RegistryUnavailable as error:
-            state, reason = replace(state, condition=Condition.UNREACHABLE), error.detail
+            state = replace(state, condition=Condition.UNREACHABLE)
+            reason = error.detail
         self._in_contact = not reason
         await self._copy.save(state)
         self._note(Condition(state.condition), reason)

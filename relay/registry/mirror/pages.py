@@ -44,7 +44,8 @@ async def read_twins(registry: JsonClient, after: int) -> tuple[dict[str, Any], 
 
 def position_in(page: dict[str, Any], registry: JsonClient) -> tuple[str, int]:
     """Return the name of the change feed and the next change number in a page from `registry`."""
-    feed, following = page.get("feed"), page.get("next")
+    feed = page.get("feed")
+    following = page.get("next")
     if not (feed and isinstance(feed, str) and type(following) is int):
         raise RegistryUnavailable(f"{registry.base} offers no changes of twins")
     return feed, following

@@ -41,9 +41,11 @@ class MirroredRegistry(RelayHostedRegistry):
     def __init__(self, url: str, copy: RegistryCopy) -> None:
         super().__init__(url, held_back_s=HELD_BACK_S)
         self._copy = copy
-        self._listed, self._reported = Exclusions(), Exclusions()
+        self._listed = Exclusions()
+        self._reported = Exclusions()
         self._in_copy: dict[int, Exclusion] = {}
-        self._copy_feed, self._copy_after = "", 0
+        self._copy_feed = ""
+        self._copy_after = 0
         self._reading = asyncio.Lock()
         self._unreported: set[int] = set()
         self._changed = asyncio.Event()
@@ -97,13 +99,16 @@ class MirroredRegistry(RelayHostedRegistry):
             start = await self._copy.changes(None, _PAGE)
             now = {one.twin_id: one for one in await self._copy.excluded()}
             self._note(*self._in_copy, *now)
-            self._in_copy, self._copy_feed, self._copy_after = now, start.feed, start.next
+            self._in_copy = now
+            self._copy_feed = start.feed
+            self._copy_after = start.next
 
     async def get(self, twin_id: int) -> Twin | None:
         return await first_success(partial(super().get, twin_id), partial(self._copied, twin_id))
 
     async def _copied(self, twin_id: int) -> Twin | None:
-        twin, pin = await self._copy.get(twin_id), self._pins.pin(twin_id)
+        twin = await self._copy.get(twin_id)
+        pin = self._pins.pin(twin_id)
         if twin is None and await self._copy.exclusions.deleted_twin(twin_id):
             return None
         if twin is None or (pin is not None and pin.account == twin.account and pin.version > twin.version):
@@ -161,7 +166,8 @@ async def show_state(copy: RegistryCopy, metrics: Metrics) -> None:
     """Keep the copy's metrics up to date, until cancelled."""
     while True:
         with suppress(RegistryUnavailable):  # the age then goes on growing
-            state, twins = await copy.state(), await copy.count()
+            state = await copy.state()
+            twins = await copy.count()
             metrics.registry_copy = partial(state.gauges, twins, time.time)
         await asyncio.sleep(LOOK_S)
 

@@ -76,7 +76,8 @@ class Follower:
             event(_LOG, logging.INFO, "the registry waits for the other relays; `px status` lists the missing members")
         while not (cluster := self._node.status()["cluster"]):  # noqa: ASYNC110 - px has no event for it
             await asyncio.sleep(RETRY_S)
-        copy, trouble = self._replica(self._redis, cluster), ""
+        copy = self._replica(self._redis, cluster)
+        trouble = ""
         while True:
             self._log.grown.clear()
             try:
@@ -119,7 +120,8 @@ class Follower:
 
     async def _log_went_back(self, position: Position) -> bool:
         """Return whether the px log was rolled back: the replica has applied an entry that the log no longer has."""
-        log, number = self._log, position.number
+        log = self._log
+        number = position.number
         if number > log.last:  # only a quorum read distinguishes a lagging member from a cluster rollback
             self.number = number
             await self._node.read()
@@ -146,7 +148,8 @@ class Follower:
             )
 
     async def _apply_all(self, copy: RegistryReplica) -> None:
-        log, before = self._log, self.number
+        log = self._log
+        before = self.number
         while self.number < log.last:
             if self.number < (base := log.base):
                 await copy.load(self.number, base, log.checkpoint)

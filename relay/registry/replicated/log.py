@@ -76,7 +76,8 @@ class RegistryLog:
 
         That state is the last full dump (checkpoint) and the log entries after it.
         """
-        head, frames = _HEAD.pack(self.base, len(self.checkpoint)), self.checkpoint + self._tail
+        head = _HEAD.pack(self.base, len(self.checkpoint))
+        frames = self.checkpoint + self._tail
         return lambda: b"".join([head, *(part for frame in frames for part in (_LENGTH.pack(len(frame)), frame))])
 
     def load(self, state: bytes) -> None:
@@ -85,7 +86,8 @@ class RegistryLog:
         This replaces both the in-memory registry dump (checkpoint) and the later log entries.
         """
         base, pieces = _HEAD.unpack_from(state)
-        frames, at = [], _HEAD.size
+        frames = []
+        at = _HEAD.size
         while at < len(state):
             begin = at + _LENGTH.size
             at = begin + _LENGTH.unpack_from(state, at)[0]
@@ -94,5 +96,7 @@ class RegistryLog:
         self.grown.set()
 
     def _replace(self, base: int, checkpoint: list[bytes], tail: list[bytes]) -> None:
-        self.base, self.checkpoint, self._tail = base, checkpoint, tail
+        self.base = base
+        self.checkpoint = checkpoint
+        self._tail = tail
         self._tail_bytes = sum(map(len, tail))

@@ -185,7 +185,8 @@ class RelayMember:
         follower = Follower(
             self._redis, node, log, self._settings.socket, self._changed, replica=self._network or RegistryReplica
         )
-        voting, following = asyncio.create_task(node.run()), asyncio.create_task(follower.run())
+        voting = asyncio.create_task(node.run())
+        following = asyncio.create_task(follower.run())
         self._running = (node, log, follower)
         try:
             done, _ = await asyncio.wait([voting, following], return_when=asyncio.FIRST_COMPLETED)

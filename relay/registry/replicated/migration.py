@@ -53,7 +53,8 @@ async def bring_in_earlier(
 
     if copy is not None:
         await copy.resubmit_directory(commit_and_apply)
-    now_s, lacking = time.time(), await _lacking_accounts(redis)
+    now_s = time.time()
+    lacking = await _lacking_accounts(redis)
     adopted = [entries.Adopt(twin_id, account, now_s) for twin_id, account in lacking]
     last_id = int(await answer_of(redis.get(keys.REGISTRY_LAST_ID + EARLIER)) or 0)
     if last_id > int(await answer_of(redis.get(keys.REGISTRY_LAST_ID)) or 0):

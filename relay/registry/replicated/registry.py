@@ -36,7 +36,8 @@ NO_DELETING = "no relay can delete from a registry that several keep: `rmb-relay
 
 T = TypeVar("T")
 
-_POLL_S_FIRST, _POLL_S_MAX = 0.002, 0.05
+_POLL_S_FIRST = 0.002
+_POLL_S_MAX = 0.05
 _NO_MAJORITY = "the replicated registry is unavailable: this relay reaches no majority, or is catching up"
 
 

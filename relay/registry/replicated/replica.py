@@ -176,7 +176,8 @@ class RegistryReplica(RegistryStore):
             self._now_s = entry.now_s
             await self.store_prekey(entry.twin_id, entry.prekey)
             return None
-        self._now_s, self._twins_max = entry.now_s, entry.twins_max
+        self._now_s = entry.now_s
+        self._twins_max = entry.twins_max
         if isinstance(entry, entries.Claim):
             return await self.claim(entry.account, may_be_new=entry.may_be_new)
         return await self.store(entry.record, returning=entry.returning)
@@ -219,7 +220,9 @@ class RegistryReplica(RegistryStore):
         for place, piece in enumerate(checkpoint):
             key, command, words = await asyncio.to_thread(_read_piece, piece, self.data_keys)
             await answer_of(self._piece(keys=[count, key + suffix], args=[LOADING_S, place, command, *words]))
-        self._at, self._next, self._checksum = at, number, ""
+        self._at = at
+        self._next = number
+        self._checksum = ""
         await answer_of(self._install(keys=[count, *self._beside(suffix)], args=[len(checkpoint)]))
 
     def _beside(self, suffix: str) -> list[str]:

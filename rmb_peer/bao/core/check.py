@@ -184,7 +184,8 @@ class Check:
         False does not always mean damage. It is also returned if this fast path does not apply: for the root, or for a
         subtree that is not a perfect binary tree of full-size leaves.
         """
-        groups, log = unit.end - unit.first, self.store.chunk_log
+        groups = unit.end - unit.first
+        log = self.store.chunk_log
         size = group_bytes(log)
         if self.is_root(unit) or not is_complete(groups) or unit.end * size > self.store.size:
             return False

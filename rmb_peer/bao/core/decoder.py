@@ -167,7 +167,8 @@ class Decoder:
         return end
 
     def _take(self) -> bytes:
-        taken, self._held = bytes(self._held), bytearray()
+        taken = bytes(self._held)
+        self._held = bytearray()
         return taken
 
     def _item(self, walk: Walk, node: Node, item: Bytes) -> Iterator[Proven | PairBlock]:

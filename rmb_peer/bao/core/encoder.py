@@ -178,7 +178,8 @@ class OutboardEncoder:
             raise WrongArgument("this encoding is finished")
         if self._stack and not self._held:
             raise WrongArgument("more content must follow a whole batch that was added")
-        size, rest = self.size, memoryview(self._held)
+        size = self.size
+        rest = memoryview(self._held)
         self._finished = True
         found: list[PairBlock] = []
         if not self._stack and len(rest) <= self._group_bytes:

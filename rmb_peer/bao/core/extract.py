@@ -122,7 +122,9 @@ class _Extractor:
 
     def _content(self, start: int, length: int) -> bytes:
         """Read a byte range of the content, which may span several chunk groups."""
-        size, pieces, position = group_bytes(self._store.chunk_log), [], start
+        size = group_bytes(self._store.chunk_log)
+        pieces = []
+        position = start
         while position < start + length:
             end = min((position // size + 1) * size, start + length)
             pieces.append(self._store.content(position, end - position))

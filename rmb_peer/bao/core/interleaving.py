@@ -55,8 +55,11 @@ def interleaved(pairs: Bytes, content: Bytes, groups: int, group_bytes: int) -> 
         groups: number of leaves (chunk groups), a power of two.
         group_bytes: size of each leaf.
     """
-    pair_view, content_view = memoryview(pairs), memoryview(content)
-    items, pair_at, leaf_at = [], 0, 0
+    pair_view = memoryview(pairs)
+    content_view = memoryview(content)
+    items = []
+    pair_at = 0
+    leaf_at = 0
     for is_pair in _kinds(groups):
         if is_pair:
             items.append(pair_view[pair_at : pair_at + PAIR_BYTES])

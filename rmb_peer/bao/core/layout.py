@@ -150,7 +150,8 @@ def converted(pairs: Bytes, size: int, chunk_log: int, source: Order, target: Or
     if len(pairs) != pairs_bytes(size, chunk_log):
         raise WrongArgument(f"an outboard for {size} bytes has {pairs_bytes(size, chunk_log)} bytes, not {len(pairs)}")
     groups = group_count(size, chunk_log)
-    view, result = memoryview(pairs), bytearray(len(pairs))
+    view = memoryview(pairs)
+    result = bytearray(len(pairs))
     for first, end, whole in blocks(groups):
         length = PAIR_BYTES * (end - first - 1 if whole else 1)
         place = PairBlock(first, end, bytes(length))

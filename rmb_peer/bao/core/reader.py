@@ -82,7 +82,8 @@ class VerifiedReader:
         if self._position >= self._store.size:
             self._prove_size()
             return b""
-        pieces, position = [], self._position
+        pieces = []
+        position = self._position
         end = min(self._position + length, self._store.size)
         while position < end:
             group = position // self._group_bytes

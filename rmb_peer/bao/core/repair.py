@@ -110,7 +110,8 @@ class Planner:
 
         Return None if the stored data is truncated.
         """
-        store, engine = self._check.store, self._check.engine
+        store = self._check.store
+        engine = self._check.engine
         if child.end - child.first > 1:
             pair = store.pair(child.first, child.end)
             return engine.parent(pair, root=False) if len(pair) == PAIR_BYTES else None

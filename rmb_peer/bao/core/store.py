@@ -149,7 +149,9 @@ class CombinedStore(Store):
         The subtree is the one that covers the leaves (chunk groups) `[first, end)`.
         """
         size = group_bytes(self.chunk_log)
-        low, high, position = 0, self.groups, HEADER_BYTES
+        low = 0
+        high = self.groups
+        position = HEADER_BYTES
         while (low, high) != (first, end):
             middle = low + left_count(high - low)  # callers request only nodes that exist
             position += PAIR_BYTES

@@ -130,7 +130,8 @@ class FileRepair:
             WrongArgument: the slice is for content of a different size.
             OSError: reading or writing failed.
         """
-        size, header = self._store.size, bytearray()
+        size = self._store.size
+        header = bytearray()
         decoder = Decoder(
             self._check.whole.cv,
             chunk_log=self._store.chunk_log,

@@ -72,7 +72,8 @@ class FileBytes:
         view = memoryview(data)
         while view:
             written = os.pwrite(self._descriptor, view, offset)
-            view, offset = view[written:], offset + written
+            view = view[written:]
+            offset = offset + written
 
     def resize(self, size: int) -> None:
         """Truncate the file to `size`, or extend it with zero bytes.
@@ -117,7 +118,8 @@ def stream_pieces(stream: BinaryIO, piece_bytes: int) -> Iterator[bytes]:
 
 
 def _read_fully(stream: BinaryIO, length: int) -> bytes:
-    pieces, have = [], 0
+    pieces = []
+    have = 0
     while have < length and (data := stream.read(length - have)):
         pieces.append(data)
         have += len(data)

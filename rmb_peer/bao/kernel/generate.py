@@ -62,10 +62,8 @@ def _xor_rotate(target: int, other: int, bits: int) -> str:
     if bits in (8, 16):
         lanes = HALF_TURN if bits == 16 else EIGHTH_TURN
         return f"(local.set $v{target} (i8x16.shuffle {lanes} {value} {again}))"
-    right, left = (
-        f"(i32x4.shr_u {value} (i32.const {bits}))",
-        f"(i32x4.shl {again} (i32.const {32 - bits}))",
-    )
+    right = f"(i32x4.shr_u {value} (i32.const {bits}))"
+    left = f"(i32x4.shl {again} (i32.const {32 - bits}))"
     return f"(local.set $v{target} (v128.or {right} {left}))"
 
 

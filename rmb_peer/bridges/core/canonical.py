@@ -19,7 +19,8 @@ class Reader:
     """Sequential reader of length-prefixed fields that rejects truncated or non-canonical input."""
 
     def __init__(self, data: bytes, position: int) -> None:
-        self._data, self.position = data, position
+        self._data = data
+        self.position = position
 
     def take(self, count: int) -> bytes:
         """Read exactly `count` bytes."""

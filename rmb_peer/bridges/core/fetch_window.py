@@ -11,7 +11,8 @@ from rmb_peer.bridges.core.parts import GROUP_BYTES, piece_bytes
 from rmb_peer.protocol.compression import link_gains
 from rmb_peer.protocol.path_estimate import WINDOW_GAIN, PathEstimate, Transfer
 
-WINDOW_BYTES_MIN, WINDOW_BYTES_MAX = 2 * GROUP_BYTES, 6 * 1024 * 1024
+WINDOW_BYTES_MIN = 2 * GROUP_BYTES
+WINDOW_BYTES_MAX = 6 * 1024 * 1024
 START_BYTES = 128 * 1024
 """Bytes of object data that may be requested at once at the start, even if the measured bandwidth is low.
 
@@ -37,7 +38,8 @@ PROCESSING_S = 0.2
 Enough data is requested in advance to keep the link busy for this time in addition to the round trips.
 """
 
-TIMEOUT_S_MIN, TIMEOUT_S_MAX = 60.0, 600.0
+TIMEOUT_S_MIN = 60.0
+TIMEOUT_S_MAX = 600.0
 _RATIO_MIN = 1 / 128
 _STALL_HALF_LIFE_S = 10.0
 _PROBE_EVERY = 16  # at the smallest window, one in so many requests goes alone, to find a round trip that has grown
@@ -83,7 +85,8 @@ class FetchWindow:
 
         `limit_bytes_per_s` is the subscription's rate limit; 0 means none.
         """
-        self._compression, self._limit_bytes_per_s = compression, limit_bytes_per_s or inf
+        self._compression = compression
+        self._limit_bytes_per_s = limit_bytes_per_s or inf
         self._held_bytes = self._held_wire_bytes = self._requests = 0
         self._restart()
 
@@ -91,7 +94,8 @@ class FetchWindow:
         self.path = PathEstimate(0, WINDOW_BYTES_MAX)
         self._arrived_bytes = 0
         self._arrived_s = self._stall_s = 0.0
-        self._ratio, self._answered_start_s = 1.0, 0.0
+        self._ratio = 1.0
+        self._answered_start_s = 0.0
         self._rtts_s: dict[int, float] = {}
 
     def start(self, wire_bytes: int, now_s: float) -> Request:

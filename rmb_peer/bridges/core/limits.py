@@ -30,9 +30,11 @@ class Limits:
     @classmethod
     def of(cls, info: Mapping[str, Any]) -> Self:
         """Extract the limits from a `STREAM.INFO` response."""
-        config, state = info["config"], info["state"]
+        config = info["config"]
+        state = info["state"]
         rejects = config.get("discard") == "new"
-        messages, total_bytes = config.get("max_msgs", 0), config.get("max_bytes", 0)
+        messages = config.get("max_msgs", 0)
+        total_bytes = config.get("max_bytes", 0)
         return cls(
             config.get("max_msg_size", 0),
             total_bytes,

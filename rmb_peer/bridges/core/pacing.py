@@ -23,7 +23,8 @@ Without this limit, frequent messages would use up all of the subscriber's open 
 then wait a round trip for new requests.
 """
 
-BUSY_PER_S, BUSY_GAPS = 1000, 4
+BUSY_PER_S = 1000
+BUSY_GAPS = 4
 """The message rate per second above which a stream counts as busy, and the delay factor for a busy stream.
 
 The publisher waits briefly to collect messages for one response. For a busy stream, it waits `BUSY_GAPS` times the
@@ -104,7 +105,8 @@ class Batching:
 
     def __init__(self) -> None:
         self._ratio = 4.0  # of the sizes before and after compression
-        self._read_s, self._gaps = 0.0, 0
+        self._read_s = 0.0
+        self._gaps = 0
 
     def read_at_s(self, question: MessagesRequest) -> float:
         """Return the earliest time at which to read the stream for the response to the request `question`.
@@ -124,7 +126,8 @@ class Batching:
         least `records`. Otherwise a busy stream gets a longer pause than a quiet one.
         """
         is_busy = records > max(GAPS, BUSY_PER_S * (now_s - self._read_s))
-        self._read_s, self._gaps = now_s, 0 if pending >= records else BUSY_GAPS if is_busy else 1
+        self._read_s = now_s
+        self._gaps = 0 if pending >= records else BUSY_GAPS if is_busy else 1
 
     def packed(self, plain_bytes: int, wire_bytes: int) -> None:
         """Record the size of a response's records before and after compression."""

@@ -45,12 +45,15 @@ def pack(origin: Origin, records: Sequence[tuple[bytes, bytes]], signing: Signin
     `records` holds (encoded message, signature) pairs. `signing` is the mode in which the signatures were made.
     """
     content_at = PLACE_AT + PLACE.size + len(origin.around_place()[1])
-    rows, last_sequence, last_ns = [], 0, 0
+    rows = []
+    last_sequence = 0
+    last_ns = 0
     for data, signature in records:
         sequence, time_ns = PLACE.unpack_from(data, PLACE_AT)
         steps = (sequence - last_sequence) & _MASK, (time_ns - last_ns) & _MASK
         rows.append(_ROW.pack(*steps, len(data) - content_at, len(signature)))
-        last_sequence, last_ns = sequence, time_ns
+        last_sequence = sequence
+        last_ns = time_ns
     contents = [memoryview(data)[content_at:] for data, _ in records]
     body = b"".join([_transposed(b"".join(rows), _ROW.size), *contents, *(signature for _, signature in records)])
     frame = compress(body) if may_compress and len(body) <= PLAIN_BYTES_MAX else None
@@ -65,7 +68,8 @@ def unpack(origin: Origin, packed: Packed) -> tuple[list[Record], list[bytes]]:
     Raises:
         BadRecord: the records are malformed, larger than stated, or are not signed by the author.
     """
-    body, count = _plain_body(packed), packed.records
+    body = _plain_body(packed)
+    count = packed.records
     table_bytes = count * _ROW.size
     if table_bytes > len(body):
         raise BadRecord("the table of the packed records is truncated")
@@ -83,7 +87,8 @@ def unpack(origin: Origin, packed: Packed) -> tuple[list[Record], list[bytes]]:
     def decoded() -> Iterator[Record]:
         sequence = time_ns = 0
         for step, step_ns, content in zip(steps, steps_ns, parts, strict=False):
-            sequence, time_ns = (sequence + step) & _MASK, (time_ns + step_ns) & _MASK
+            sequence = (sequence + step) & _MASK
+            time_ns = (time_ns + step_ns) & _MASK
             encoded.append(b"".join((before, PLACE.pack(sequence, time_ns), after, content)))
             yield Record(network, author, stream, incarnation_ns, sequence, time_ns, *decode_content(content))
 

@@ -104,7 +104,8 @@ def step(position: Position, answer: VerifiedResponse) -> Step | None:
         start = Position(answer.incarnation_ns, 0)
     if answer.after > start.sequence:
         return None
-    records, last = [], start.sequence
+    records = []
+    last = start.sequence
     for record in answer.records:
         if record.incarnation_ns != answer.incarnation_ns:
             return None
@@ -137,7 +138,8 @@ def recovered(
     sequences: set[int] = set()
     for made_ns, sequence in found:
         if made_ns > incarnation_ns:
-            incarnation_ns, sequences = made_ns, set()
+            incarnation_ns = made_ns
+            sequences = set()
         if made_ns == incarnation_ns:
             sequences.add(sequence)
     if incarnation_ns != position.incarnation_ns:

@@ -253,7 +253,8 @@ class Progress:
         """
         self.generation += position.sequence < self.position.sequence
         if self.start != ALL:
-            self.start, self.floor_ns = ALL, position.time_ns
+            self.start = ALL
+            self.floor_ns = position.time_ns
         self.position = position
 
     def restart(self, start: Start, *, is_repeat: bool) -> None:
@@ -261,10 +262,13 @@ class Progress:
 
         With `is_repeat`, the copies get new message ids, so that the target stream does not drop them as duplicates.
         """
-        self.position, self.ahead, self.start = Position(), Sequences(), start
+        self.position = Position()
+        self.ahead = Sequences()
+        self.start = start
         self.generation += is_repeat
         if is_repeat:
-            self.floor_ns, self.lost = 0, ""
+            self.floor_ns = 0
+            self.lost = ""
 
     def advance(self, position: Position) -> None:
         """Record that the publisher has confirmed that no message of the source stream is missing up to `position`.
@@ -297,7 +301,8 @@ class Progress:
 
     def _remember(self, record: Record) -> None:
         if not self.ahead.bounds or record.timestamp_ns >= self.ahead_ns:
-            self.ahead_incarnation_ns, self.ahead_ns = record.incarnation_ns, record.timestamp_ns
+            self.ahead_incarnation_ns = record.incarnation_ns
+            self.ahead_ns = record.timestamp_ns
         self.ahead.add(record.sequence)
 
     def skip(self, record: Record, reason: str) -> None:

@@ -40,7 +40,8 @@ from rmb_peer.protocol.leb128 import unsigned
 MARK = b"RB\x01"
 AUTHOR_BYTES = 32
 _NUMBERS = struct.Struct(">QQQ")
-PLACE, PLACE_AT = struct.Struct(">QQ"), len(MARK) + AUTHOR_BYTES + 8
+PLACE = struct.Struct(">QQ")
+PLACE_AT = len(MARK) + AUTHOR_BYTES + 8
 """The binary layout of a message's sequence and timestamp, and their byte offset within an encoded record."""
 _HEADERS_MAX = BLOCK_BYTES_MAX // len(b"a:\r\n")
 
@@ -154,7 +155,8 @@ def decode(data: bytes) -> Record:
     reader = Reader(data, len(MARK))
     author = reader.take(AUTHOR_BYTES)
     incarnation_ns, sequence, timestamp_ns = _NUMBERS.unpack(reader.take(_NUMBERS.size))
-    network, stream = _text(reader.field()), _text(reader.field())
+    network = _text(reader.field())
+    stream = _text(reader.field())
     content = decode_content(data, reader.position)
     return Record(network, author, stream, incarnation_ns, sequence, timestamp_ns, *content)
 
@@ -168,7 +170,8 @@ def decode_content(data: bytes, start: int = 0) -> tuple[str, Headers, bytes]:
     if start < len(data) and data[start] < 0x80 and (end := start + 1 + data[start]) < len(data) and not data[end]:
         return _text(data[start + 1 : end]), (), data[end + 1 :]  # the common case: a short subject, and no headers
     reader = Reader(data, start)
-    subject, count = _text(reader.field()), reader.number()
+    subject = _text(reader.field())
+    count = reader.number()
     if count > _HEADERS_MAX:
         raise BadRecord(f"a record has {count} headers; a NATS message has at most {_HEADERS_MAX}")
     headers = tuple((reader.field(), reader.field()) for _ in range(count))
@@ -181,7 +184,8 @@ def with_few_headers(records: Iterable[Record]) -> list[Record]:
     Raises:
         BadRecord: their headers exceed `RESPONSE_HEADER_BYTES_MAX`.
     """
-    collected, size_bytes = [], 0
+    collected = []
+    size_bytes = 0
     for record in records:
         if size_bytes > RESPONSE_HEADER_BYTES_MAX:
             raise BadRecord(f"the records of a response have more than {RESPONSE_HEADER_BYTES_MAX} bytes of headers")
@@ -228,7 +232,8 @@ def block_at_target(
     if record.headers or control or is_mapped:
         return serialize(control + headers_at_target(record, signature, generation, is_mapped=is_mapped))
     head, to_origin, to_time, to_id, tail = _block_parts(record[:4], generation, len(signature) == DIGEST_BYTES)
-    sequence, time_ns = b"%d" % record.sequence, b"%d" % record.timestamp_ns
+    sequence = b"%d" % record.sequence
+    time_ns = b"%d" % record.timestamp_ns
     return b"".join((head, hexlify(signature), to_origin, sequence, to_time, time_ns, to_id, sequence, tail))
 
 

@@ -244,7 +244,8 @@ class Reply:
             records = with_few_headers(decode(data) for data, _ in self.records)
             if any(record[:3] != (question.network, question.author, question.stream) for record in records):
                 raise BadRecord("a record of another author, network or stream")
-            encoded, proofs = [data for data, _ in self.records], [signature for _, signature in self.records]
+            encoded = [data for data, _ in self.records]
+            proofs = [signature for _, signature in self.records]
             Verifier(question.author).check_all(encoded, proofs, Signing.EACH)
         elif self.packed.signing == Signing.BATCH and not question.batch_signature:
             raise BadRecord("expected a signature for each record, not one for the whole response")

@@ -14,7 +14,8 @@ from rmb_peer.bridges.core.changes import KEY_BYTES_MAX
 
 PREFIX = ".rhio/"
 
-OUTBOARD, META = ".rhio.bao4", ".rhio.json"
+OUTBOARD = ".rhio.bao4"
+META = ".rhio.json"
 META_TYPE = (("content-type", "application/json"),)
 META_BYTES_MAX = 64 * 1024
 """Maximum size of the JSON file (sidecar) that describes an object; a larger file is not treated as one."""
@@ -105,7 +106,8 @@ class Meta:
                 bool(document["complete"]),
             )
             if "public_key" in document:
-                author, signature = bytes.fromhex(document["public_key"]), bytes.fromhex(document["signature"])
+                author = bytes.fromhex(document["public_key"])
+                signature = bytes.fromhex(document["signature"])
                 meta = replace(meta, author=author, signature=signature)
             return replace(meta, etag=document.get("etag")) if len(root) == 32 else None
         except (ValueError, KeyError, TypeError, AttributeError):

@@ -15,7 +15,8 @@ from rmb_peer.bridges.core.errors import BadRecord
 if TYPE_CHECKING:
     from nacl.signing import SigningKey
 
-GROUP, LARGE_GROUP = 8, 64
+GROUP = 8
+LARGE_GROUP = 64
 """Number of messages that share one signature, through a Merkle tree. Each doubling adds a hash to every path."""
 
 SIGNATURE_BYTES = 64
@@ -37,7 +38,8 @@ BATCH = b"RB batch\x01"
 DIGEST_BYTES = 16
 """Size of the hash that is stored with a record instead of a signature, if its response was signed as a whole."""
 
-_LEAF, _NODE = b"\x00", b"\x01"
+_LEAF = b"\x00"
+_NODE = b"\x01"
 
 
 class Signing(IntEnum):
@@ -85,7 +87,8 @@ def _signed(group: Sequence[bytes], signing: int) -> tuple[bytes, list[list[byte
     """Return the bytes to sign for a group of encoded messages, and the rows of hashes below them, the leaves first."""
     if len(group) == 1 and signing != Signing.BATCH:
         return group[0], []
-    row, rows = [sha256(_LEAF + data).digest() for data in group], []
+    row = [sha256(_LEAF + data).digest() for data in group]
+    rows = []
     if signing == Signing.BATCH:
         return BATCH + sha256(b"".join(row)).digest(), [row]
     while len(row) > 1:
@@ -155,7 +158,8 @@ class Verifier:
             return list(signatures)
         if signing not in tuple(Signing):
             raise BadRecord(f"the records are signed in an unknown way, number {signing}")
-        size, found = _group_size(signing, len(records)), []
+        size = _group_size(signing, len(records))
+        found = []
         for start in range(0, len(records), size):
             if len(signature := signatures[start]) != SIGNATURE_BYTES:
                 raise BadRecord("the signature has an invalid length")

@@ -12,4 +12,5 @@ class Start(NamedTuple):
     time_ns: int = 0
 
 
-ALL, NEW = Start(), Start(NUMBER_MAX)
+ALL = Start()
+NEW = Start(NUMBER_MAX)

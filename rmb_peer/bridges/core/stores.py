@@ -12,7 +12,9 @@ from typing import Any, NamedTuple
 
 from rmb_peer.bridges.core.headers import Headers, value_of
 
-ROLLUP, TTL, MARKER = b"Nats-Rollup", b"Nats-TTL", b"Nats-Marker-Reason"
+ROLLUP = b"Nats-Rollup"
+TTL = b"Nats-TTL"
+MARKER = b"Nats-Marker-Reason"
 
 _OBJECT_INFO = re.compile(r"\$O\.[\w-]+\.M\.[\w=-]+", re.ASCII)
 _NUID = re.compile(r"[\w-]{1,64}", re.ASCII)

@@ -9,7 +9,8 @@ from functools import lru_cache
 SUBJECT_BYTES_MAX = 1024
 """Maximum length of a subject. A NATS server accepts 4 KiB for a whole protocol line."""
 
-ONE, REST = "*", ">"
+ONE = "*"
+REST = ">"
 
 STREAM_NAME_BYTES_MAX = 255
 """Maximum length of a stream name on a NATS server."""
@@ -63,7 +64,8 @@ def _tokens(text: str) -> list[str]:
 @lru_cache(maxsize=4096)
 def matches(filter_: str, subject: str) -> bool:
     """Return whether a literal subject matches a filter."""
-    wanted, tokens = filter_.split("."), subject.split(".")
+    wanted = filter_.split(".")
+    tokens = subject.split(".")
     if wanted[-1] == REST:
         wanted.pop()
         if len(tokens) <= len(wanted):
@@ -125,7 +127,8 @@ def is_stream_name(text: str) -> bool:
 
 def overlap(first: str, second: str) -> bool:
     """Return whether some subject matches both filters. For a literal subject, use `matches` instead."""
-    a, b = first.split("."), second.split(".")
+    a = first.split(".")
+    b = second.split(".")
     for one, other in zip(a, b, strict=False):
         if REST in (one, other):
             return True
@@ -136,7 +139,8 @@ def overlap(first: str, second: str) -> bool:
 
 def covers(wide: str, narrow: str) -> bool:
     """Return whether every subject that matches `narrow` also matches `wide`."""
-    a, b = wide.split("."), narrow.split(".")
+    a = wide.split(".")
+    b = narrow.split(".")
     for place, want in enumerate(a):
         if want == REST:
             return len(b) > place
@@ -147,7 +151,8 @@ def covers(wide: str, narrow: str) -> bool:
 
 def intersection(first: str, second: str) -> str | None:
     """Return the filter for the subjects that match both filters, or `None` if there are none."""
-    a, b = first.split("."), second.split(".")
+    a = first.split(".")
+    b = second.split(".")
     shared: list[str] = []
     for place in range(max(len(a), len(b))):
         if place < len(a) and a[place] == REST:

@@ -50,7 +50,8 @@ class Budget:
 
         The task's earlier reservation is released first. Wait until enough bytes are free.
         """
-        task, unsent_bytes = _current_task(), UNSENT_BYTES.get()
+        task = _current_task()
+        unsent_bytes = UNSENT_BYTES.get()
         self._release(task)
         if unsent_bytes is None:
             await self._acquire(task, size_bytes)

@@ -29,10 +29,12 @@ ANSWER_S_MAX = 10.0
 The value was not measured. It allows for a busy cluster, which needs seconds to place a consumer.
 """
 
-RETRY_S_FIRST, RETRY_S_MAX = 0.25, 3.0
+RETRY_S_FIRST = 0.25
+RETRY_S_MAX = 3.0
 """First and maximum backoff between connection attempts."""
 
-PING_EVERY_S, PINGS_OUT_MAX = 5, 2
+PING_EVERY_S = 5
+PINGS_OUT_MAX = 2
 """Ping interval and maximum unanswered pings: the connection is dropped after 15 s of silence."""
 
 NO_MESSAGE = 10037
@@ -59,7 +61,8 @@ class JetStreamRefused(Exception):
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(text)
-        self.code, self.text = code, text
+        self.code = code
+        self.text = text
 
 
 class NatsConnection:
@@ -74,7 +77,8 @@ class NatsConnection:
 
     def __init__(self, login: NatsLogin, is_held: Callable[[], bool] | None = None) -> None:
         """Create the connection, which `run` opens. No call is sent while `is_held`, a lease check, returns false."""
-        self._login, self._is_held = login, is_held
+        self._login = login
+        self._is_held = is_held
         self._client: Client | None = None
         self._lost = asyncio.Event()
         self.up = asyncio.Event()
@@ -127,7 +131,9 @@ class NatsConnection:
             if client.is_closed:
                 self._lost.set()
             try:
-                self._client, self.max_payload, self.last_error = client, client.max_payload, ""
+                self._client = client
+                self.max_payload = client.max_payload
+                self.last_error = ""
                 self.up.set()
                 event(_LOG, logging.INFO, "connected to NATS", server=self._servers)
                 await self._lost.wait()

@@ -152,7 +152,8 @@ class Cursor:
             await self.close()  # the server may have created it
             raise
         self._pulls.use(info)
-        self._undelivered, self._deliveries = info["num_pending"], 0
+        self._undelivered = info["num_pending"]
+        self._deliveries = 0
 
     async def _create(self, config: dict[str, Any]) -> dict[str, Any]:
         api = f"CONSUMER.CREATE.{self._stream}.{self._consumer}"
@@ -193,7 +194,8 @@ class Cursor:
         """
         clock = asyncio.get_running_loop().time
         until = clock() + wait_s
-        budget, pulls = self._connection.budget, self._pulls
+        budget = self._connection.budget
+        pulls = self._pulls
         budget.release()
         try:
             pulls.collect()
@@ -224,7 +226,8 @@ class Cursor:
 
         Their size is first reserved from the memory limit that all readers on this NATS connection share.
         """
-        budget, pulls = self._connection.budget, self._pulls
+        budget = self._connection.budget
+        pulls = self._pulls
         size_bytes = max(bytes_max - self._ready_bytes, WAITING_BYTES)
         await budget.reserve(size_bytes)
         count = await pulls.fetch(BATCH_MESSAGES, size_bytes)
@@ -238,7 +241,8 @@ class Cursor:
         self._connection.budget.keep(self._ready_bytes)
         messages: list[StreamMessage] = []
         if self._ready_bytes <= bytes_max:
-            messages, self._ready_bytes = list(self._ready), 0
+            messages = list(self._ready)
+            self._ready_bytes = 0
             self._ready.clear()
         left = bytes_max
         while self._ready and (not messages or self._ready[0].size_bytes <= left):

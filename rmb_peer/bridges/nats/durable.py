@@ -39,7 +39,9 @@ Those messages are then acknowledged to JetStream.
 ACK_WAIT_S = 10
 """The consumer's `ack_wait`: after a bridge restart, unacknowledged messages are redelivered within this time."""
 
-_PULL_MESSAGES, _PULL_BYTES, _PULL_S = 1000, 256 * 1024, 15.0
+_PULL_MESSAGES = 1000
+_PULL_BYTES = 256 * 1024
+_PULL_S = 15.0
 _LOG = get_logger("bridge")
 
 
@@ -59,7 +61,9 @@ class Durable:
 
         `readers` are the subscribers' twin ids. `author`, this bridge's public key, is hashed into the consumer's name.
         """
-        self._connection, self._stream, self._subject = connection, stream, subject
+        self._connection = connection
+        self._stream = stream
+        self._subject = subject
         self.name = f"rmb-bridge-{hashlib.blake2s(author + subject.encode(), digest_size=6).hexdigest()}"
         self.last_error = "the durable consumer is not created yet"
         self._confirmations = Confirmations(readers)
@@ -135,7 +139,8 @@ class Durable:
 
         client.on_denied.add(on_denied)
         try:
-            self._has_changed, ack_error = True, ""
+            self._has_changed = True
+            ack_error = ""
             while True:
                 if not pulls.is_open:
                     await pulls.request(_PULL_MESSAGES, _PULL_BYTES, _PULL_S)
@@ -154,7 +159,8 @@ class Durable:
     def _hold(self, message: Raw) -> None:
         metadata = place_of(message.reply)
         self._held[metadata.sequence] = (message.subject, message.reply, metadata)
-        self._undelivered, self._has_changed = metadata.pending, True
+        self._undelivered = metadata.pending
+        self._has_changed = True
 
     def _take_confirmed(self) -> bytes:
         """Stop tracking the messages that all readers have stored, and return the NATS commands that acknowledge them.

@@ -28,14 +28,16 @@ class History:
     """
 
     def __init__(self, connection: NatsConnection, facts: StreamFacts) -> None:
-        self._connection, self._facts = connection, facts
+        self._connection = connection
+        self._facts = facts
 
     async def resume(self, position: Position) -> Position:
         """Return the stream position from which a subscriber that has read up to `position` must continue.
 
         The two can differ if the stream was restored from a backup or recreated, which reuses sequence numbers.
         """
-        created_ns, after = self._facts.incarnation_ns, position.sequence
+        created_ns = self._facts.incarnation_ns
+        after = position.sequence
         is_same = position.incarnation_ns in (0, created_ns)
         if is_same and not after:
             return Position(created_ns, 0, position.time_ns)
@@ -74,13 +76,16 @@ class History:
         Return the sequence of the last message stored at or before `time_ns` (0 if none), and that of the first one
         after it.
         """
-        low, high = max(self._facts.first, 1), min(limit, self._facts.last)
-        older, newer = 0, high + 1
+        low = max(self._facts.first, 1)
+        high = min(limit, self._facts.last)
+        older = 0
+        newer = high + 1
         while low <= high:
             middle = (low + high) // 2
             found = await self.first_from(middle)
             if found is not None and found.sequence <= high and found.time_ns <= time_ns:
-                older, low = found.sequence, found.sequence + 1
+                older = found.sequence
+                low = found.sequence + 1
             else:
                 high = middle - 1
                 newer = newer if found is None else min(newer, found.sequence)

@@ -24,13 +24,17 @@ from rmb_peer.store.fenced_lease import Member
 from rmb_peer.store.lease import LEASE_S, BaseLease
 from rmb_peer.transport.nats_client import Denial
 
-STREAM, SUBJECTS = "RMB_BRIDGE", "$RMB.bridge"
+STREAM = "RMB_BRIDGE"
+SUBJECTS = "$RMB.bridge"
 """The stream's name, and the prefix of its subjects."""
 
 MEMBERS_S = 1.0
 """Seconds between two updates of a process's entry in the subject `members`."""
 
-_NO_STREAM, _WRONG_SEQUENCE, _NOT_CLUSTERED, _NO_PEERS = 10059, 10071, 10074, 10005
+_NO_STREAM = 10059
+_WRONG_SEQUENCE = 10071
+_NOT_CLUSTERED = 10074
+_NO_PEERS = 10005
 _ERRORS = (NatsUnavailable, JetStreamRefused)
 
 
@@ -48,10 +52,12 @@ class NatsLease(BaseLease):
     def __init__(self, connection: NatsConnection, name: str, lease_s: float = LEASE_S) -> None:
         """Create the lease `name`, which is one subject token, without acquiring it."""
         super().__init__(name, lease_s=lease_s, now_s=time.monotonic)
-        self._connection, self._prefix = connection, f"{SUBJECTS}.{name}"
+        self._connection = connection
+        self._prefix = f"{SUBJECTS}.{name}"
         self._writing = asyncio.Lock()  # a cluster rejects concurrent writes that have the same condition
         self._saving = asyncio.Lock()  # so that a renewal waits for one value at most
-        self._seen, self._expires_s = 0, 0.0
+        self._seen = 0
+        self._expires_s = 0.0
         self._in_term = False
         self._id = secrets.token_hex(8)
         self.successor = ""
@@ -147,7 +153,8 @@ class NatsLease(BaseLease):
             sequence, holder = await self._read("holder")
         if sequence != self._seen:  # if the stream was lost, its holder may not have noticed yet
             is_released = sequence and holder in (b"", self._id.encode())
-            self._seen, self._expires_s = sequence, self._now_s() + (0 if is_released else self._lease_s)
+            self._seen = sequence
+            self._expires_s = self._now_s() + (0 if is_released else self._lease_s)
         return self._now_s() >= self._expires_s
 
     async def _create_stream(self) -> None:

@@ -13,7 +13,8 @@ class MemberList:
     """One process's view of the list."""
 
     def __init__(self, own_id: str) -> None:
-        self._own, self._count = own_id, 0
+        self._own = own_id
+        self._count = 0
         self._seen: dict[str, tuple[dict[str, Any], float]] = {}
         """By process: its entry, and when that was first seen."""
         self._unchanged: set[str] | None = None

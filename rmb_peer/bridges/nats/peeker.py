@@ -129,7 +129,8 @@ class Peeker:
         budget = self._connection.budget
         await budget.reserve(bytes_max + self._connection.max_payload)
         messages: list[StreamMessage] = []
-        size_bytes, self._probes_left = 0, PROBES_MAX
+        size_bytes = 0
+        self._probes_left = PROBES_MAX
         try:
             while size_bytes < bytes_max and len(messages) < MESSAGES_MAX and self.position < self._last:
                 nearest = await self._nearest()

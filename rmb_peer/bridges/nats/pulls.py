@@ -43,7 +43,9 @@ class Pulls:
 
         `on_message` is called with each received message, but only while `collect`, `wait` or `fetch` is running.
         """
-        self._connection, self._stream, self._on_message = connection, stream, on_message
+        self._connection = connection
+        self._stream = stream
+        self._on_message = on_message
         self._client: Client | None = None
         self._inbox = self._reply = self._subject = ""
         self._config: dict[str, Any] = {}
@@ -63,11 +65,13 @@ class Pulls:
         """Subscribe to a new inbox subject, on which the server delivers the pulled messages."""
 
         async def subscribe(client: Client) -> None:
-            self._client, self._inbox = client, client.new_inbox()
+            self._client = client
+            self._inbox = client.new_inbox()
             client.on_denied.add(self._on_denied)
             await client.take(f"{self._inbox}.*", self._on_raw)
 
-        self._denial, self._messages_left = None, 0
+        self._denial = None
+        self._messages_left = 0
         await self._connection.calling(subscribe)
 
     def use(self, info: dict[str, Any]) -> None:
@@ -120,8 +124,10 @@ class Pulls:
             pull["no_wait"] = True
         self._number += 1
         self._reply = f"{self._inbox}.{self._number}"  # distinguishes this pull's status from an earlier one's
-        self._messages_left, self._bytes_left = pull["batch"], pull.get("max_bytes", 0)
-        self._received, self.has_more = 0, False
+        self._messages_left = pull["batch"]
+        self._bytes_left = pull.get("max_bytes", 0)
+        self._received = 0
+        self.has_more = False
         self._last_received_s = asyncio.get_running_loop().time()
         command = pub_cmd(self._subject, self._reply, json.dumps(pull).encode())
         await self._connection.calling(lambda _: client.write(command))
@@ -185,7 +191,8 @@ class Pulls:
         is_too_large = status == "409" and "Exceeds MaxBytes" in reason
         if is_too_large or status in ("404", "408") or reason == "Batch Completed":
             if message.subject == self._reply:
-                self._messages_left, self.has_more = 0, is_too_large
+                self._messages_left = 0
+                self.has_more = is_too_large
         elif status == "503":
             raise StreamGone(f"stream {self._stream}: the stream or its consumer was deleted")
         elif status != "100":

@@ -35,7 +35,8 @@ from rmb_peer.transport.nats_client import Denial
 
 keep_former_names(__name__)
 
-ROUTES_TTL_S, BATCH_ROUTES_TTL_S = 1.0, 0.05
+ROUTES_TTL_S = 1.0
+BATCH_ROUTES_TTL_S = 0.05
 """Maximum age, in seconds, of the cached configuration of the local NATS streams.
 
 `ROUTES_TTL_S` applies when publishing a single message, and `BATCH_ROUTES_TTL_S` when publishing several.
@@ -70,7 +71,8 @@ class NotStored(Exception):
 
     def __init__(self, text: str, record: Record | None = None, *, is_oversized: bool = False) -> None:
         super().__init__(text)
-        self.record, self.is_oversized = record, is_oversized
+        self.record = record
+        self.is_oversized = is_oversized
 
 
 class StreamPosition(NamedTuple):
@@ -199,7 +201,9 @@ class Target:
                     continue
                 if indexes := batch.sendable(sent, done, placement.window):
                     first = batch.messages[sent]
-                    record, subject, stream = first.record, first.subject, first.stream
+                    record = first.record
+                    subject = first.subject
+                    stream = first.stream
                     if is_object_info(subject):
                         config = batch.streams[subject].config
                         await free_replaced(self.connection, stream, config, placement.filter_, subject, record)
@@ -221,7 +225,8 @@ class Target:
             if failure is not None:
                 raise failure
         except BaseException:
-            self._routes, self._proven = {}, set()
+            self._routes = {}
+            self._proven = set()
             raise
         finally:
             del self._batches[str(batch.number)]
@@ -247,10 +252,12 @@ class Target:
         Stop at the first message that cannot be published, and return its error; otherwise return `None`.
         """
         await self._expire_routes(len(records))
-        batch_bytes, streams = 0, batch.streams
+        batch_bytes = 0
+        streams = batch.streams
         for record, signature in records:
             subject = placement.subject_of(record.subject)
-            stream, is_new = streams.get(subject), False
+            stream = streams.get(subject)
+            is_new = False
             if stream is None:
                 stream = self._cached_stream(subject) or await self._look_up_stream(subject)
                 if stream is None:
@@ -302,7 +309,8 @@ class Target:
             or not client.is_connected
             or (records > 1 and any(stream.limits.can_fill for stream in self._routes.values()))
         ):
-            self._routes, self._routes_read_s = {}, now_s
+            self._routes = {}
+            self._routes_read_s = now_s
 
     def _cached_stream(self, subject: str) -> _Stream | None:
         for filter_, stream in self._routes.items():
@@ -323,14 +331,14 @@ class Target:
     async def _publish(self, batch: _Batch, indexes: range) -> None:
         """Publish the messages at `indexes` in `batch` to NATS in one socket write, to avoid a packet per message."""
         client = await self.connection.calling(self._ensure_subscribed)
-        commands, inbox, batch.sent = list[bytes](), f"{self._inbox}.{batch.number}", indexes.stop
+        commands = list[bytes]()
+        inbox = f"{self._inbox}.{batch.number}"
+        batch.sent = indexes.stop
         for index in indexes:
             message = batch.messages[index]
-            subject, block, payload = (
-                self.connection.publish_subject(message.subject),
-                message.block,
-                message.record.payload,
-            )
+            subject = self.connection.publish_subject(message.subject)
+            block = message.block
+            payload = message.record.payload
             line = f"HPUB {subject} {inbox}-{index} {len(block)} {len(block) + len(payload)}\r\n"
             commands += line.encode(), block, payload, b"\r\n"
         await self.connection.calling(lambda _: client.write(b"".join(commands)))
@@ -342,7 +350,8 @@ class Target:
         """
         async with self._subscribing:
             if client is not self._client:
-                self._client, self._inbox = client, client.new_inbox()
+                self._client = client
+                self._inbox = client.new_inbox()
                 client.on_denied.add(self._on_denied)
                 try:
                     await client.take(f"{self._inbox}.*", self._on_ack)
@@ -415,7 +424,8 @@ class Target:
         facts = await stream_facts(self.connection, place.stream)
         if facts.last <= place.sequence:
             return
-        cursor, verifier = reader(self.connection, facts, (), place.sequence), Verifier(author)
+        cursor = reader(self.connection, facts, (), place.sequence)
+        verifier = Verifier(author)
         try:
             await cursor.open()
             while messages := await cursor.read(1024 * 1024, 0):
@@ -444,7 +454,9 @@ def _result(reply: Raw, message: _Message) -> StreamPosition | NotStored | None:
         return None
     if not isinstance(ack, dict):
         return None
-    stream, error, sequence = message.stream, ack.get("error"), ack.get("seq")
+    stream = message.stream
+    error = ack.get("error")
+    sequence = ack.get("seq")
     if isinstance(error, dict) and ack.get("stream", stream) == stream and ("stream" in ack or "err_code" in error):
         return _rejected(
             message, error.get("description", "rejected"), is_oversized=error.get("err_code") in _OVERSIZED

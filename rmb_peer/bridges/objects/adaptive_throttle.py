@@ -27,7 +27,8 @@ Measured: with this threshold the mean ratio stays near 1; without throttling it
 BYTES_PER_S_MIN = 10 * 1024 * 1024
 """Lowest throttled rate, so that objects are still transferred when other processes keep the machine busy."""
 
-UP, DOWN = 1.2, 0.7
+UP = 1.2
+DOWN = 0.7
 
 
 class Sample(NamedTuple):
@@ -65,7 +66,8 @@ class AdaptiveThrottle(ByteRateLimiter):
         """
         super().__init__()
         self._messages = messages
-        self._seen, self._live_until_s = messages(), -inf
+        self._seen = messages()
+        self._live_until_s = -inf
         self._passed_bytes = 0
         self._last = Sample(-inf, 0, 0, 0)
 
@@ -87,7 +89,8 @@ class AdaptiveThrottle(ByteRateLimiter):
         """
         before, self._last = self._last, now
         if (seen := self._messages()) != self._seen:
-            self._seen, self._live_until_s = seen, before.at_s + LIVE_S
+            self._seen = seen
+            self._live_until_s = before.at_s + LIVE_S
         self.bytes_per_s = next_rate(self.bytes_per_s, before, now) if now.at_s < self._live_until_s else 0.0
 
 

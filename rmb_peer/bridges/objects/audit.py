@@ -21,10 +21,12 @@ from rmb_peer.bridges.restarts import short
 from rmb_peer.bridges.s3.store import BucketMissing, ObjectArchived, ObjectChanged, ObjectGone, StoreError, Version
 from rmb_peer.runtime.tasks import is_set_within
 
-EVERY_S, RETRY_S = 15.0, 3.0
+EVERY_S = 15.0
+RETRY_S = 3.0
 """Delay between two listings of the local bucket, and the retry delay after a failed one."""
 
-FREE_PAGES, PAGE_EVERY_S = 4, 5.0
+FREE_PAGES = 4
+PAGE_EVERY_S = 5.0
 """Pacing of the periodic listing of the local S3 bucket.
 
 The first `FREE_PAGES` pages of keys are read without delay; each later page is followed by `PAGE_EVERY_S` seconds of
@@ -35,7 +37,8 @@ INSPECTORS = 8
 KEYS_MAX = 100
 """Maximum number of object keys that a check of the local S3 bucket lists as missing, and likewise as overwritten."""
 
-MISSING, REPLACED = "missing", "replaced"
+MISSING = "missing"
+REPLACED = "replaced"
 
 
 @dataclass
@@ -101,7 +104,9 @@ class Comparison:
 
         `lost` is called with the number of missing or replaced objects whenever some are queued to be fetched again.
         """
-        self._local, self._notes, self._lost = local, notes, lost
+        self._local = local
+        self._notes = notes
+        self._lost = lost
         self._inspecting = asyncio.Lock()
         self._intact: WeakSet[_RowSet] = WeakSet()  # one for each comparison in progress
         self._unknown: _KeyFilter | None = None
@@ -138,9 +143,11 @@ class Comparison:
         Raises:
             StoreError, OSError: the bucket cannot be read.
         """
-        wanted, found = self._local.wanted, Differences()
+        wanted = self._local.wanted
+        found = Differences()
         self._intact.add(intact := _RowSet())
-        numbers, unknown = count(1), _KeyFilter()
+        numbers = count(1)
+        unknown = _KeyFilter()
         async for page in self._local.store.pages(wanted.local, wanted.prefix, leave_out=PREFIX):
             etags = {key.removeprefix(wanted.prefix): version.etag for key, version in page.items()}
             known = await asyncio.to_thread(self._notes.etags_of, list(etags))
@@ -206,7 +213,8 @@ class Audit:
     """
 
     def __init__(self, comparison: Comparison, wanted: BucketSubscription) -> None:
-        self._comparison, self._wanted = comparison, wanted
+        self._comparison = comparison
+        self._wanted = wanted
         self.error = "the local bucket has not been listed yet"
         self.latest = Differences()
         self.verified_s: float | None = None
@@ -229,12 +237,15 @@ class Audit:
             try:
                 found = await self._comparison.run(refetch, self._after_page, inspect=wanted.repair is not False)
             except (StoreError, OSError) as error:
-                self.error, self._is_paced = short(f"cannot verify the local bucket: {error}"), False
+                self.error = short(f"cannot verify the local bucket: {error}")
+                self._is_paced = False
                 self.is_bucket_missing = isinstance(error, BucketMissing)
                 (self.may_store.clear if self.is_bucket_missing else self.may_store.set)()
             else:
                 self.latest = Differences() if REPLACED in refetch else found
-                self.error, self.verified_s, self._is_paced = "", time.monotonic(), True
+                self.error = ""
+                self.verified_s = time.monotonic()
+                self._is_paced = True
                 self.is_bucket_missing = False
                 self.may_store.set()
             await is_set_within(self._is_due, RETRY_S if self.error else EVERY_S)

@@ -61,8 +61,12 @@ class Buckets:
         Raises:
             OtherError: a database cannot be opened.
         """
-        self._network, self._ask, self._is_direct, self._authors = network, ask, is_direct, authors
-        self._compression, self._metered = compression, metered
+        self._network = network
+        self._ask = ask
+        self._is_direct = is_direct
+        self._authors = authors
+        self._compression = compression
+        self._metered = metered
         self._folder = data / "objects"
         self._scratch: TemporaryDirectory[str] | None = None
         if settings.single_run is not None and settings.single_run.planned is not None:
@@ -71,7 +75,8 @@ class Buckets:
         self.settings = settings
         self._store = S3Store(settings.login, None if is_held is None else WriteGuard(is_held))
         self._follower_type = BucketFollower if is_held is None else Successor
-        self._published, self._subscribed = open_published(self._folder), open_subscribed(self._folder)
+        self._published = open_published(self._folder)
+        self._subscribed = open_subscribed(self._folder)
         self._operations = Operations(self._subscribed, self._store, self._folder)
         self._common_pace = AdaptiveThrottle(messages) if settings.messages_first else None
         self.server = ObjectServer(network, key, self._store, self._common_pace, compression=compression)
@@ -117,7 +122,8 @@ class Buckets:
         await publisher.run()
 
     async def _subscribe(self, wanted: BucketSubscription) -> None:
-        stopped, follow = partial(self._stopped, wanted), partial(self._follow, wanted)
+        stopped = partial(self._stopped, wanted)
+        follow = partial(self._follow, wanted)
         await keep_running(lambda: self._authors.follow(wanted.author, wanted.twin, stopped, follow), stopped)
 
     async def _follow(self, wanted: BucketSubscription, author: bytes, peers: tuple[int, ...]) -> None:
@@ -204,7 +210,8 @@ class Buckets:
         def carrier(follower: BucketFollower) -> dict[str, str]:
             if path_to is None:
                 return {}
-            sources, large = follower.sources, follower.large
+            sources = follower.sources
+            large = follower.large
             if large is not None and large[0].size > follower.subscription.relay_bytes and sources.has_direct:
                 return {"carrier": Route.DIRECT, "carrier_reason": "the object is larger than relay-bytes"}
             route, reason = path_to(next(filter(self._is_direct, sources.twins), sources.twins[0]))

@@ -23,7 +23,8 @@ from rmb_peer.runtime.former_names import keep_former_names
 
 keep_former_names(__name__)
 
-WAIT_S, TIMEOUT_S = 8.0, 20.0
+WAIT_S = 8.0
+TIMEOUT_S = 20.0
 """Time limits, in seconds, of a long poll for a bucket's changed objects.
 
 The publisher may hold the request open for `WAIT_S`. Without a response after `TIMEOUT_S`, the publisher counts as
@@ -71,7 +72,9 @@ class ChangeFeed:
             metered: make each long poll as long as publishers allow, to save traffic.
         """
         self._metered = metered
-        self._sources, self._notes, self._news = sources, notes, news
+        self._sources = sources
+        self._notes = notes
+        self._news = news
         self._deletions = None if deletions is None or deletions.limit is None else deletions
         self.listing: Listing | None = None
         self._responded_s = self._reconsidered_s = time.monotonic()
@@ -98,7 +101,8 @@ class ChangeFeed:
         Raises:
             RmbError, TimeoutError: the author does not respond, or its response is invalid.
         """
-        notes, wait_s = self._notes, WAIT_S_MAX if self._metered else WAIT_S
+        notes = self._notes
+        wait_s = WAIT_S_MAX if self._metered else WAIT_S
         question = replace(
             self._make_request(notes.number), wait_s=wait_s if wait else 0.0, until_whole=not self.has_caught_up,
             began_at=self._began_at, seen_revision=0 if self.listing is None else self.listing.revision,
@@ -170,7 +174,8 @@ class ChangeFeed:
                 if not changes or reply.after != question.after:
                     return
                 await asyncio.to_thread(self._notes.note_handed_on, changes)
-                self._mirror_positions[twin], self._needs_review = changes[-1][0].number, True
+                self._mirror_positions[twin] = changes[-1][0].number
+                self._needs_review = True
                 self._news()
 
     def _make_request(self, after: int) -> ObjectsQuestion:

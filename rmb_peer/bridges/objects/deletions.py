@@ -37,7 +37,9 @@ class Deletions:
         Deletions that waited for the operator's confirmation keep waiting. If the limit has changed, all deletions not
         yet executed are checked against the new limit instead.
         """
-        self._database, self._id, self.limit = database, subscription, wanted.delete_limit
+        self._database = database
+        self._id = subscription
+        self.limit = wanted.delete_limit
         setting = "" if self.limit is None else str(self.limit)
         with database.change() as rows:
             for table in _TABLES:

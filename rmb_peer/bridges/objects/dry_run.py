@@ -57,7 +57,8 @@ class DryRun(BucketFollower):
         assert self._single_run.planned is not None
         self.counts["planned"] += 1
         if action:
-            bucket, key = self.subscription.local, self.subscription.prefix + one.key
+            bucket = self.subscription.local
+            key = self.subscription.prefix + one.key
             size = one.size if one.root != GONE else None
             self._single_run.planned({"action": action, "bucket": bucket, "key": key, "bytes": size, "reason": reason})
 

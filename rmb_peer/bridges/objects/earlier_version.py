@@ -32,7 +32,9 @@ class EarlierVersion:
 
         Nothing is read until `load` is called.
         """
-        self._store, self._place, self._pace = store, place, pace
+        self._store = store
+        self._place = place
+        self._pace = pace
         self._tree: TreeFile | None = None
         self._etag = ""
 
@@ -49,7 +51,8 @@ class EarlierVersion:
                     file.write(await self._store.read(bucket, outboard_key(key), None, start, length))
         except StoreError:
             return
-        self._tree, self._etag = TreeFile(path, version.size), version.etag
+        self._tree = TreeFile(path, version.size)
+        self._etag = version.etag
 
     async def reuse(self, new: TreeFile, span: range, keep: Keep) -> list[range]:
         """Take unchanged data from the local, earlier version of an object. Return the byte ranges still to download.

@@ -39,9 +39,11 @@ class Failures:
     """
 
     def __init__(self, bucket: str, counts: Counter[str]) -> None:
-        self._bucket, self._counts = bucket, counts
+        self._bucket = bucket
+        self._counts = counts
         self.stuck: dict[int, Failure] = {}
-        self.feed, self.sidecar = STARTING, ""
+        self.feed = STARTING
+        self.sidecar = ""
         self._progress: Hashable = None
         self._moved_s = time.monotonic()
 
@@ -87,7 +89,8 @@ class Failures:
         nothing to replicate, and resets the timer.
         """
         if progress is None or progress != self._progress:
-            self._progress, self._moved_s = progress, time.monotonic()
+            self._progress = progress
+            self._moved_s = time.monotonic()
         return time.monotonic() - self._moved_s
 
     def _count(self, why: str, *, is_new: bool) -> None:

@@ -54,7 +54,10 @@ class ObjectHasher:
         `watch` returns, so that the caller can detect a stalled read.
         """
         self._watch = watch
-        self._store, self._folder, self._pace, self._step_bytes = store, folder, pace, step_bytes
+        self._store = store
+        self._folder = folder
+        self._pace = pace
+        self._step_bytes = step_bytes
         self.done_bytes = 0
 
     async def run(self, bucket: str, key: str, version: Version) -> tuple[bytes, Path]:
@@ -69,7 +72,8 @@ class ObjectHasher:
         """
         name = hashlib.blake2s("\0".join((bucket, key, version.etag, str(version.size))).encode()).hexdigest()
         make_directory(self._folder)
-        pairs, steps = self._folder / f"{name}.pairs", self._folder / f"{name}.steps"
+        pairs = self._folder / f"{name}.pairs"
+        steps = self._folder / f"{name}.steps"
         done = steps.read_bytes() if steps.exists() and pairs.exists() else b""
         with pairs.open("r+b" if done else "w+b") as file, steps.open("ab" if done else "wb") as log:
             try:
@@ -111,7 +115,8 @@ class ObjectHasher:
 
         A section is the amount of data between two on-disk checkpoints, from which hashing can resume.
         """
-        start, end = step * self._step_bytes, min((step + 1) * self._step_bytes, version.size)
+        start = step * self._step_bytes
+        end = min((step + 1) * self._step_bytes, version.size)
         *batches, last = list(pieces(start, end, encoder.batch_bytes)) or [(0, 0)]
         ahead = ReadAhead(self._store)
 

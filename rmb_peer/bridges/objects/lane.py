@@ -12,7 +12,8 @@ from rmb_peer.bridges.objects.subscriber_db import PendingObject, SubscribedBuck
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.runtime.tasks import TaskGroup, is_set_within
 
-RETRY_S_FIRST, RETRY_S_MAX = 0.25, 10.0
+RETRY_S_FIRST = 0.25
+RETRY_S_MAX = 10.0
 
 
 class Lane:
@@ -38,7 +39,11 @@ class Lane:
             batch: maximum objects per call of `work`.
             under_way: maximum concurrent calls of `work`.
         """
-        self._notes, self._sizes, self._work, self._busy, self._batch = notes, sizes, work, busy, batch
+        self._notes = notes
+        self._sizes = sizes
+        self._work = work
+        self._busy = busy
+        self._batch = batch
         self._slots = asyncio.Semaphore(under_way)
         self.news = asyncio.Event()
 

@@ -48,7 +48,8 @@ class Listings:
 
         `failed` is called with the reason if a scan fails or hangs.
         """
-        self._poll_s, self._failed = poll_s, failed
+        self._poll_s = poll_s
+        self._failed = failed
         self.began_s = self.listed_s = self.settled_s = self.requested_s = -math.inf
         self.error = ""
         self._pages = self._failed_page = 0
@@ -63,7 +64,9 @@ class Listings:
 
     def begin(self) -> None:
         """Record that a new scan of the bucket's keys (a listing) starts now."""
-        self.began_s, self._pages, self._took_s = time.monotonic(), 0, 0.0
+        self.began_s = time.monotonic()
+        self._pages = 0
+        self._took_s = 0.0
         self._is_requested.clear()
 
     @contextmanager
@@ -88,11 +91,14 @@ class Listings:
         The reason `why` is stored in `error` and passed to the `failed` callback.
         """
         self._failed(why)
-        self.error, self._failed_page = why, self._pages
+        self.error = why
+        self._failed_page = self._pages
 
     def end(self, pending: set[str]) -> None:
         """Mark the current bucket scan as complete; `pending` are the keys that still have to be hashed or checked."""
-        self.listed_s, self.error, self._failed_page = self.began_s, "", 0
+        self.listed_s = self.began_s
+        self.error = ""
+        self._failed_page = 0
         self._unsettled[1:] = [(self.began_s, pending)]  # the oldest and the newest are enough
 
     def done(self, key: str) -> None:

@@ -25,7 +25,10 @@ class LocalObjects:
 
         Hashing an object writes temporary files to `directory`; `pace` limits the bytes read per second.
         """
-        self.store, self.wanted, self._directory, self._pace = store, wanted, directory, pace or ByteRateLimiter()
+        self.store = store
+        self.wanted = wanted
+        self._directory = directory
+        self._pace = pace or ByteRateLimiter()
         self._one_large = asyncio.Lock()  # hashing a large object takes about 20 MiB
         self._running: set[ObjectHasher] = set()
         self._hashed_bytes = 0
@@ -55,7 +58,8 @@ class LocalObjects:
         """
         if version.size != size:
             return False
-        bucket, key = self.wanted.local, self.wanted.prefix + key
+        bucket = self.wanted.local
+        key = self.wanted.prefix + key
         hashing = ObjectHasher(self.store, self._directory, self._pace)
         async with AsyncExitStack() as stack:
             if size > SMALL_BYTES:

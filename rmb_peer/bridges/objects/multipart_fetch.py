@@ -66,8 +66,12 @@ class LargeFetch:
 
         `notes` is the subscription's record of its progress, and `line` holds the peers and limits for the download.
         """
-        self._store, self._target, self._wanted, self._notes = store, target, wanted, notes
-        self._transfer, self._folder = line, folder
+        self._store = store
+        self._target = target
+        self._wanted = wanted
+        self._notes = notes
+        self._transfer = line
+        self._folder = folder
         self.outboard = folder / f"{wanted.id}-{wanted.root.hex()}.pairs"
         self._earlier_outboard = folder / f"{wanted.id}-earlier.pairs"
         self._tree = TreeFile(self.outboard, wanted.size)
@@ -76,7 +80,8 @@ class LargeFetch:
         self._writing = threading.Lock()
         self._downloading = asyncio.Lock()
         root, _, upload = (wanted.upload or "").partition(" ")
-        self._upload, self._is_upload_ours = upload, root == wanted.root.hex()
+        self._upload = upload
+        self._is_upload_ours = root == wanted.root.hex()
         self.done_bytes = 0
 
     async def run(self) -> str:
@@ -149,7 +154,8 @@ class LargeFetch:
         wanted = self._wanted
         if done is None:
             await self._store.abort_uploads(*self._target)  # uploads that were started but never recorded
-            self._upload, self._is_upload_ours = await self._store.begin_upload(*self._target, wanted.headers), True
+            self._upload = await self._store.begin_upload(*self._target, wanted.headers)
+            self._is_upload_ours = True
             await asyncio.to_thread(self._notes.uploads, wanted, f"{wanted.root.hex()} {self._upload}")
         cut = dict(enumerate(pieces(0, wanted.size, part_bytes(wanted.size)), 1))
         have = {part.number: part for part in done or () if part.number in cut and part.size == cut[part.number][1]}

@@ -66,7 +66,9 @@ class Operations:
 
         Temporary files are kept below `directory`, the directory of the database.
         """
-        self._database, self._store, self._directory = database, store, directory
+        self._database = database
+        self._store = store
+        self._directory = directory
         self._checking: list[tuple[Subscription, int]] = []
 
     async def execute(

@@ -39,7 +39,8 @@ SMALL_BYTES = 1024 * 1024
 """Objects up to this size are read in one request, several at a time; larger ones are hashed one at a time."""
 
 WORKERS = 12
-CACHE_BYTES, CACHE_OBJECTS = 4 * 1024 * 1024, 4096
+CACHE_BYTES = 4 * 1024 * 1024
+CACHE_OBJECTS = 4096
 """Maximum bytes and objects in the cache of small S3 objects that were just hashed, which subscribers will soon fetch.
 """
 
@@ -49,7 +50,8 @@ PUT_BYTES_MAX = 5 * 1024**3
 The hash tree of an object above 1.25 TiB exceeds it, so that tree is kept in the data directory, not in the bucket.
 """
 
-RETRY_S_FIRST, RETRY_S_MAX = 0.5, 5.0
+RETRY_S_FIRST = 0.5
+RETRY_S_MAX = 5.0
 
 _LOG = get_logger("bridge")
 
@@ -75,7 +77,11 @@ class Publisher:
         `folder` keeps the state from which interrupted hashing resumes, and `trees` the hash trees that are not stored
         in the bucket. `pace` limits the bytes read per second, and `publication` selects the objects.
         """
-        self._store, self.bucket, self._folder, self._poll_s, self._pace = store, bucket, folder, poll_s, pace
+        self._store = store
+        self.bucket = bucket
+        self._folder = folder
+        self._poll_s = poll_s
+        self._pace = pace
         self._publication = publication or Publication(bucket.name)
         self.counts: Counter[str] = Counter()
         self.hashing: dict[str, int] = {}
@@ -156,7 +162,8 @@ class Publisher:
         The report's `is_fresh` is true if a scan began at or after `since_s` (monotonic clock), and every change that
         the scan found has been logged or reported as an error.
         """
-        listings, problems = self.listings, self._problems
+        listings = self.listings
+        problems = self._problems
         is_complete = self.bucket.is_whole or (math.isfinite(listings.settled_s) and not problems.unreadable)
         state = is_complete, listings.error, problems.unreadable, problems.archived
         return Listing(
@@ -216,7 +223,9 @@ class Publisher:
             await self.listings.pause()
 
     async def _list(self) -> None:
-        bucket, listings, publication = self.bucket, self.listings, self._publication
+        bucket = self.bucket
+        listings = self.listings
+        publication = self._publication
         through = bucket.last
         listings.begin()
         is_unknown = through == 0

@@ -120,8 +120,11 @@ class ObjectServer:
         Nothing is served until the caller sets `offers` (published buckets) or `holders` (replicated buckets).
         With `compression`, object data is compressed for subscribers that request it.
         """
-        self._network, self._key, self._store = network, key, store
-        self._pace, self._compression = pace or ByteRateLimiter(), compression
+        self._network = network
+        self._key = key
+        self._store = store
+        self._pace = pace or ByteRateLimiter()
+        self._compression = compression
         self.author = bytes(key.verify_key)
         self.offers: Mapping[str, Offer] = {}
         self.holders: Sequence[Holder] = ()
@@ -163,7 +166,9 @@ class ObjectServer:
         has_news = bucket.last > after or is_awaited or question.seen_revision not in (0, listing.revision)
         if question.wait_s and not has_news:
             await is_set_within(publisher.news, question.wait_s)
-        listing, is_whole, last = publisher.listing(since_s), bucket.is_whole, bucket.last
+        listing = publisher.listing(since_s)
+        is_whole = bucket.is_whole
+        last = bucket.last
         found = await asyncio.to_thread(bucket.changes, self._network, self.author, after, count)
         records = [encode(change) for change in found]
         signatures = list(sign(self._key, records))

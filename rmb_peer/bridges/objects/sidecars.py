@@ -79,12 +79,17 @@ class Sidecars:
 
         With `is_optional`, a write that S3 denies is not an error: it sets `is_read_only`, which stops all writes.
         """
-        self._is_optional, self.is_read_only, self.last_error = is_optional, False, ""
-        self._store, self._bucket, self._failed = store, bucket, failed
+        self._is_optional = is_optional
+        self.is_read_only = False
+        self.last_error = ""
+        self._store = store
+        self._bucket = bucket
+        self._failed = failed
         self._waiting: dict[str, tuple[int, Meta]] = {}
         self._is_due = asyncio.Event()
         self._found: set[str] = set()
-        self.is_idle, self.written = False, 0
+        self.is_idle = False
+        self.written = 0
 
     async def run(self, objects: SidecarBacklog, prefix: str, is_busy: Callable[[], bool]) -> None:
         """Write the missing sidecars (hash metadata files) of `objects` to the bucket until cancelled.
@@ -93,9 +98,11 @@ class Sidecars:
         """
         while not self.is_read_only:
             self._is_due.clear()
-            after, errors = 0, list[str]()
+            after = 0
+            errors = list[str]()
             while batch := await asyncio.to_thread(objects.without_sidecar, after, BATCH):
-                after, written = batch[-1][0], list[tuple[int, Meta]]()
+                after = batch[-1][0]
+                written = list[tuple[int, Meta]]()
                 self._waiting = {prefix + meta.key: (number, meta) for number, meta in batch}
                 await asyncio.gather(*(self._write(written, errors) for _ in range(1 if is_busy() else WRITERS)))
                 await asyncio.to_thread(objects.note_sidecars, written)

@@ -16,7 +16,8 @@ from rmb_peer.runtime.printable import printable
 
 Status = dict[str, Any]
 
-EXAMPLES, TEXT_BYTES_MAX = 10, 240
+EXAMPLES = 10
+TEXT_BYTES_MAX = 240
 """Maximum number of example objects listed per state, and maximum bytes of each key and reason."""
 
 
@@ -72,11 +73,9 @@ def of_follower(source: str, follower: BucketFollower) -> Status:
     rate = follower.rate.per_s(time.monotonic())
     damaged = {f"damaged from {peer_name(twin)}": count for twin, count in follower.sources.wrong.items()}
     left = max(0, totals.wanted_bytes - on_its_way)
-    listing, listed_s_ago, verified_s = (
-        follower.feed.listing or Listing(),
-        follower.feed.listed_s_ago,
-        follower.audit.verified_s,
-    )
+    listing = follower.feed.listing or Listing()
+    listed_s_ago = follower.feed.listed_s_ago
+    verified_s = follower.audit.verified_s
     return {
         "source": source,
         "bucket": follower.subscription.remote,

@@ -113,8 +113,14 @@ class BucketFollower:
         limiter `pace` and the set `coming`, which has the content hashes of the objects that are being downloaded.
         With `compression`, compressed object data is requested on slow links. `metered` makes long polls longer.
         """
-        self.author, self.subscription, self._store, self._folder = author, wanted, store, folder
-        self._locate, self._fetching_roots, self._single_run, self._database = locate, coming, single_run, database
+        self.author = author
+        self.subscription = wanted
+        self._store = store
+        self._folder = folder
+        self._locate = locate
+        self._fetching_roots = coming
+        self._single_run = single_run
+        self._database = database
         self.notes = notes = SubscribedBucket(database, author, wanted)
         window = FetchWindow(compression=compression, limit_bytes_per_s=wanted.bytes_per_s)
         self.sources = Sources(network, author, wanted.remote, twins, ask, is_direct, window=window)
@@ -141,7 +147,8 @@ class BucketFollower:
         self.local = LocalObjects(store, wanted, folder, pace)
         self.comparison = Comparison(self.local, notes, self._lost)
         self.audit = Audit(self.comparison, replace(wanted, repair=notes.repairs))
-        medium, large = SMALL_BYTES + 1, part_bytes(0) + 1
+        medium = SMALL_BYTES + 1
+        large = part_bytes(0) + 1
         self._lanes = (
             Lane(notes, range(medium), self._small, self._busy, batch=BATCH, under_way=BATCHES_UNDER_WAY),
             Lane(notes, range(medium, large), self._large, self._busy, batch=1, under_way=MEDIUM_UNDER_WAY),
@@ -178,7 +185,9 @@ class BucketFollower:
     @property
     def last_error(self) -> str:
         """The errors that keep the local bucket from being verifiably in sync with the source; empty if none."""
-        listing, held, replaced = self.feed.listing, self.deletions.held, self.audit.latest.counts[REPLACED]
+        listing = self.feed.listing
+        held = self.deletions.held
+        replaced = self.audit.latest.counts[REPLACED]
         if not self.notes.totals().wanted:
             self._lost_count = 0
         if self.failures.sidecar and not self.notes.without_sidecar(0, 1):
@@ -205,7 +214,8 @@ class BucketFollower:
 
         A failure older than `STALL_S` seconds is omitted if the object's download is making progress again.
         """
-        failures, now_s = self.failures, time.monotonic()
+        failures = self.failures
+        now_s = time.monotonic()
         failures.forget(failures.stuck.keys() - self.notes.still_wanted(failures.stuck))
         moving = {one.id for one, fetch in self._fetches.items() if fetch.done_bytes and self.rate.per_s(now_s)}
         return [one for row, one in failures.stuck.items() if row not in moving or now_s - one.time_s < STALL_S]
@@ -275,7 +285,8 @@ class BucketFollower:
                     if not self._has_author:
                         self.sources.abandon(self.sources.twins[0], STALL_S)
                         self._wake()
-                    self._has_author, self.failures.feed = True, ""
+                    self._has_author = True
+                    self.failures.feed = ""
                     backoff.reset()
             except StoreError as error:
                 self.failures.feed_failed(str(error))
@@ -463,7 +474,8 @@ class BucketFollower:
         return True
 
     async def _copy(self, one: PendingObject, source: tuple[str, str], etag: str, fetch: LargeFetch | None) -> str:
-        bucket, key = self.subscription.local, self.subscription.prefix + one.key
+        bucket = self.subscription.local
+        key = self.subscription.prefix + one.key
         if (await self._store.head(*source))[0].etag != etag:  # some servers ignore a copy's condition
             raise ObjectChanged(f"{'/'.join(source)} has changed")
         if fetch is not None and one.size > COPY_BYTES_MAX:

@@ -21,7 +21,9 @@ from rmb_peer.bridges.s3.store import Headers
 
 FILE = "subscribed.sqlite"
 
-WANTED, HELD, LEFT = 0, 1, 2
+WANTED = 0
+HELD = 1
+LEFT = 2
 """Object states: still to be fetched or deleted, stored locally, and deliberately skipped."""
 
 PENDING = 3
@@ -170,7 +172,9 @@ class SubscribedBucket:
 
         With `reconsider`, objects that were skipped are queued to be fetched again, as the settings may have changed.
         """
-        self._database, self._author, self._bucket = database, author, wanted.remote
+        self._database = database
+        self._author = author
+        self._bucket = wanted.remote
         self._deleted_state = WANTED if wanted.delete_limit is None else PENDING
         name = author.hex() + _name_after_author(wanted)
         with database.change() as rows:
@@ -208,7 +212,9 @@ class SubscribedBucket:
             self._start_resync(rows, incarnation_ns)
 
     def _start_resync(self, rows: sqlite3.Connection, incarnation_ns: int) -> None:
-        self.incarnation_ns, self._round, self._compares = incarnation_ns, self._round + 1, 1
+        self.incarnation_ns = incarnation_ns
+        self._round = self._round + 1
+        self._compares = 1
         rows.execute("DELETE FROM changes WHERE subscription = ?", (self.id,))
         self._move(rows, 0)
 

@@ -72,7 +72,8 @@ class TransferContext:
         A piece for which `fetch` raises `TooLarge` is split again. Any other error cancels the rest and is raised. The
         lock `turn` is held until the last piece has been started.
         """
-        window, again = self.sources.window, list[range]()
+        window = self.sources.window
+        again = list[range]()
 
         async def run(start: int, reservation: Reservation) -> None:
             try:
@@ -144,7 +145,9 @@ class TransferContext:
     async def _batch(self, wanted: Sequence[Piece]) -> AsyncIterator[tuple[Sequence[Piece], Reservation]]:
         await self._wait_for_capacity()
         window = self.sources.window
-        most, count, total = min(BATCH_BYTES, window.content_bytes() // PIECES_MIN), 1, wanted[0].length
+        most = min(BATCH_BYTES, window.content_bytes() // PIECES_MIN)
+        count = 1
+        total = wanted[0].length
         while count < len(wanted) and total + wanted[count].length <= most:
             total += wanted[count].length
             count += 1

@@ -32,7 +32,9 @@ class Connection:
 
         The botocore client for `login` is created on first use. `guard` fences its writes.
         """
-        self.login, self._size, self._guard = login, size, guard
+        self.login = login
+        self._size = size
+        self._guard = guard
         self.threads = ThreadPoolExecutor(size, "s3")
         self.needs_md5: set[str] = set()
         self._client: Any = None
@@ -48,11 +50,13 @@ class Connection:
         """
         with self._creating:
             if self._client is None or self._is_outdated:
-                self._client, self._is_outdated = None, False
+                self._client = None
+                self._is_outdated = False
                 client = self.login.client(self._size)
                 if self._guard is not None:
                     self._guard.install(client)
-                self._client, self._created_s = client, time.monotonic()
+                self._client = client
+                self._created_s = time.monotonic()
             return self._client
 
     def use_login(self, login: S3Login) -> None:

@@ -31,7 +31,8 @@ class _LeanLoader:
         return getattr(self._original, name)
 
     def load_file(self, file_path: str) -> Any:
-        plain, packed = Path(f"{file_path}.json"), Path(f"{file_path}.json.gz")
+        plain = Path(f"{file_path}.json")
+        packed = Path(f"{file_path}.json.gz")
         if not plain.is_file() and not packed.is_file():
             return self._original.load_file(file_path)
         text = plain.read_bytes() if plain.is_file() else gzip.decompress(packed.read_bytes())

@@ -12,7 +12,8 @@ from urllib.parse import urlsplit
 Addressing = Literal["auto", "path", "virtual"]
 ADDRESSING: tuple[Addressing, ...] = ("auto", "path", "virtual")
 
-_CONNECT_S, _READ_S = 10, 60
+_CONNECT_S = 10
+_READ_S = 60
 
 
 class BadS3Login(ValueError):

@@ -418,7 +418,8 @@ class Download:
     def __init__(self, store: S3Store, bucket: str, key: str, etag: str, span: range) -> None:
         """Prepare a GET request for the byte range `span` of the object version `etag`; the first read sends it."""
         self.span = span
-        self._store, self._object = store, (bucket, key, etag)
+        self._store = store
+        self._object = (bucket, key, etag)
         self._next: int | None = span.start
         self._body: Any = None
         self._turn = asyncio.Lock()
@@ -523,7 +524,8 @@ def _version(response: Mapping[str, Any]) -> Version:
 def _to_store_error(response: Mapping[str, Any], bucket: str, key: str) -> StoreError:
     details = response.get("Error", {})
     status = response.get("ResponseMetadata", {}).get("HTTPStatusCode")
-    code, text = str(details.get("Code", status)), str(details.get("Message", ""))[:200]
+    code = str(details.get("Code", status))
+    text = str(details.get("Message", ""))[:200]
     place = f"{bucket}/{key}"[:_PLACE_MAX] if key else bucket
     if code == "NoSuchBucket" or (status == 404 and not key):
         return BucketMissing(f"there is no bucket {bucket}")

@@ -134,7 +134,8 @@ class Retry:
 
     def _wait_for_quota(self, route: _Route, size_bytes: int) -> str | None:
         """Like `_take`, but measure again, and wait as long as the messages ahead become fewer."""
-        least_bytes, moved_s = None, time.monotonic()
+        least_bytes = None
+        moved_s = time.monotonic()
         while True:
             self._allowance, used = self._measure()
             if (why := self._take(route, size_bytes)) is None:
@@ -144,7 +145,8 @@ class Retry:
                 return None
             used_bytes = sum(used[site] for site in route.sites) or sum(used.values())
             if least_bytes is None or used_bytes < least_bytes:
-                least_bytes, moved_s = used_bytes, time.monotonic()
+                least_bytes = used_bytes
+                moved_s = time.monotonic()
             if time.monotonic() - moved_s >= self._patience_s:
                 self._obstacles.update(dict.fromkeys(route.sites, why))
                 return why
@@ -165,5 +167,6 @@ class Retry:
             for site in route.sites:
                 used[site] += size_bytes + OVERHEAD_BYTES
         totals = store.dead_totals()
-        bytes_max, share = totals.number("queue_bytes_max"), totals.number("queue_share")
+        bytes_max = totals.number("queue_bytes_max")
+        share = totals.number("queue_share")
         return Allowance(bytes_max, share, sum(used.values()), used.copy()), used

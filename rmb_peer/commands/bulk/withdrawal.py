@@ -77,7 +77,8 @@ class Withdrawal:
     def mark(self, is_dry_run: bool) -> Iterator[Marked]:
         """Cancel the messages, a page at a time."""
         for queue in self._queues:
-            names, first = (keys.DEADLINES, keys.QUEUE_PREFIX + queue, keys.STATE_PREFIX + queue, PROBE), b"-inf"
+            names = (keys.DEADLINES, keys.QUEUE_PREFIX + queue, keys.STATE_PREFIX + queue, PROBE)
+            first = b"-inf"
             while rows := self._call("EVAL", _PAGE, 1, names[1], first, self._newest, keys.MESSAGE_PREFIX):
                 words = [
                     word
@@ -95,7 +96,8 @@ class Withdrawal:
 
     def wait(self, patience_s: float, advance: Callable[[int], None]) -> int:
         """Wait until `unreported` is 0 or has not fallen for `patience_s` seconds, and return it."""
-        left, moved_s = self.unreported(), time.monotonic()
+        left = self.unreported()
+        moved_s = time.monotonic()
         while left and time.monotonic() - moved_s < patience_s:
             time.sleep(POLL_S)
             before, left = left, self.unreported()

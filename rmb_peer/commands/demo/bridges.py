@@ -16,8 +16,12 @@ if TYPE_CHECKING:
     from rmb_peer.bridges.nats.connection import NatsConnection
     from rmb_peer.bridges.s3.store import S3Store
 
-STREAM, SUBJECT, FILTER = "DEMO", "demo.hello", "demo.>"
-BUCKET, KEY, CONTENT = "demo", "hello.txt", b"hello from side A\n"
+STREAM = "DEMO"
+SUBJECT = "demo.hello"
+FILTER = "demo.>"
+BUCKET = "demo"
+KEY = "hello.txt"
+CONTENT = b"hello from side A\n"
 CROSSING_S_MAX = 30.0
 
 

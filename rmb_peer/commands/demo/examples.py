@@ -33,7 +33,8 @@ def examples(redis_url: str, twin: int | str, command: str) -> dict[str, str]:
         command: the command to call.
     """
     parts = urlsplit(redis_url)
-    host, port = str(parts.hostname), int(parts.port or 6379)
+    host = str(parts.hostname)
+    port = int(parts.port or 6379)
     return {
         "rmb-peer": f"{PYTHON_COMMAND} -m rmb_peer call {twin} {command} {PAYLOAD.decode()} --redis {redis_url}",
         "redis-cli": _redis_cli(host, port, twin, command),

@@ -155,7 +155,8 @@ async def start_network(
 
     events = ["now connected", *(["http listening"] if pages else [])]
     lines = await asyncio.gather(*(child.until(event, READY_S_MAX) for event in events for child in children))
-    connected, listening = lines[: len(children)], lines[len(children) :]
+    connected = lines[: len(children)]
+    listening = lines[len(children) :]
     for side, child, line in zip(_SIDES, children, connected, strict=True):
         twin = int(line.fields["twin"])
         network.twins.append(twin)

@@ -147,7 +147,8 @@ async def output_of(arguments: Sequence[str], folder: Path, timeout_s: float, te
     Raises:
         PartFailed: the command failed, or the timeout expired.
     """
-    pipe, name = asyncio.subprocess.PIPE, " ".join(arguments)
+    pipe = asyncio.subprocess.PIPE
+    name = " ".join(arguments)
     process = await asyncio.create_subprocess_exec(
         *PYTHON, "-m", *arguments, cwd=folder, env=_environment(os.environ, None), stdin=pipe, stdout=pipe, stderr=pipe,
         start_new_session=True, preexec_fn=end_with_parent,

@@ -63,7 +63,8 @@ async def start_partners(stack: AsyncExitStack, network: Network, folder: Path, 
         EmbeddedServerFailed: a Redis server did not start.
     """
     for side in _SIDES:
-        server, name = await start_store(stack, folder / f"valkey-{side.letter}"), f"valkey-{side.letter}"
+        server = await start_store(stack, folder / f"valkey-{side.letter}")
+        name = f"valkey-{side.letter}"
         network.redis_urls.append(server.url)
         network.parts.append(PartInfo(name, server.pid or 0, server.url, None, f"Redis of {side.full_name}"))
     sites: dict[_Side, dict[str, Any]] = {}

@@ -31,7 +31,8 @@ Certificates are usually renewed a month before they expire.
 async def examine_relay(url: str) -> AsyncIterator[Finding]:
     """Check the connection to one relay and yield the findings; stop at the first step that fails."""
     parts = urlsplit(url)
-    host, secure = parts.hostname or "", parts.scheme == "wss"
+    host = parts.hostname or ""
+    secure = parts.scheme == "wss"
     port = parts.port or (443 if secure else 80)
     try:
         proxy = proxy_for(host, port, secure=secure)

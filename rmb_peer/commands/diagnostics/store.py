@@ -81,7 +81,8 @@ async def examine_owner(config: GatewayConfig, account: bytes, registry: Registr
 
 def examine_store(config: GatewayConfig) -> Iterator[Finding]:
     """Check the gateway's Redis and yield the findings."""
-    url, embedded = store_url(config), config.redis.startswith("embedded")
+    url = store_url(config)
+    embedded = config.redis.startswith("embedded")
     with open_synchronous_redis(url, answer_s_max=ANSWER_S_MAX) as redis:
         try:
             redis.ping()
@@ -140,7 +141,8 @@ def _sentinels(url: str) -> Iterator[Finding]:
     primary = split_primary(url)[1]
     if primary is None or not primary.name or not isinstance(watch := watch_of(primary), SentinelWatch):
         return
-    reports, place = watch.reports(), watch.resolve_blocking()
+    reports = watch.reports()
+    place = watch.resolve_blocking()
     epoch = max(report.epoch for report in reports.values())
     for server, report in reports.items():
         if report.place is None:
@@ -156,7 +158,8 @@ def _sentinels(url: str) -> Iterator[Finding]:
 
 
 def _replicas(redis: Redis, url: str) -> Iterator[Finding]:
-    required, primary = split_replicas(url)[1], split_primary(url)[1]
+    required = split_replicas(url)[1]
+    primary = split_primary(url)[1]
     connected = int(_info(redis).get("connected_slaves", 0))
     if required and (problem := replica_problem(redis, required)) is not None:
         yield wrong("replicas", *problem.split(": ", 1))

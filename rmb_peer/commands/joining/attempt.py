@@ -49,7 +49,8 @@ class JoinFailed(Exception):
 
 def retrying(attempt: Callable[[], T], wait_s: float, report: Callable[[str], None], *, only_if_asked: bool) -> T:
     """Repeat an attempt for up to `wait_s` while a later one may succeed, and report the reason for each retry."""
-    backoff, until_s = Backoff(*RETRY_S, random.random), time.monotonic() + wait_s
+    backoff = Backoff(*RETRY_S, random.random)
+    until_s = time.monotonic() + wait_s
     while True:
         try:
             return attempt()
@@ -141,7 +142,8 @@ def explained(folder: Path) -> Iterator[None]:
     except OSError as error:
         raise JoinFailed(f"cannot write {error.filename or folder}: {error.strerror}", EXIT_FAILED) from None
     except (LocalError, RelayUnavailable) as error:
-        reason, code = printable(error.detail if isinstance(error, OtherError) else str(error)), EXIT_FAILED
+        reason = printable(error.detail if isinstance(error, OtherError) else str(error))
+        code = EXIT_FAILED
         cause = error.__cause__ if isinstance(error, RelayUnavailable) else error
         if isinstance(error.__cause__, ssl.SSLCertVerificationError):
             reason += "" if isinstance(error.__cause__, PinMismatch) else f". {_CA_ADVICE}"
@@ -150,5 +152,6 @@ def explained(folder: Path) -> Iterator[None]:
         elif isinstance(cause, RateLimited):
             raise JoinFailed(reason, EXIT_TIMEOUT, cause.retry_after_s) from None
         elif isinstance(cause, RegistryUnavailable) and not isinstance(cause, NotAdmitted):
-            reason, code = f"the relay does not respond: {reason.rstrip('.')}. Try again later", EXIT_TIMEOUT
+            reason = f"the relay does not respond: {reason.rstrip('.')}. Try again later"
+            code = EXIT_TIMEOUT
         raise JoinFailed(reason, code) from None

@@ -80,9 +80,12 @@ class SiteDirectory:
         check_invitation(invitation)
         if folder.is_file():
             raise BadRequest(f"{folder} is a file: give --folder the site's directory, which holds {CONFIG_NAME}")
-        self._folder, self._invitation = folder, invitation
+        self._folder = folder
+        self._invitation = invitation
         self.file = folder / CONFIG_NAME
-        self._is_named, self._ca_file, self._by_ca = is_named, ca_file, by_ca
+        self._is_named = is_named
+        self._ca_file = ca_file
+        self._by_ca = by_ca
         RelayTrust(ca_file=ca_file)  # rejects an unusable file
         self._check_owner()
         redis = PRIVATE_REDIS if private_redis else redis
@@ -241,7 +244,8 @@ class SiteDirectory:
 
         An existing site ignores the registry's pin: a second relay must not change the key by which the first is known.
         """
-        invitation, pins = self._invitation, {}
+        invitation = self._invitation
+        pins = {}
         if invitation.registry_pin and invitation.registry and self.before is None:
             pins[parse_registry_url(invitation.registry[0]).audience] = invitation.registry_pin
         if invitation.tls_pin:

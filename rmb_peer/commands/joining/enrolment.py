@@ -69,7 +69,8 @@ async def enrol(site: SiteDirectory, invitation: Invitation, name: str | None) -
             await _check_same_registry(site, invitation, known)
         suggested = invitation.name if is_site_name(invitation.name) else None
         chosen = name or site.config.name or (await registry.name_of(known.id) if known else None)
-        name, notes = chosen or suggested, []
+        name = chosen or suggested
+        notes = []
         if name and (owner := await registry.get_by_name(name)) and (known is None or owner.id != known.id):
             taken = (
                 f"the name {name} belongs to twin {owner.id}: choose another with --name. If this machine replaces "
@@ -77,7 +78,9 @@ async def enrol(site: SiteDirectory, invitation: Invitation, name: str | None) -
             )
             if chosen:
                 raise BadRequest(taken)
-            name, notes = None, [f"this site has no name, because {taken}"]  # several guests may share an invitation
+            # several guests may share an invitation
+            name = None
+            notes = [f"this site has no name, because {taken}"]
         site.save_identity()
         twin = await register(registry, site, site.config)
         if _host_without_ticket(site, invitation) and await registry.get(twin.id) is None:

@@ -72,7 +72,8 @@ async def enrol_in_network(site: SiteDirectory, invitation: Invitation, wanted_n
         except RegistryUnavailable as error:
             if known is None:
                 raise
-            twin, notes = known, [f"the gateway will update this site's record later ({error.detail})"]
+            twin = known
+            notes = [f"the gateway will update this site's record later ({error.detail})"]
         if former is not None and former.twin_id != twin.id:
             notes.append(_NEW_ID.format(f"It was twin {former.twin_id}"))
         elif former is None and known is None and site.before is not None:

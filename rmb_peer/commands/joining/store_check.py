@@ -32,7 +32,8 @@ async def _check_external(site: SiteDirectory, take_over: bool) -> dict[str, str
     from rmb_peer.store.server import blocking_server
 
     config = site.config
-    shown, owner = public_url(config.redis), None
+    shown = public_url(config.redis)
+    owner = None
     try:
         with open_synchronous_redis(config.redis, answer_s_max=ANSWER_S_MAX) as redis:
             if site.before is None or site.before.redis != config.redis:

@@ -21,7 +21,9 @@ def with_settings(text: str, settings: Mapping[str, Value]) -> str:
     newline = "\r\n" if "\r\n" in text else "\n"
     lines = [line + "\n" for line in text.replace("\r\n", "\n").removesuffix("\n").split("\n")]
     missing = dict(settings)
-    edited, start, last = [], 0, 0
+    edited = []
+    start = 0
+    last = 0
     for statement, found in toml_statements("".join(lines)):
         if statement.lstrip().startswith("["):
             break

@@ -71,7 +71,9 @@ async def run_program(
     Returns:
         the result. A failure of the program is a result, not an exception.
     """
-    output, errors, too_large = bytearray(), bytearray(), asyncio.Event()
+    output = bytearray()
+    errors = bytearray()
+    too_large = asyncio.Event()
 
     def keep(data: bytes) -> None:
         if len(output) + len(data) > output_bytes_max:
@@ -83,7 +85,8 @@ async def run_program(
         errors.extend(data)
         del errors[:-STDERR_TAIL_BYTES]
 
-    code, ending = 0, ProgramEnding.EXITED
+    code = 0
+    ending = ProgramEnding.EXITED
     try:
         async with asyncio.timeout(timeout_s):
             code = await programs.run(
@@ -102,9 +105,11 @@ async def run_program(
         reason = _obstacle(program[0], environment) or str(error)
         return Result(ProgramEnding.NOT_STARTED, 0, b"", f"cannot start {program[0]}: {reason}")
     if too_large.is_set():
-        ending, code = ProgramEnding.OUTPUT_TOO_LARGE, 0
+        ending = ProgramEnding.OUTPUT_TOO_LARGE
+        code = 0
     elif code < 0:
-        ending, code = ProgramEnding.KILLED_BY_SIGNAL, -code
+        ending = ProgramEnding.KILLED_BY_SIGNAL
+        code = -code
     complaint = errors.decode(errors="replace").strip()
     if code == _NOT_FOUND and (reason := _obstacle(program[0], environment)):  # env's own error is cryptic
         complaint = f"{complaint}\ncannot start {program[0]}: {reason}"

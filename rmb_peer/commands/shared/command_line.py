@@ -115,7 +115,8 @@ def select_redis(prog: str, arguments: Namespace) -> None:
 
     url, site = redis_and_site(arguments.redis, arguments.config, getattr(arguments, "redis_replicas", None))
     arguments.is_redis_guessed = not (site or arguments.redis or variable(REDIS_VARIABLE))
-    arguments.redis, arguments.site_file = url, site
+    arguments.redis = url
+    arguments.site_file = site
     if site and not isinstance(getattr(arguments, "data", None), Path):  # --data DIR replaces the site's Redis
         check_site_database(prog, url, site)
 
@@ -198,7 +199,8 @@ def cancelled_by_sigterm(on_signal: Callable[[], None] = lambda: None) -> Iterat
     """Make SIGTERM cancel the current task, as Ctrl-C does, and raise SystemExit(143) once it has cleaned up."""
     import asyncio
 
-    work, terminated = asyncio.current_task(), False
+    work = asyncio.current_task()
+    terminated = False
 
     def terminate() -> None:
         nonlocal terminated

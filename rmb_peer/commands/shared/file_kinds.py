@@ -11,7 +11,9 @@ from rmb_peer.runtime.setting_values import secret_text
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 from rmb_peer.store.archive import backup_of
 
-SECRET, CONFIGURATION, BACKUP = "a mnemonic or secret key", "a configuration", "a backup"
+SECRET = "a mnemonic or secret key"  # noqa: S105 - the name of a kind of file
+CONFIGURATION = "a configuration"
+BACKUP = "a backup"
 
 TEXT_BYTES_MAX = 64 * 1024
 """Files larger than this are assumed to be neither a secret nor a configuration."""

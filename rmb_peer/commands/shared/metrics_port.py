@@ -60,7 +60,8 @@ async def serve_metrics(
 
     async with AsyncExitStack() as stack, AsyncExitStack() as watching:
         if address is not None:
-            host, port = address[0] or "127.0.0.1", address[1]
+            host = address[0] or "127.0.0.1"
+            port = address[1]
             try:
                 bound = await stack.enter_async_context(serve_pages(host, port, {"/metrics": page}, "rmb-peer"))
             except OSError as error:

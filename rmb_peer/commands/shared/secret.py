@@ -99,7 +99,8 @@ def _not_empty(text: str, source: str) -> str:
 def _read_file(path: Path) -> str:
     try:
         with reading_settings():
-            text, mode = read_text_file(path, SECRET_BYTES_MAX), path.stat().st_mode
+            text = read_text_file(path, SECRET_BYTES_MAX)
+            mode = path.stat().st_mode
     except OSError as error:
         raise BadSecret(f"cannot read the mnemonic file {path}: {error.strerror}") from None
     except TooLarge:

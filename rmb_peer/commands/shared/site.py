@@ -32,7 +32,8 @@ def gateway_config(flags: Mapping[str, Any]) -> Path | None:
     """
     if named := named_config(flags.get("config")):
         return named
-    redis, data = flags.get("redis") or variable("RMB_REDIS"), flags.get("data")
+    redis = flags.get("redis") or variable("RMB_REDIS")
+    data = flags.get("data")
     has_own_store = bool(redis or data) and _given(flags, _IDENTITY)
     path, site = _nearby_site(flags, is_optional=has_own_store)
     if site is None or not has_own_store:

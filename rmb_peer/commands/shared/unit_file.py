@@ -148,7 +148,8 @@ WantedBy={"default.target" if self.user is None else "multi-user.target"}
         return f"{text}WorkingDirectory={directory.replace('%', '%%').rstrip('/')}/\n"
 
     def _sandbox(self) -> str:
-        text, is_own = "NoNewPrivileges=yes\n", self.search_path is None
+        text = "NoNewPrivileges=yes\n"
+        is_own = self.search_path is None
         if self.user is not None:
             text += _MACHINE.format(capabilities="CAP_NET_BIND_SERVICE" if self.low_ports else "")
         if self.user is not None and is_own:

@@ -25,7 +25,8 @@ _EXTERNAL = ("redis", "redis-cluster", "redis_cluster")
 
 def data_of(program: Program) -> Path | None:
     """Return a program's data directory, which may be relative; None if it keeps nothing or its file is invalid."""
-    kind, config = program.kind, program.config
+    kind = program.kind
+    config = program.config
     try:
         if kind is RELAY:
             flags = {name: take_flag(program.words, f"--{name}")[0] for name in ("data", *_EXTERNAL)}
@@ -58,7 +59,8 @@ def working_directory(
     Raises:
         CannotServe: it is unclear which data is meant.
     """
-    here, kept = running_in or Path.cwd(), previous.directory if previous else state
+    here = running_in or Path.cwd()
+    kept = previous.directory if previous else state
     if data is None or data.is_absolute():
         if program.kind is SERVE:
             return here

@@ -95,7 +95,8 @@ class Manager:
         previous = path.read_text(encoding="utf-8") if path.exists() else ""
         make_directory(self.folder, 0o777)
         _prepare_files(unit)
-        began_s, stopped = time.time(), ""
+        began_s = time.time()
+        stopped = ""
         try:
             self._write(path, unit.text())
             self._systemctl("enable", unit.name)

@@ -67,7 +67,8 @@ def find_running(program: Program, user: int) -> tuple[Program, Process | None]:
     Raises:
         CannotServe: that process has settings which the service would lack.
     """
-    is_open, found = program == Program(RELAY, None), []
+    is_open = program == Program(RELAY, None)
+    found = []
     for process in hand_run(user):
         other = _program_of(process)
         is_here = is_same_file(process.directory, Path())
@@ -115,7 +116,8 @@ def _program_of(process: Process) -> Program:
     kind = max(kinds, key=lambda kind: len(kind.words))
     named, words = take_flag(words[len(kind.words) :], "--config")
     if kind is PX and words:
-        named, words = words[0], words[1:]
+        named = words[0]
+        words = words[1:]
     elif kind in (GATEWAY, BRIDGE) and words[:1] == ("run",):
         words = words[1:]
     program = Program(kind, process.directory / named if named else None, words)

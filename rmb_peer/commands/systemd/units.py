@@ -78,8 +78,10 @@ def unit_for(
             if _PASSWORD.search(word):
                 raise CannotServe("an argument holds a password, and every user can read a unit: put it into a file")
             check_word(word)
-        data, previous = data_of(program), read_unit(units / f"{name}.service", states)
-        running_in, user_id = running.directory if running else None, account.pw_uid if account else os.geteuid()
+        data = data_of(program)
+        previous = read_unit(units / f"{name}.service", states)
+        running_in = running.directory if running else None
+        user_id = account.pw_uid if account else os.geteuid()
         place = working_directory(program, data, states / name, previous, running_in, user_id)
         is_own = place == states / name or (previous and previous.is_own_directory and place == previous.directory)
         is_found = data is not None and not data.is_absolute()
@@ -135,7 +137,8 @@ def _check_owner(data: Path | None, account: pwd.struct_passwd, *, is_found: boo
     """Reject data that the service cannot write, or that belongs to another user and was found rather than named."""
     if data is None or not os.path.lexists(data):
         return
-    owner, lock = data.lstat().st_uid, data / "lock"
+    owner = data.lstat().st_uid
+    lock = data / "lock"
     is_foreign = is_found and owner != account.pw_uid and not is_trusted(owner)
     if not is_foreign and account.pw_uid != 0 and os.path.lexists(lock):
         owner = lock.lstat().st_uid

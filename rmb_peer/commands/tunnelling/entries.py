@@ -98,12 +98,15 @@ def _entry(table: Table) -> Entry:
         raise table.error(_FLAG.sub(r"\1", message), next(filter(table.values.__contains__, words), ""))
 
     parser: Any = _PARSERS[table.kind]()
-    parser.error, parser.completions = reject, ()  # the process selects the Redis
+    # the process selects the Redis
+    parser.error = reject
+    parser.completions = ()
     actions = {_key(action): action for action in parser._actions}
     words = _command_line(table, {key: action for key, action in actions.items() if key not in _NO_KEYS})
     if table.kind == SERVE:
         arguments, program = serve.parse_arguments([*words, *_program(table)], parser)
-        description, arguments.description = arguments.description or "", None
+        description = arguments.description or ""
+        arguments.description = None
         return Entry(f"{SERVE} {table.command}", arguments, program, table, description=description)
     name = f"{table.kind} {_address(table)}"
     if table.kind == FORWARD:

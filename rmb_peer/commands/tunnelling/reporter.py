@@ -18,7 +18,8 @@ from rmb_peer.runtime.tunnel_reports import REPORT, Report
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.library import AWAY, open_redis
 
-LOOK_S_MIN, LOOK_S_MAX = 0.02, 1.0
+LOOK_S_MIN = 0.02
+LOOK_S_MAX = 1.0
 """Range of the pause between reads of the gateway's status. It is short after a change."""
 
 TABLE_S_MAX = 3.0
@@ -37,10 +38,13 @@ class Reporter:
 
     def __init__(self, redis_url: str, report: Callable[[], Report], follow: Callable[[str], None]) -> None:
         """`follow` gets the digest of the gateway's tables after each of its starts and reloads."""
-        self._redis_url, self._report, self._follow = redis_url, report, follow
+        self._redis_url = redis_url
+        self._report = report
+        self._follow = follow
         self.changed = asyncio.Event()
         self._commands: list[str] = []
-        self._obstacle, self._load = _NO_GATEWAY, ""
+        self._obstacle = _NO_GATEWAY
+        self._load = ""
         self._sent: object = None
         self._looked = asyncio.Event()
 
@@ -56,7 +60,9 @@ class Reporter:
     async def run(self) -> None:
         """Keep the contact until cancelled."""
         link = GatewayLink(self._redis_url, lambda _: None, self._on_link, Counter())
-        redis, linking, pause_s = open_redis(self._redis_url), asyncio.create_task(link.run()), LOOK_S_MIN
+        redis = open_redis(self._redis_url)
+        linking = asyncio.create_task(link.run())
+        pause_s = LOOK_S_MIN
         try:
             while True:
                 self.changed.clear()
@@ -66,7 +72,8 @@ class Reporter:
                 except AWAY as error:
                     self._obstacle = f"Redis cannot be used: {reason_of(error)}"
                 except (ValueError, LookupError, TypeError):
-                    self._commands, self._obstacle = [], _NO_GATEWAY
+                    self._commands = []
+                    self._obstacle = _NO_GATEWAY
                 pause_s = LOOK_S_MIN if await is_set_within(self.changed, pause_s) else min(1.5 * pause_s, LOOK_S_MAX)
         finally:
             await asyncio.gather(end_tasks([linking]), redis.aclose())
@@ -78,7 +85,8 @@ class Reporter:
     async def _look(self, redis: Redis, link: GatewayLink) -> None:
         live = orjson.loads(await redis.get(STATUS_LIVE) or b"{}")
         digest, load = (status := live["tunnels"])["loaded"]
-        self._commands, self._obstacle = status["commands"], _NO_TABLE
+        self._commands = status["commands"]
+        self._obstacle = _NO_TABLE
         self._looked.set()
         self._looked.clear()
         if load != self._load:

@@ -19,7 +19,8 @@ from rmb_peer.runtime.service_manager import tell
 from rmb_peer.runtime.tasks import Stopped, end_tasks, in_own_task, is_set_within, unless_stopped
 from rmb_peer.runtime.tunnel_reports import STARTING, Report
 
-RETRY_S_MIN, RETRY_S_MAX = 0.01, 1.0
+RETRY_S_MIN = 0.01
+RETRY_S_MAX = 1.0
 """Range of the pause before a failed entry is tried again. It is short, because a port is often just changing hands."""
 
 _LOG = get_logger("tunnels")
@@ -51,12 +52,15 @@ class Runner:
 
     def __init__(self, redis_url: str, read: Callable[[], list[Entry]]) -> None:
         """`read` returns the file's entries, now and at each reload, or raises `BadRequest`."""
-        self._redis_url, self._read, self._first = redis_url, read, read()
+        self._redis_url = redis_url
+        self._read = read
+        self._first = read()
         self._jobs: dict[str, _Job] = {}
         self._tasks: dict[asyncio.Task[None], _Job] = {}  # also of the entries that are finishing
         self._stopping = asyncio.Event()
         self.started = asyncio.Event()
-        self.failure, self.aborted = "", False
+        self.failure = ""
+        self.aborted = False
         self._load = self._digest = ""
         self._reporter = Reporter(redis_url, self._state, self._follow)
 
@@ -89,7 +93,8 @@ class Runner:
     def reload(self) -> None:
         """Read the file again. Only entries that have changed are stopped or started, and none if it is invalid."""
         try:
-            entries, self.failure = self._read(), ""
+            entries = self._read()
+            self.failure = ""
         except BadRequest as error:
             self.failure = without_wire_prefix(str(error))
             event(_LOG, logging.ERROR, "configuration not reloaded, the old one stays", reason=self.failure)
@@ -195,7 +200,8 @@ class Runner:
     def _set(self, job: _Job, problem: str) -> None:
         if problem == job.problem:
             return
-        job.problem, entry = problem, job.entry
+        job.problem = problem
+        entry = job.entry
         if problem:
             event(
                 _LOG, logging.ERROR, "entry failed, retrying", entry=entry.name, line=entry.table.line, reason=problem

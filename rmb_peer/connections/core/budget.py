@@ -84,7 +84,9 @@ class PeerBudget:
         self.path = path or PathEstimate(limits.PATH_BYTES_MIN, limits.PATH_BYTES_MAX)
         self.small_parts = PathEstimate(limits.SMALL_PARTS_MIN, limits.SMALL_PARTS_MAX)
         """The same path, measured in small parts: each has the size 1."""
-        self._own, self._shared, self._total = Usage(), shared or Usage(), total
+        self._own = Usage()
+        self._shared = shared or Usage()
+        self._total = total
         self.spill = total.spill
         total.peers += not self._shared.peers
         self._shared.peers += 1
@@ -145,7 +147,8 @@ class PeerBudget:
     @property
     def is_overrun(self) -> bool:
         """Whether far more is unread than the windows allow."""
-        own, total = self._shared.unread // limits.OVERRUN, self._total.unread // limits.OVERRUN
+        own = self._shared.unread // limits.OVERRUN
+        total = self._total.unread // limits.OVERRUN
         return own > limits.PEER_BYTES or (total > limits.TOTAL_BYTES and own > self._share_bytes)
 
     @property

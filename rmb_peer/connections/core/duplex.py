@@ -53,7 +53,8 @@ class Duplex:
         self._bytes_since_ack = 0
         self._own_window = self._other_window = 0, limits.WINDOW_BYTES_FIRST
         """The latest windows of this end's reader and of the other's: their numbers, and their ends."""
-        self._busy_s, self._resent_s = now_s, -math.inf
+        self._busy_s = now_s
+        self._resent_s = -math.inf
 
     @property
     def retransmitted(self) -> int:
@@ -180,11 +181,13 @@ class Duplex:
             self._on_ack(frame, now_s)
 
     def _on_ack(self, frame: ConnectionFrame, now_s: float) -> None:
-        sending, ack = self._sending, frame.ack
+        sending = self._sending
+        ack = frame.ack
         if ack.stored > self._written_parts or ack.closed or ack.timeout_s < limits.SILENCE_S:
             self.fail(*BROKEN)
             return
-        before, retransmitted = sending.acknowledged, sending.retransmitted
+        before = sending.acknowledged
+        retransmitted = sending.retransmitted
         if now_s - self._resent_s < limits.REORDER_S / 2:  # each report costs a window, and a true one comes again
             ack.ClearField("gap_round")
         sending.on_ack(ack, now_s)
@@ -231,7 +234,8 @@ class Duplex:
 
     def _accept(self, parts: StreamParts, now_s: float) -> None:
         self._receiving.on_parts(parts)
-        batch, size_bytes = self._receiving.take(), 0
+        batch = self._receiving.take()
+        size_bytes = 0
         for part in batch.parts:
             payload = part.payload
             if part.HasField("error") or bool(payload) != part.more:
@@ -241,7 +245,8 @@ class Duplex:
                 self._unread.add(payload, now_s)
                 size_bytes += len(payload)
         if batch.parts:
-            self._gap_s, self._has_end = math.inf, batch.is_last
+            self._gap_s = math.inf
+            self._has_end = batch.is_last
         self._receiving.on_stored(batch, len(self._unread), now_s)
         self._owe_ack(now_s, size_bytes)
 
@@ -292,7 +297,8 @@ class Duplex:
 
     def _report(self, now_s: float) -> ConnectionFrame | None:
         """Return the acknowledgement and the window, unless neither is worth a frame."""
-        self._ack_at_s, self._bytes_since_ack = now_s + limits.KEEPALIVE_S, 0
+        self._ack_at_s = now_s + limits.KEEPALIVE_S
+        self._bytes_since_ack = 0
         due = self._receiving.ack(now_s, limits.SILENCE_S, WINDOW_BYTES)
         if due is not None:
             self._acked_s = now_s

@@ -94,12 +94,14 @@ NO_END = End(Side.SERVICE, bytes(ID_BYTES))
 """The end in a message that concerns no connection."""
 
 
-_KINDS, _SIDES = {int(kind): kind for kind in Kind}, {int(side): side for side in Side}
+_KINDS = {int(kind): kind for kind in Kind}
+_SIDES = {int(side): side for side in Side}
 
 
 def message_head(kind: Kind, end: End) -> bytes:
     """Return what precedes the frame in a message between a program and its gateway."""
-    uid, command = end.uid.encode(), end.command.encode()
+    uid = end.uid.encode()
+    command = end.command.encode()
     return _MESSAGE.pack(kind, end.side, end.id, end.twin, len(uid), len(command)) + uid + command
 
 
@@ -116,7 +118,8 @@ def parse_message(message: memoryview) -> tuple[Kind, End, memoryview]:
         raise ValueError("the message has an unknown kind or side")
     command_at = _MESSAGE.size + uid_bytes
     frame_at = command_at + command_bytes
-    uid, command = str(message[_MESSAGE.size : command_at], "utf-8"), str(message[command_at:frame_at], "utf-8")
+    uid = str(message[_MESSAGE.size : command_at], "utf-8")
+    command = str(message[command_at:frame_at], "utf-8")
     return _KINDS[kind], End(_SIDES[side], id_, twin, uid, command), message[frame_at:]
 
 

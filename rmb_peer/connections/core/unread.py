@@ -108,7 +108,8 @@ class Unread:
         data, arrived_s = self._pop() if self._parts else (b"", now_s)
         if now_s - arrived_s <= limits.LATE_S:
             self._prompt_s = now_s
-        self._taken_bytes, self._busy_since_s = len(data), now_s
+        self._taken_bytes = len(data)
+        self._busy_since_s = now_s
         return data, size_bytes
 
     def window_bytes(self, start_bytes: int, bytes_max: int, now_s: float) -> int:

@@ -27,7 +27,8 @@ A slower link is also used at first if its round trip is less than half that of 
 BULK_BYTES = 4096
 """Minimum size in bytes of a response that is used to measure the throughput of a path."""
 
-PAUSE_FIRST, PAUSE_MAX = 3, 192
+PAUSE_FIRST = 3
+PAUSE_MAX = 192
 """Initial and maximum pause before the unused path to a peer is tried.
 
 The pause is counted in measurement periods with steady throughput.
@@ -45,8 +46,14 @@ DIRECT_SHARE = 0.9
 A slightly slower direct link still wins, because it relieves the relays.
 """
 
-_PERIOD_S, _PERIOD_ROUND_TRIPS, _PERIOD_RESPONSES = 0.5, 8, 4  # a period has at least all of these
-_TRIAL_FACTOR, _STALL_FACTOR, _STALL_S = 1.25, 4, 2.0  # the factors apply to the slowest recent response
+# a period has at least all of these
+_PERIOD_S = 0.5
+_PERIOD_ROUND_TRIPS = 8
+_PERIOD_RESPONSES = 4
+# the factors apply to the slowest recent response
+_TRIAL_FACTOR = 1.25
+_STALL_FACTOR = 4
+_STALL_S = 2.0
 _GROWTH = 1.25  # a larger rise from one period to the next is not noise
 _RTT_S = 30.0  # how long the lowest round trip counts
 _UNPROVEN = "the direct link has not proved as fast yet"
@@ -94,13 +101,15 @@ class PathChoice:
     """
 
     def __init__(self) -> None:
-        self._route, self._reason = Route.RELAY, _UNPROVEN
+        self._route = Route.RELAY
+        self._reason = _UNPROVEN
         self._rtt_s = dict.fromkeys(Route, inf)
         self._rtt_at_s = dict.fromkeys(Route, -inf)
         self._rates: dict[Route, float] = {}
         self._in_flight: Counter[Route] = Counter()  # repeatable requests only
         self._period = _Period(self._route)
-        self._periods, self._pause = 0, PAUSE_FIRST
+        self._periods = 0
+        self._pause = PAUSE_FIRST
         self._allowance = 0.0  # how many requests the path on trial may carry at once; 0 without a trial
         self._slowest_s = self._finished_s = 0.0
         self._is_backlog = self._has_evidence = False
@@ -122,7 +131,8 @@ class PathChoice:
         if route is Route.RELAY and self._finished_s:
             return  # it may have waited behind large responses
         if rtt_s <= self._rtt_s[route] or now_s - self._rtt_at_s[route] > _RTT_S:
-            self._rtt_s[route], self._rtt_at_s[route] = rtt_s, now_s
+            self._rtt_s[route] = rtt_s
+            self._rtt_at_s[route] = now_s
         direct_s = self._rtt_s[Route.DIRECT]
         if self._is_local or (direct_s < NEAR_RTT_S and not self._has_evidence):
             self._allowance = 0
@@ -141,9 +151,11 @@ class PathChoice:
             self._allowance = inf if is_ordered else 1
         if is_ordered:
             return Attempt(self.in_use[0], now_s, True)
-        route, timeout_s = self._route, None
+        route = self._route
+        timeout_s = None
         if self._in_flight[route.other] < self._allowance:
-            route, timeout_s = route.other, _TRIAL_FACTOR * self._slowest_s or _STALL_S
+            route = route.other
+            timeout_s = _TRIAL_FACTOR * self._slowest_s or _STALL_S
         elif route is Route.DIRECT and not self._is_local:
             timeout_s = max(_STALL_S, _STALL_FACTOR * max(self._slowest_s, self._period.slowest_s))
         self._in_flight[route] += 1
@@ -157,7 +169,8 @@ class PathChoice:
         self.abandon(attempt)
         is_sample = is_bulk = size_bytes >= BULK_BYTES
         if attempt.is_ordered:  # the first large response may have waited for data, not for the path
-            is_sample, self._is_backlog = is_bulk and self._is_backlog, is_bulk
+            is_sample = is_bulk and self._is_backlog
+            self._is_backlog = is_bulk
         if is_sample:
             if self._allowance and attempt.route is not self._route:
                 self._allowance += 1
@@ -208,7 +221,8 @@ class PathChoice:
         The decision compares the recorded throughputs of the direct link and the relays.
         """
         self._has_evidence = True
-        rate, before = period.size_bytes / period.busy_s, self._rates.get(period.route, 0.0)
+        rate = period.size_bytes / period.busy_s
+        before = self._rates.get(period.route, 0.0)
         self._rates[period.route] = rate
         if period.route is self._route:
             if period.route is Route.RELAY:  # one bad period must not lower the mark for the direct link much
@@ -217,7 +231,8 @@ class PathChoice:
             self._slowest_s = period.slowest_s
         if len(self._rates) < len(Route) or self._is_local:
             return
-        direct, relay = self._rates[Route.DIRECT], self._rates[Route.RELAY]
+        direct = self._rates[Route.DIRECT]
+        relay = self._rates[Route.RELAY]
         best = Route.DIRECT if direct >= DIRECT_SHARE * relay else Route.RELAY
         reason = f"measured {direct / 1000:.0f} kB/s on the direct link and {relay / 1000:.0f} kB/s through relays"
         is_trial = bool(self._allowance) and period.route is not self._route
@@ -239,4 +254,6 @@ class PathChoice:
         """
         if self._has_evidence:
             self._pause = min(PAUSE_MAX, 4 * self._pause)
-        self._reason, self._allowance, self._periods = reason, 0, 0
+        self._reason = reason
+        self._allowance = 0
+        self._periods = 0

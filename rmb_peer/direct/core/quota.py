@@ -20,7 +20,9 @@ class Quota:
 
         One peer may use 1/`shares` of each limit.
         """
-        self._items_max, self._bytes_max, self._shares = items_max, bytes_max, shares
+        self._items_max = items_max
+        self._bytes_max = bytes_max
+        self._shares = shares
         self._items: Counter[int] = Counter()
         self._bytes: Counter[int] = Counter()
         self._all_items = self._all_bytes = 0

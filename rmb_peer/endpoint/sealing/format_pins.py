@@ -34,7 +34,8 @@ class FormatPins:
 
     def __init__(self, lasting_max: int = LASTING_MAX, passing_max: int = PASSING_MAX) -> None:
         self.on_change: Callable[[bytes, bytes], None] = lambda name, value: None
-        self._lasting_max, self._passing_max = lasting_max, passing_max
+        self._lasting_max = lasting_max
+        self._passing_max = passing_max
         self._lasting: dict[bytes, bytes] = {}
         self._passing: dict[bytes, bytes] = {}
         self._names_of_twin: dict[bytes, set[bytes]] = {}
@@ -68,7 +69,8 @@ class FormatPins:
 
     def put(self, address: Address, pin: FormatPin) -> None:
         """Store the pin (the record of format 2 support and prekey) of a peer address, and report it to `on_change`."""
-        name, value = str(address).encode(), pin.SerializeToString()
+        name = str(address).encode()
+        value = pin.SerializeToString()
         self.restore(name, value)
         self.on_change(name, value)
 

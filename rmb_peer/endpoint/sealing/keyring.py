@@ -185,7 +185,8 @@ class Keyring:
         """
         epoch = contact.epoch
         if epoch is None or not 0 <= now_s - epoch.from_s < EPOCH_S or epoch.messages_left <= 0:
-            key, to = self._random_bytes(KEY_BYTES), contact.address
+            key = self._random_bytes(KEY_BYTES)
+            to = contact.address
             epoch = begin_epoch(
                 key,
                 self._signer,
@@ -263,9 +264,11 @@ class Keyring:
                     self._learn_unless_older(contact, read_prekey(offer, sender, source.session, now_s), now_s)
                     contact.offer = offer
         elif contact.prekey is not None:  # the peer may have been downgraded
-            contact.in_doubt, contact.ask_at_s = True, contact.pause_until_s
+            contact.in_doubt = True
+            contact.ask_at_s = contact.pause_until_s
         elif contact.offered:
-            contact.offered, contact.offer_at_s = False, now_s + OLD_FORMAT_S
+            contact.offered = False
+            contact.offer_at_s = now_s + OLD_FORMAT_S
 
     # --- pins ---------------------------------------------------------------------------------------------------------
 
@@ -354,13 +357,15 @@ class Keyring:
             self.pins.put(contact.address, pin)
 
     def _apply_pin(self, contact: Contact, now_s: int) -> None:
-        pin, twin = contact.pin, contact.twin
+        pin = contact.pin
+        twin = contact.twin
         prekey = None if pin is None or pin.lifted else pin.prekey
         contact.needs_format_2 = prekey is not None or bool(twin.keys) or self._least_format > 1
         if prekey is not None and prekey.signer not in twin.signers(now_s):
             prekey = None
         if prekey != contact.prekey:
-            contact.prekey, contact.epoch = prekey, None
+            contact.prekey = prekey
+            contact.epoch = None
             contact.ask_at_s = 0 if prekey is None else prekey.until_s
 
 

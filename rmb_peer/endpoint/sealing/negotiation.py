@@ -40,7 +40,8 @@ message stay unacknowledged.
 LIFETIME_S = 660
 """Lifetime of prekey requests and responses; tolerates ten minutes of clock skew."""
 
-LOCKED_MAX, LOCKED_BYTES_MAX = 512, 16 * 1024 * 1024
+LOCKED_MAX = 512
+LOCKED_BYTES_MAX = 16 * 1024 * 1024
 """Limits on the number and bytes of received messages that wait for a missing decryption key.
 
 The key is fetched from the sender. The limits are half of what a relay connection may have unacknowledged, so that the
@@ -50,7 +51,8 @@ response with the key can still arrive.
 LOCKED_OF_ONE_MAX = 256
 """Maximum received messages from one sender that are queued while their missing decryption key is fetched."""
 
-HELD_MAX, HELD_BYTES_MAX = 1024, 16 * 1024 * 1024
+HELD_MAX = 1024
+HELD_BYTES_MAX = 16 * 1024 * 1024
 """Limits on the number and bytes of outgoing responses that wait for their receiver's prekey.
 
 Untrusted peers can cause such responses, so they get only a quarter of a gateway's in-flight limit.
@@ -139,13 +141,15 @@ class Negotiation:
 
     async def _ask_prekey(self, contact: Contact) -> None:
         await self._connected.wait()
-        answered, was_pinned = False, self.keyring.is_pinned(contact.address)
+        answered = False
+        was_pinned = self.keyring.is_pinned(contact.address)
         try:
             answer = await self._request(contact.address, b"", FAIL_FAST)
         except RmbError as error:
             trouble = str(error)
         else:
-            answered, trouble = answer.epoch is not None, answer.envelope.error.message
+            answered = answer.epoch is not None
+            trouble = answer.envelope.error.message
             refused = answer.source == contact.address and answer.envelope.error.code == InvalidSignature.code
             if refused and not answered:
                 trouble = "it supports only format 1"
@@ -184,7 +188,8 @@ class Negotiation:
             self._tasks.create_task(self._unlock(name, then))
 
     async def _unlock(self, name: Hashable, then: Callable[[Arrival], None]) -> None:
-        lane, until_s = self.locked[name], time.monotonic() + ANSWER_S_MAX
+        lane = self.locked[name]
+        until_s = time.monotonic() + ANSWER_S_MAX
         asked: set[ReceivingEpoch] = set()
         while lane:
             epoch = lane[0].epoch

@@ -169,7 +169,8 @@ class PrekeyStore:
             if stored != self._written or time.monotonic() >= self._write_at_s:
                 if stored != self._written or await self._call("MGET", PREKEYS) != [stored]:
                     await self._call("SET", PREKEYS, stored)
-                self._written, self._write_at_s = stored, time.monotonic() + WRITE_AGAIN_S
+                self._written = stored
+                self._write_at_s = time.monotonic() + WRITE_AGAIN_S
             while self._unwritten:
                 await self._write_pins(list(islice(self._unwritten.items(), _PINS_AT_ONCE)))
         except _FAILURES as error:
@@ -201,7 +202,8 @@ class PrekeyStore:
         own = self._keyring.own
         try:
             self._twin = await self._registry.get(self._twin.id) or self._twin
-            shown, signed = _prekey_of(self._twin), own.signed
+            shown = _prekey_of(self._twin)
+            signed = own.signed
             if shown is not None and not supersedes(own.current, shown, int(time.time())):
                 return
             record = await self._registry.put_prekey(self._twin.id, signed)

@@ -62,7 +62,8 @@ class FrameReader:
         if len(buffer) < self._needed:
             return []  # the next frame is still incomplete
         frames: list[Frame] = []
-        begin, end = 0, len(buffer)
+        begin = 0
+        end = len(buffer)
         self._needed = HEAD.size
         while end - begin >= HEAD.size:
             length, number, kind = HEAD.unpack_from(buffer, begin)

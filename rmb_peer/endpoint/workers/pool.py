@@ -69,7 +69,8 @@ LOOK_EVERY_S = 1.0
 A worker's silence is measured in checks, not in seconds, so that a system suspend does not get it killed.
 """
 
-RESTART_S_FIRST, RESTART_S_MAX = 0.1, 15.0
+RESTART_S_FIRST = 0.1
+RESTART_S_MAX = 15.0
 """First and maximum delay in seconds before a worker process is restarted.
 
 The delay is reset once a worker has returned a result. The values are estimates.
@@ -195,7 +196,8 @@ class Workers(Crypto):
 
     def metrics(self) -> list[str]:
         """Return the metrics of the worker processes as Prometheus text lines."""
-        family, status = prometheus.family, self.status()
+        family = prometheus.family
+        status = self.status()
         counts: list[prometheus.Sample] = [({"state": "wanted"}, status.wanted), ({"state": "running"}, status.running)]
         return [
             *family("rmb_gateway_workers", "gauge", "Processes of --workers.", counts),
@@ -235,7 +237,8 @@ class Workers(Crypto):
         await out
 
     def open(self, envelope: Envelope, sender: Twin, done: Callable[[Result], None]) -> None:
-        account, key = sender.account, sender.public_key
+        account = sender.account
+        key = sender.public_key
         if envelope.ByteSize() + len(account) + len(key or b"") > JOB_BYTES_MAX:
             self._stage.put_result(sender.id, OPEN, open_here(self._identity, envelope, account, key), done)
         else:
@@ -377,7 +380,8 @@ class Workers(Crypto):
             self._capacity_freed.set()
 
     async def _spawn(self, slot: _Slot) -> None:
-        slot.why, slot.silent_looks = "", 0
+        slot.why = ""
+        slot.silent_looks = 0
         ours, theirs = socket.socketpair()
         with theirs:
             try:

@@ -56,7 +56,10 @@ class _Entry:
     __slots__ = ("done", "job", "lane", "losses", "number", "result")
 
     def __init__(self, number: int, lane: Hashable, job: Job, done: Callable[[Result], None]) -> None:
-        self.number, self.lane, self.job, self.done = number, lane, job, done
+        self.number = number
+        self.lane = lane
+        self.job = job
+        self.done = done
         self.losses = 0
         self.result: Result | None = None
 

@@ -21,7 +21,9 @@ NAME = b"rmb-peer-crypto"
 READ_BYTES = 256 * 1024
 """Maximum bytes per read from the pipe; more than a typical batch of jobs."""
 
-_PR_SET_PDEATHSIG, _PR_SET_NAME = 1, 15  # prctl(2), Linux
+# prctl(2), Linux
+_PR_SET_PDEATHSIG = 1
+_PR_SET_NAME = 15
 
 
 def serve(read: Callable[[int], bytes], write: Callable[[bytes], object]) -> None:

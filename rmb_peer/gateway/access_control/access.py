@@ -254,7 +254,8 @@ class Access:
         if self.is_guest(twin):
             rules = (rule for rule in self._grants if rule.allows_guest(twin))
             return any(is_implied or rule.covers_command(command) for rule in rules)
-        id_of, lenient = self._id_of, self._lenient
+        id_of = self._id_of
+        lenient = self._lenient
         if is_implied:
             return not self._allow or any(rule.allows(twin, id_of, lenient) for rule in self._allow)
         return not self._allow or any(
@@ -345,7 +346,8 @@ class Access:
         """
 
         def check(request: "Arrival") -> None:
-            twin, command = request.source.twin, request.envelope.request.command
+            twin = request.source.twin
+            command = request.envelope.request.command
             if twin != own_twin and command != DURABLE_COMMAND:  # its handler checks each message in the batch
                 check_command(command)  # limits the length before pattern matching
                 if not self.permits(twin, command):
@@ -398,10 +400,8 @@ def topic_twins(lists: Iterable[str], groups: Groups, id_of: IdOf) -> dict[str, 
     """Like `topic_members`, but with the live sets that `groups` provides."""
     found: dict[str, frozenset[int] | TwinSet] = {}
     for topic, members in topic_lists(lists, groups).items():
-        ids, live = (
-            frozenset(twin_ids(members, id_of)),
-            frozenset(member for member in members if isinstance(member, LiveSet)),
-        )
+        ids = frozenset(twin_ids(members, id_of))
+        live = frozenset(member for member in members if isinstance(member, LiveSet))
         found[topic] = TwinSet(ids, live) if live else ids
     return found
 
@@ -442,7 +442,8 @@ def _parsed(groups: Iterable[str] | Groups) -> Groups:
 
 def _rule(text: str, groups: Groups) -> _Rule:
     who, _, what = text.partition(":")
-    names, patterns = who.split(","), what.split(",")
+    names = who.split(",")
+    patterns = what.split(",")
     if not all(names) or not all(patterns) or ":" in what:
         raise BadRequest(f"rule {text[:80]!r}: {_FORM}")
     if is_for_all := EVERYBODY in names:

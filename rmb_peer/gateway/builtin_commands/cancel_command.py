@@ -24,7 +24,8 @@ from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
 from rmb_peer.queues.cancel_search import CancelSearch, mark_of, twin_of
 from rmb_peer.queues.journal import Journal
 
-WAITING_PER_TWIN_MAX, WAITING_MAX = 2500, 20_000
+WAITING_PER_TWIN_MAX = 2500
+WAITING_MAX = 20_000
 """Maximum number of cancellations in progress, of one twin and in total. The first is a twin's share of one list."""
 
 COMMANDS_PER_TWIN_MAX = 64
@@ -125,7 +126,8 @@ class CancelCommand:
         """Return whether a received request has been cancelled already. The caller must then drop it."""
         if request.source.twin not in self._marks.by_twin:
             return False
-        source, uid = str(request.source), request.envelope.uid
+        source = str(request.source)
+        uid = request.envelope.uid
         mark = mark_of(source, uid)
         if not self._marks.has(mark, time.time()):
             return False
@@ -143,7 +145,8 @@ class CancelCommand:
         if (name := arrival.envelope.request.command) != CANCEL_COMMAND:  # handlers are chosen by prefix
             raise UnknownBuiltin(name)
         uid, command = read_cancel_request(arrival.payload)
-        twin, source = arrival.source.twin, str(arrival.source)
+        twin = arrival.source.twin
+        source = str(arrival.source)
         if len(source) > SOURCE_CHARS_MAX:
             raise BadRequest("the session id is too long for a cancellation")
         if command is not None and not self._permits(twin, command):
@@ -155,7 +158,8 @@ class CancelCommand:
             or (command not in own and len(own) >= COMMANDS_PER_TWIN_MAX)
         ):
             raise ErrorAnswer(TOO_MANY, "too many cancellations are in progress: try again later")
-        mark, now_s = mark_of(source, uid), time.time()
+        mark = mark_of(source, uid)
+        now_s = time.time()
         until_s = now_s + min(arrival.ttl_s, MARK_S_MAX)
         evicted = self._marks.add(mark, until_s, now_s)
         self._count(twin, command, 1)

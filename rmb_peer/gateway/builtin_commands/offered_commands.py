@@ -71,7 +71,8 @@ class OfferedCommands:
                     self._until_s = time.monotonic() + KEPT_S
         except AWAY:
             raise ErrorAnswer(503, "this site cannot read its list of commands now: try again later") from None
-        twin, offered = request.source.twin, self._cached
+        twin = request.source.twin
+        offered = self._cached
         allowed = [offer for offer in offered.commands if twin == self._own_twin or self._permits(twin, offer.command)]
         listed = CommandList(tuple(allowed[:COMMANDS_MAX]), offered.truncated or len(allowed) > COMMANDS_MAX)
         return Answer(orjson.dumps(listed), "application/json", LIFETIME_S)
@@ -84,7 +85,8 @@ async def read_offered(call: Call, ignores: Callable[[LeaseList], bool] = lambda
     sign of leases, because a service that only pops its list leaves no trace in Redis. `ignores` selects leases that do
     not count.
     """
-    announced, lease_names = await _members(call, keys.COMMANDS), await _members(call, keys.LEASES)
+    announced = await _members(call, keys.COMMANDS)
+    lease_names = await _members(call, keys.LEASES)
     leases = [lease for lease in map(parse_lease, lease_names) if lease is not None]
     names = sorted(filter(is_command, announced | {lease.command for lease in leases}))
     if not names:
@@ -93,7 +95,8 @@ async def read_offered(call: Call, ignores: Callable[[LeaseList], bool] = lambda
     workers = Counter[str]()
     for lease, beat in zip(leases, beats, strict=True):
         workers[lease.command] += not ignores(lease) and beat is not None
-    texts, retries = await call("HMGET", keys.DESCRIPTIONS, *names), await call("HMGET", keys.RETRIES, *names)
+    texts = await call("HMGET", keys.DESCRIPTIONS, *names)
+    retries = await call("HMGET", keys.RETRIES, *names)
     offered = (
         OfferedCommand(
             name,

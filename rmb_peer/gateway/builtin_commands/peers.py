@@ -86,7 +86,8 @@ class Peers:
 
     async def page(self, query: PeersQuery) -> PeerPage:
         """List the sites that `query` selects, and test all of them concurrently."""
-        twins, problem = {self._endpoint.who.twin_id, *await self._known()}, None
+        twins = {self._endpoint.who.twin_id, *await self._known()}
+        problem = None
         try:
             async with asyncio.timeout(LOOKUP_S_MAX):
                 twins.update(await self._registry.listed(query.after, query.limit + 1))
@@ -145,7 +146,8 @@ class Peers:
             return Peer(twin, None, "silent", detail=f"no response within {timeout_s:g} s")
         except RmbError as error:
             if isinstance(error, ErrorAnswer) and not error.from_relay:
-                denied, detail = error.code == NotAllowed.code, f"error {error.code}: {error}"
+                denied = error.code == NotAllowed.code
+                detail = f"error {error.code}: {error}"
                 return Peer(twin, None, "online", _since_ms(began_s), denied=denied, detail=detail)
             if is_offline(error):
                 return Peer(twin, None, "offline")

@@ -64,7 +64,8 @@ def _validating(name: str, text: str = "") -> Iterator[None]:
 
 
 _Config = TypeVar("_Config")
-_RELAY_AT, _METERED_AT = 3, 10
+_RELAY_AT = 3
+_METERED_AT = 10
 _FIRST_FIELDS = (
     "key_type", "redis", "data", "relay", "relay_ticket_file", "registry", "substrate", "no_update", "overwrite_relays",
     "mnemonic_file", "message_bytes_max", "http", "journal_bytes", "journal_age", "workers", "debug", "log_format",
@@ -443,7 +444,8 @@ def access_rules(values: Mapping[str, Any], *, parsed: Groups | None = None) -> 
         BadRequest: a rule or a group is invalid.
     """
     try:
-        allow, deny = read_rules(values.get("allow", ())), read_rules(values.get("deny", ()))
+        allow = read_rules(values.get("allow", ()))
+        deny = read_rules(values.get("deny", ()))
         groups = parsed or read_groups(values.get("group", ()))
     except TypeError:
         raise BadRequest("allow, deny, group: expected lists of rules such as 7:vm.*, and a table of groups") from None

@@ -40,7 +40,8 @@ The sender may have learned of its new group before this gateway.
 PEERS_PER_GROUP = 8
 """Number of a network's group's members that `topic-peers` contacts."""
 
-_WAITING_MAX, _WAIT_AGAIN_S = 16_384, 600.0
+_WAITING_MAX = 16_384
+_WAIT_AGAIN_S = 600.0
 _HELD = "No `allow` rule names an own site any more, so the gateway stays closed to own sites"
 _LOG = get_logger("gateway")
 
@@ -106,7 +107,8 @@ class LiveRules:
 
         Only the `names` table resolves site names, so the result does not depend on what the registry has reported.
         """
-        config, closed = self._reloads.config, self.closed_topics
+        config = self._reloads.config
+        closed = self.closed_topics
         if self._digest is None or self._digest[0] is not config or self._digest[1] is not closed:
             id_of = config.local_names.get
             access = config.access.resolved_by(id_of).canonical(with_names=config.known_commands_only)
@@ -192,7 +194,8 @@ class LiveRules:
             return True
         if not (passes(self.access.joined(twin)) or passes(self._with_new_holders())):
             return False
-        now_s, since_s = time.monotonic(), self._denied_at_s.get(twin)
+        now_s = time.monotonic()
+        since_s = self._denied_at_s.get(twin)
         if since_s is None or now_s - since_s > _WAIT_AGAIN_S:
             self._denied_at_s.put(twin, since_s := now_s)
         return now_s - since_s < JOINING_S
@@ -233,18 +236,22 @@ class LiveRules:
 
     def _use_tables(self, config: GatewayConfig) -> None:
         """Find the removed tables that drain, and follow their groups besides those of `config`."""
-        former, present, used = self._draining | self.access.tables, dict(config.tables.allow), config.used_groups()
+        former = self._draining | self.access.tables
+        present = dict(config.tables.allow)
+        used = config.used_groups()
         removed = {name: words for name, words in former.items() if name not in present and self.tunnels.serves(name)}
         self._draining = {}
         with suppress(BadRequest):  # too many groups together: the general rules decide
             self.access.with_tables(removed.items(), extended := config.used_groups())
-            self._draining, used = removed, extended
+            self._draining = removed
+            used = extended
         self.groups.use(used)
 
     def _apply_access(self, config: GatewayConfig) -> None:
         self._use_tables(config)  # first, because it finds the removed tables in the former `access`
         groups = config.groups_from(self.groups.set_of)
-        access, closed_before = config.access_with(groups), self._closed.text
+        access = config.access_with(groups)
+        closed_before = self._closed.text
         self._update_closed(config)
         self._warn_if_opened(closed_before)
         self._applied.set()

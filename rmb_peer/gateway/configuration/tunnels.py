@@ -20,10 +20,13 @@ from rmb_peer.runtime.tunnel_reports import STARTING, Report
 from rmb_peer.runtime.tunnel_tables import SERVE
 from rmb_peer.store.library import AWAY
 
-CHECK_S, ASK_S, SILENCE_S = 3.0, 6.0, 15.0
+CHECK_S = 3.0
+ASK_S = 6.0
+SILENCE_S = 15.0
 """Seconds between the checks of a process, after which it is asked to repeat its report, and after which it is gone."""
 
-PROCESSES_MAX, PAUSE_S = 8, 0.1
+PROCESSES_MAX = 8
+PAUSE_S = 0.1
 """Limits on the kept reports of untrusted programs, and on how often the file is read and the status written."""
 
 NO_PROCESS = "`rmb-peer tunnels` is not running, or does not reach this gateway"
@@ -44,7 +47,8 @@ class Tunnels:
         self.on_change: Callable[[], None] = lambda: None
         self.is_trusted: Callable[[Hashable], bool] = lambda _: False
         self._last_unresolved: dict[str, str] = {}
-        self._reloads, self._unresolved = reloads, unresolved
+        self._reloads = reloads
+        self._unresolved = unresolved
         self._reports: dict[Hashable, tuple[Report, float]] = {}
         self._changed = asyncio.Event()
         self._failure = ""
@@ -92,7 +96,8 @@ class Tunnels:
 
     def status(self) -> dict[str, Any]:
         """Return the field `tunnels` of the gateway's status."""
-        tables, now_s = self._reloads.config.tables, time.monotonic()
+        tables = self._reloads.config.tables
+        now_s = time.monotonic()
         reports = [report for report, _ in self._reports.values() if not report.stopping]
         missing = "`rmb-peer tunnels` has not loaded it" if reports else NO_PROCESS
         entries = {
@@ -111,7 +116,8 @@ class Tunnels:
         return sum(not self.is_trusted(program) for program in self._reports) >= PROCESSES_MAX
 
     def _problems(self, entries: dict[str, str], reports: list[Report]) -> Iterator[tuple[str, str]]:
-        tables, unresolved = self._reloads.config.tables, self._unresolved()
+        tables = self._reloads.config.tables
+        unresolved = self._unresolved()
         for site in sorted(unresolved.keys() & {*tables.sites, *(word for _, words in tables.allow for word in words)}):
             text = f"A table names the site {site}, which is not resolved: {unresolved[site]}"
             yield text, "correct the name and reload, or let that site join"
@@ -140,7 +146,8 @@ class Tunnels:
 
     def _follow(self) -> None:
         """Reload if a process runs just the file's tables and rules, and they are new or the last reload failed."""
-        self._failure, old = "", self._reloads.config
+        self._failure = ""
+        old = self._reloads.config
         wanted = {report.digest for report, _ in self._reports.values()}
         if not self._reloads.failure:
             wanted.discard(old.tables.digest)

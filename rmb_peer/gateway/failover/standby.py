@@ -70,7 +70,8 @@ class Standby:
         self.losses = 0
         self.waits_for: str | None = None
         self.obstacle: str | None = None
-        self._url, self._key_check = url, key_check
+        self._url = url
+        self._key_check = key_check
         self._is_redis_checked = False
         self._older_until_s = 0.0
         self._plain_until_s = 0.0
@@ -142,7 +143,8 @@ class Standby:
             on_lost()
 
         await unless_stopped(self._acquire(), stop)
-        self.active, self.waits_for = True, None
+        self.active = True
+        self.waits_for = None
         self.takeovers += 1
         event(_LOG, logging.INFO, "became the active gateway", epoch=self.lease.fence.epoch)
         holding = asyncio.create_task(hold())

@@ -76,8 +76,10 @@ class StandbyStatus:
 
     def metrics(self) -> bytes:
         """Return the gateway's metrics in the Prometheus text format."""
-        standby, family = self._standby, prometheus.family
-        handovers, differ = standby.candidate.handovers, differing_rules(standby.lease.members) is not None
+        standby = self._standby
+        family = prometheus.family
+        handovers = standby.candidate.handovers
+        differ = differing_rules(standby.lease.members) is not None
         lines = [
             *family("rmb_gateway_active", "gauge", "1 while active, 0 as a standby.", [({}, standby.active)]),
             *family("rmb_gateway_standbys", "gauge", "Standbys that reach Redis.", [({}, standby.standbys)]),

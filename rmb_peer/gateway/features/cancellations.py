@@ -227,7 +227,8 @@ class Cancellations:
         (open_twins,) = await self._queues.still_open([record])
         if not open_twins:
             return []
-        uid, request = record.uid, CancelRequest(record.uid, record.command or None)
+        uid = record.uid
+        request = CancelRequest(record.uid, record.command or None)
         life_s = min(max(record.ttl_s, LIFETIME_S_MIN), LIFETIME_S_MAX)
         results = await self._tell_sites(request, sorted(open_twins - {UNRESOLVED}), life_s, confirm)
         error = local_error(record.reference, CANCELLED, CANCELLED_TEXT)

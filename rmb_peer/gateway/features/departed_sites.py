@@ -32,8 +32,11 @@ class DepartedSites:
         earlier_durable: Callable[[int], Awaitable[None]],
     ) -> None:
         """The last two arguments wait until what was received so far is in its list, as for `CancelCommand`."""
-        self._endpoint, self._queues, self._returned = endpoint, queues, returned
-        self._earlier_requests, self._earlier_durable = earlier_requests, earlier_durable
+        self._endpoint = endpoint
+        self._queues = queues
+        self._returned = returned
+        self._earlier_requests = earlier_requests
+        self._earlier_durable = earlier_durable
         self._requests = DepartedRequests(queues.store, self._on_moved)
         self._searched: set[int] = set()
         self._is_due = asyncio.Event()
@@ -65,7 +68,8 @@ class DepartedSites:
         twins = (*self._endpoint.gate.exclusions.current, *(guests.known if guests else ()))
         reasons = {twin: reason for twin in twins if (reason := self._reason(twin))}
         senders = None if self._returned is None else await self._returned.notes(reasons.keys() - void.keys())
-        new, self._searched = (reasons.keys() - self._searched) | due, set(reasons)
+        new = (reasons.keys() - self._searched) | due
+        self._searched = set(reasons)
         reasons |= {twin: f"its sender, twin {twin}, was admitted only by a replaced signing key" for twin in void}
         if self._returned is not None:  # before the store forgets them, so that a restart skips none
             for twin in await self._requests.twins() - reasons.keys():

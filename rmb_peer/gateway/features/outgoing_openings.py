@@ -41,7 +41,8 @@ class OutgoingOpenings:
     """Holds each opening until its response, or until its program withdraws it. The program has the timeout."""
 
     def __init__(self, endpoint: Endpoint, names: SiteNames, journal: Journal, tasks: asyncio.TaskGroup) -> None:
-        self._endpoint, self._journal = endpoint, journal
+        self._endpoint = endpoint
+        self._journal = journal
         self._unresolved = NameQueue(names, self._resolved, tasks.create_task)
         self._waiting: dict[bytes, _Opening] = {}
 
@@ -101,12 +102,13 @@ class OutgoingOpenings:
     def _finish(self, opening: _Opening, outcome: Arrival | RmbError) -> None:
         if self._waiting.pop(opening.end.id, None) is None:
             return
-        note, payload, schema, error = partial(self._journal.note, opening.uid), b"", None, None
+        note = partial(self._journal.note, opening.uid)
+        payload = b""
+        schema = None
+        error = None
         if isinstance(outcome, RmbError):
-            source, error = (
-                "0" if isinstance(outcome, RefusedByRelay) else "",
-                (outcome.code, str(outcome)[:_FIELD_MAX]),
-            )
+            source = "0" if isinstance(outcome, RefusedByRelay) else ""
+            error = (outcome.code, str(outcome)[:_FIELD_MAX])
             note("not-sent", code=error[0], why=error[1])
         elif outcome.kind == "error":
             source = str(outcome.source.twin)
@@ -116,7 +118,8 @@ class OutgoingOpenings:
                 self._endpoint.renew_record(outcome.source.twin)
         else:
             source = str(outcome.source.twin)
-            payload, schema = outcome.payload[:_FIELD_MAX], outcome.envelope.schema[:_FIELD_MAX]
+            payload = outcome.payload[:_FIELD_MAX]
+            schema = outcome.envelope.schema[:_FIELD_MAX]
             note("answered", source=source)
         entry = incoming_response(
             reference=None, payload=payload, source=source, schema=schema, timestamp_s=0, error=error

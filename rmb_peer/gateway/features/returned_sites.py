@@ -30,7 +30,8 @@ from rmb_peer.runtime.tasks import TaskGroup, is_set_within
 HOLD_S = 60.0
 """Maximum seconds for which a site's later durable messages wait behind its letters."""
 
-_PAUSE_S_MIN, _PAUSE_S_MAX = 0.5, 60.0
+_PAUSE_S_MIN = 0.5
+_PAUSE_S_MAX = 60.0
 _LOG = get_logger("gateway")
 
 
@@ -48,11 +49,15 @@ class ReturnedSites:
     ) -> None:
         """`fail_withheld` is that of `Reports`."""
         self._fail_withheld = fail_withheld
-        self._gate, self._link, self._registry, self._view = endpoint.gate, EndpointLink(endpoint), registry, view
+        self._gate = endpoint.gate
+        self._link = EndpointLink(endpoint)
+        self._registry = registry
+        self._view = view
         self._stream = WithheldLetters(store)
         self._cancelled = cancelled
         self._letters: dict[int, list[Letter]] = {}
-        self._changes, self._changes_read = 1, 0
+        self._changes = 1
+        self._changes_read = 0
         self._held_since_s: dict[int, float] = {}
         self._is_due = asyncio.Event()
         self._gate.watch(lambda twin: self._is_due.set(), self._is_due.set)
@@ -60,7 +65,8 @@ class ReturnedSites:
 
     async def notes(self, twins: Collection[int]) -> dict[int, str]:
         """Return the note for the letters of each departed site, or raise `RegistryUnavailable`."""
-        signing, known = {twin: self._signing(twin) for twin in twins}, self._registry.known_twins()
+        signing = {twin: self._signing(twin) for twin in twins}
+        known = self._registry.known_twins()
         pins = {} if known is None else await known.read(list(twins))
         return {twin: f"{pin.account.hex()} {signing[twin]}" for twin, pin in pins.items()}
 
@@ -88,7 +94,8 @@ class ReturnedSites:
         while True:
             self._is_due.clear()
             if self._must_read():
-                changes, self._letters = self._changes, {}
+                changes = self._changes
+                self._letters = {}
                 for letter in await self._stream.read():
                     self._letters.setdefault(twin_of(letter.source), []).append(letter)
                 self._changes_read = changes
@@ -103,7 +110,8 @@ class ReturnedSites:
                 await self._is_due.wait()
 
     async def _review(self, twin: int) -> None:
-        ready, decided = list(filter(self._may_run, self._letters[twin])), set[Letter]()
+        ready = list(filter(self._may_run, self._letters[twin]))
+        decided = set[Letter]()
         try:
             for start in range(0, len(ready), wire.BATCH_MESSAGES_MAX):
                 decided.update(await self._requeue(twin, ready[start : start + wire.BATCH_MESSAGES_MAX]))
@@ -119,7 +127,8 @@ class ReturnedSites:
         if (record := await self._registry.get(twin)) is None:
             raise RegistryUnavailable("the relay has no record of it yet")
         awaited = await still_awaited(self._link, twin, [one.uid for one in letters if one.is_durable])
-        decided, count = [], 0
+        decided = []
+        count = 0
         for one in filter(self._may_run, letters):
             decided.append(one)
             # A partner's site fails its plain requests as soon as it hears of the departure.
@@ -138,7 +147,8 @@ class ReturnedSites:
         return any(one.generation for one in (self._view.keys, *map(partners.keys_of, partners.known)))
 
     def _may_run(self, letter: Letter) -> bool:
-        twin, view = twin_of(letter.source), self._view
+        twin = twin_of(letter.source)
+        view = self._view
         if view.pending is not None or COMMON not in view.loaded or view.directory.is_excluded(twin):
             return False
         if twin in view.guests.known and self._signing(twin) in ("", letter.sender.partition(" ")[2]):

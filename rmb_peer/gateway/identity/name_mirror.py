@@ -47,14 +47,16 @@ class NameMirror:
             except (RedisError, OSError) as error:
                 if not failed:
                     event(_LOG, logging.WARNING, "cannot write the site names to Redis", reason=str(error))
-                failed, self._written = True, None
+                failed = True
+                self._written = None
                 await asyncio.sleep(RETRY_S)
             else:
                 failed = False
                 await self._changed.wait()
 
     async def _write(self) -> None:
-        before, names = self._written, self._names
+        before = self._written
+        names = self._names
         now = {
             twin: name
             for twin, name in names.table().items()

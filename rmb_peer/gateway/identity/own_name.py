@@ -49,11 +49,13 @@ class OwnName:
             elif await self._registry.name_of(twin_id) != self.name:
                 raise RegistryRefused("the registry does not list it, and --no-update forbids writing it")
         except (RegistryRefused, RegistryUnavailable) as error:
-            self.problem, self._retry_at_s = error.detail, time.monotonic() + RETRY_S
+            self.problem = error.detail
+            self._retry_at_s = time.monotonic() + RETRY_S
             if self.problem != before:
                 event(_LOG, logging.WARNING, "our name is not registered", site=self.name, reason=self.problem)
             return
-        self.problem, self._retry_at_s = None, math.inf
+        self.problem = None
+        self._retry_at_s = math.inf
         if before is not None:
             event(_LOG, logging.INFO, "our name is registered", site=self.name)
         await self._pin(twin_id)

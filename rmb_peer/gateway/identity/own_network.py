@@ -22,7 +22,8 @@ class OwnNetwork(OwnName):
         self, configured: str | None, registry: Registry, names: SiteNames, signer: Signer | None, view: NetworkView
     ) -> None:
         super().__init__("", registry, names, signer)
-        self._configured, self._view = configured, view
+        self._configured = configured
+        self._view = view
         self._handled: str | None = None
         self._mismatch: str | None = None
 
@@ -33,7 +34,8 @@ class OwnNetwork(OwnName):
 
     async def publish(self, twin_id: int) -> None:
         """Adopt and sign the directory's name. A failure is logged and retried; other sites do not need this."""
-        self._handled, self._retry_at_s = self._listed(), math.inf
+        self._handled = self._listed()
+        self._retry_at_s = math.inf
         if self.name and self._handled and self._handled != self.name:
             event(_LOG, logging.INFO, "this site has been renamed", site=self._handled, before=self.name)
         self.name = self._handled or ""

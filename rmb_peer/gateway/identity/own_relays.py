@@ -26,7 +26,8 @@ class OwnRelays:
     """
 
     def __init__(self, config: GatewayConfig, registry: CachedRegistry, identity: Identity) -> None:
-        self._configured, self._is_in_network = config.relay, registry.network() is not None
+        self._configured = config.relay
+        self._is_in_network = registry.network() is not None
         self.plan = plan_relays(registry, identity, relay_policy(config))
         self.wish = DesiredRecord(
             relays=chain_relays(config.relay_names) if config.substrate else config.relay_names,

@@ -25,7 +25,9 @@ class KeyCheck:
     """Compares a key with the record that the last active gateway stored. Only an unknown key needs the registry."""
 
     def __init__(self, store: StoreClient, account: bytes, open_registry: OpenRegistry) -> None:
-        self._store, self._account, self._open_registry = store, account, open_registry
+        self._store = store
+        self._account = account
+        self._open_registry = open_registry
         self._has_passed = False
 
     async def obstacle(self) -> str | None:

@@ -11,9 +11,11 @@ LABELS_MAX = 100
 
 def backlog_metrics(backlogs: Sequence[Backlog], now_s: float) -> list[str]:
     """Return the metric lines for `backlogs`, which are sorted oldest first. `now_s` is Unix seconds."""
-    shown, rest = list(backlogs[:LABELS_MAX]), backlogs[LABELS_MAX:]
+    shown = list(backlogs[:LABELS_MAX])
+    rest = backlogs[LABELS_MAX:]
     if rest:
-        messages, size_bytes = sum(one.messages for one in rest), sum(one.size_bytes for one in rest)
+        messages = sum(one.messages for one in rest)
+        size_bytes = sum(one.size_bytes for one in rest)
         shown.append(Backlog("(other)", messages, size_bytes, rest[0].oldest_s, None))
     labelled = [({"destination": str(one.destination)}, one) for one in shown]
     counts: list[prometheus.Sample] = [(labels, one.messages) for labels, one in labelled]

@@ -219,7 +219,8 @@ class StatusCollector:
                 self._backlogs = await read_backlog(self._call)
                 self._dead_letters = await read_totals(self._call)
         await self._check_clock()
-        rollbacks, live = self._rollbacks(), self.live()
+        rollbacks = self._rollbacks()
+        live = self.live()
         # Programs act on these fields, so a restart of Redis must not bring back earlier values.
         period = (self._clock() - self._started_s) // SAVE_EVERY_S
         saved = self.state, live["access"], (live["tunnels"] or {}) | {"heard": None}, period
@@ -245,7 +246,9 @@ class StatusCollector:
 
     async def _check_clock(self) -> None:
         if self._store_clock is not None:
-            before_s, store_s, after_s = self._wall_clock(), await self._store_clock(), self._wall_clock()
+            before_s = self._wall_clock()
+            store_s = await self._store_clock()
+            after_s = self._wall_clock()
             if abs(after_s - before_s) < 1:  # a slow response makes the comparison unreliable
                 self._ahead_of_store_s = round(after_s - store_s)
         jump_s = self._wall_clock() - (self._clock() - self._started_s) - self._started_at_s
@@ -390,7 +393,8 @@ class StatusCollector:
         lines += family(
             "rmb_gateway_link_unconfirmed", "gauge", "Unacknowledged sent messages.", _of(links, "unconfirmed")
         )
-        in_flight, pending = live["in_flight"], live["waiting_for_relay"]
+        in_flight = live["in_flight"]
+        pending = live["waiting_for_relay"]
         lines += family("rmb_gateway_in_flight", "gauge", "Outgoing messages in flight.", [({}, in_flight)])
         lines += family(
             "rmb_gateway_waiting_for_relay", "gauge", "Outgoing messages not yet sent to a relay.", [({}, pending)]

@@ -100,7 +100,8 @@ class GatewaySource:
             try:
                 offered = asyncio.run(read_offered(partial(asyncio.to_thread, redis.execute_command)))
                 workers = {one.command: one.workers for one in offered.commands}
-                recent, letters = recent_messages(store, LISTED_MAX), store.newest_letters(LISTED_MAX)
+                recent = recent_messages(store, LISTED_MAX)
+                letters = store.newest_letters(LISTED_MAX)
                 return facts, queues, problem, Activity(store.site_names(), workers, recent, letters)
             except RedisError as error:
                 return facts, queues, problem or f"did not return the services and messages: {reason_of(error)}", None

@@ -42,7 +42,8 @@ class DeadLetterQuota:
         """Charge one dead letter to a twin's quota; return false if the quota is exhausted."""
         day = int(self._clock() // DAY_S)
         if day != self._day:
-            self._day, self._usage = day, {}
+            self._day = day
+            self._usage = {}
         entries, used_bytes = self._usage.get(self._share(twin), (0, 0))
         bytes_max = (self._trimmer or self._limits).bytes_in_force * SHARE
         if entries >= self._entries_max or (entries and 0 < bytes_max < used_bytes + size_bytes):

@@ -172,7 +172,8 @@ class Inbound:
             # Connections and streams share the prefix.
             if self._takes_frame(arrival):
                 return
-            outsiders, twin = self._outsiders, arrival.source.twin
+            outsiders = self._outsiders
+            twin = arrival.source.twin
             # The gate accepts responses from outsiders only while it awaits some. Each frame extends that time.
             if (outsiders.includes or twin in outsiders.guests) and self.streams.expects(arrival.envelope.uid, twin):
                 outsiders.await_from(twin, _STREAM_AWAITED_S)
@@ -186,7 +187,8 @@ class Inbound:
 
     async def _matches(self, response: Arrival) -> bool:
         """Return whether a response, whose payload is still unread, belongs to a pending request or an open stream."""
-        uid, twin = response.envelope.uid, response.source.twin
+        uid = response.envelope.uid
+        twin = response.source.twin
         if self.streams is not None and self.streams.expects(uid, twin):
             return True
         (waiting,) = await self._pending.recall([uid.removeprefix(STREAM_UID_PREFIX)])
@@ -287,7 +289,9 @@ class Inbound:
         await self.wait_for_earlier_batches()
 
     def _for_service(self, arrival: Arrival, name: str | None, is_large: bool) -> Delivery | None:
-        envelope, command, twin = arrival.envelope, arrival.command, arrival.source.twin
+        envelope = arrival.envelope
+        command = arrival.command
+        twin = arrival.source.twin
         try:
             list_name = _checked_list(command)
             if self._known is not None and command not in self._known:
@@ -297,11 +301,15 @@ class Inbound:
             return None
         if self.is_cancelled(arrival):
             return None
-        marks, credit_list = arrival.marks, None
+        marks = arrival.marks
+        credit_list = None
         if envelope.stream and self.streams is not None and len(envelope.uid) <= UID_CHARS_MAX:
             stream = stream_id(arrival.source, envelope.uid)
-            marks, credit_list = (marks[0], request_mark(stream)), CREDIT_PREFIX + stream
-        timestamp_s, expiration_s, traceparent = envelope.timestamp, envelope.expiration, envelope.traceparent
+            marks = (marks[0], request_mark(stream))
+            credit_list = CREDIT_PREFIX + stream
+        timestamp_s = envelope.timestamp
+        expiration_s = envelope.expiration
+        traceparent = envelope.traceparent
         value = incoming_request(
             uid=arrival.uid,
             source=arrival.source,
@@ -323,7 +331,8 @@ class Inbound:
         return Delivery(list_name, value, marks, arrival.ttl_s + LIST_SPARE_S, None, twin)
 
     def _for_client(self, arrival: Arrival, name: str | None, waiting: _Record, is_large: bool) -> Delivery | None:
-        envelope, twin = arrival.envelope, arrival.source.twin
+        envelope = arrival.envelope
+        twin = arrival.source.twin
         if isinstance(waiting, DamagedRecord):
             event(_LOG, logging.ERROR, "damaged record", uid=envelope.uid)
             reason = "the pending-request record for this response is damaged"
@@ -358,7 +367,8 @@ class Inbound:
         value = addressed(value, waiting, twin)
         if waiting.wants_json and not is_error:
             value = with_json(value, arrival.payload)
-        payer, ending = self._extra_answers.payer(waiting, twin), _ending(waiting, arrival)
+        payer = self._extra_answers.payer(waiting, twin)
+        ending = _ending(waiting, arrival)
         return Delivery(waiting.reply_to, value, arrival.marks, arrival.ttl_s, ending, payer, True)
 
     def _interrupts_stream(self, waiting: PendingRequest, arrival: Arrival) -> bool:
@@ -371,11 +381,15 @@ class Inbound:
 
     def _record(self, arrivals: list[Arrival], deliveries: list[Delivery], results: Sequence[DeliveryResult]) -> None:
         """Count and journal the results of a push, and reject what was not pushed."""
-        note, is_logged = self._journal.note, _LOG.isEnabledFor(logging.DEBUG)
+        note = self._journal.note
+        is_logged = _LOG.isEnabledFor(logging.DEBUG)
         if delivered := results.count(_DELIVERED):
             self._endpoint.counts["delivered"] += delivered
         for arrival, delivery, result in zip(arrivals, deliveries, results, strict=True):
-            envelope, kind, source, list_name = arrival.envelope, arrival.kind, arrival.source_text, delivery.list_name
+            envelope = arrival.envelope
+            kind = arrival.kind
+            source = arrival.source_text
+            list_name = delivery.list_name
             # An empty entry is an opening, which is in no list.
             if kind == "request" and result in _IN_LIST and delivery.value:
                 life_s = envelope.expiration
@@ -387,13 +401,15 @@ class Inbound:
             if is_logged:
                 event(_LOG, logging.DEBUG, "delivered", uid=arrival.uid, list=list_name)
             if kind == "error":
-                code, text = envelope.error.code, envelope.error.message
+                code = envelope.error.code
+                text = envelope.error.message
                 note(arrival.uid, "answered-error", source=source, list=list_name, code=code, text=text)
             else:
                 note(arrival.uid, "queued" if kind == "request" else "answered", source=source, list=list_name)
 
     def _not_delivered(self, arrival: Arrival, delivery: Delivery, result: DeliveryResult) -> None:
-        envelope, source = arrival.envelope, str(arrival.source)
+        envelope = arrival.envelope
+        source = str(arrival.source)
         self._endpoint.counts[result.value] += 1
         if result is DeliveryResult.REPEATED:
             event(_LOG, logging.DEBUG, "dropped a duplicate", uid=envelope.uid, source=source)

@@ -26,8 +26,10 @@ from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 from rmb_peer.store.library import AWAY
 
-SERVICES_MAX, OPENING_BYTES_MAX = 4096, 4096
-UNANSWERED_MAX, UNANSWERED_BYTES_MAX = 8192, 8 * 2**20
+SERVICES_MAX = 4096
+OPENING_BYTES_MAX = 4096
+UNANSWERED_MAX = 8192
+UNANSWERED_BYTES_MAX = 8 * 2**20
 
 TOGETHER_S = 1.0
 """Seconds for which a caller's overlapping openings go to the same service, so that they keep their order."""
@@ -57,7 +59,8 @@ class IncomingOpenings:
     """The services on the socket, by their worker id and command. `Inbound` has checked what it passes here."""
 
     def __init__(self, endpoint: Endpoint, journal: Journal) -> None:
-        self._endpoint, self._journal = endpoint, journal
+        self._endpoint = endpoint
+        self._journal = journal
         self._services: dict[tuple[str, str], _Service] = {}
         self._stopped: Lru[tuple[str, str], bool] = Lru(SERVICES_MAX)
         self._limit = InFlightLimit(UNANSWERED_MAX, UNANSWERED_BYTES_MAX, endpoint.gate.guests.share)
@@ -98,7 +101,9 @@ class IncomingOpenings:
 
     def hand_over(self, request: Envelope, entry: bytes) -> None:
         """Pass an opening to one of its services, or reject it. `entry` is what the list would have held."""
-        twin, command, now_s = request.source.twin, request.request.command, time.monotonic()
+        twin = request.source.twin
+        command = request.request.command
+        now_s = time.monotonic()
         if not (takers := self._takers(command)):
             self._endpoint.refuse(ErrorAnswer(NO_WORKER, NO_WORKER_TEXT.format(command)), request)
             return

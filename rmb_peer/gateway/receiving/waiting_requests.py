@@ -25,7 +25,8 @@ from rmb_peer.runtime.tasks import is_set_within
 OVERRUN_S = 1800
 """Seconds after a request's expiry for which the worker that took it still counts as busy."""
 
-CHECK_EVERY_S, TIDY_EVERY_S = 0.25, 5.0
+CHECK_EVERY_S = 0.25
+TIDY_EVERY_S = 5.0
 
 STORED_SPARE_S = 60
 """Added to the times in `keys.BUSY`, so that a command in constant use needs one write a minute."""
@@ -33,7 +34,8 @@ STORED_SPARE_S = 60
 RECOUNTED_MAX = 100
 """Maximum requests of the last run that are read from one list. With more, a busy worker is assumed."""
 
-UNSERVED_S, UNSERVED_MAX = 25.0, 10
+UNSERVED_S = 25.0
+UNSERVED_MAX = 10
 """A command is reported once its requests have been removed for this long, without a gap of this length."""
 
 _HEAD = re.compile(rb'\{"ver":1,"ref":"([^"]*)","src":"([^"]*)"')
@@ -52,7 +54,10 @@ class WaitingRequests:
         has_stopped: Callable[[LeaseList], bool] = lambda _: False,
         wall_clock: Callable[[], float] = time.time,
     ) -> None:
-        self._store, self._lists, self._journal, self._wall_clock = store, lists, journal, wall_clock
+        self._store = store
+        self._lists = lists
+        self._journal = journal
+        self._wall_clock = wall_clock
         self.search = OverdueSearch(store, self._removed, self._need_worker, wall_clock, keep_overdue=keep_overdue)
         self.unanswered = Unanswered()
         self._has_stopped = has_stopped
@@ -105,7 +110,8 @@ class WaitingRequests:
         """Read which commands had unanswered requests when the last run ended."""
         flat = await self._store.call(("ZRANGE", keys.BUSY, 0, -1, "WITHSCORES"))
         for name, score in zip(flat[::2], map(float, flat[1::2]), strict=True):
-            command, until_s = name.decode(errors="replace"), abs(score)
+            command = name.decode(errors="replace")
+            until_s = abs(score)
             if score < 0:
                 self._unheld.add(command)
             if score >= 0 or (length := (await self._lengths([command]))[command]) > RECOUNTED_MAX:
@@ -130,7 +136,8 @@ class WaitingRequests:
 
     async def tidy(self) -> None:
         """Forget the commands that have no unanswered request, and store which others have a busy plain worker."""
-        known, now_s = self.unanswered, self._wall_clock()
+        known = self.unanswered
+        now_s = self._wall_clock()
         known.forget_old(now_s)
         if idle := [name for name in self._stored_s.keys() - self._unstored if not known.is_busy(name, 0, now_s)]:
             for command in idle:
@@ -139,7 +146,8 @@ class WaitingRequests:
         unheld = set(self._stored_s)
         if unheld:
             unheld -= (await self._find_workers([]))[2]
-        changed, self._unheld = (unheld ^ self._unheld) & self._stored_s.keys(), unheld
+        changed = (unheld ^ self._unheld) & self._stored_s.keys()
+        self._unheld = unheld
         if scores := {name: self._stored_s[name] * (-1 if name in unheld else 1) for name in changed}:
             await self._store.call_many([("ZADD", keys.BUSY, score, name) for name, score in scores.items()])
 
@@ -167,8 +175,10 @@ class WaitingRequests:
             return found
 
         offered = await read_offered(lambda *words: self._store.call(words), has_stopped)
-        workers, known = {offer.command: offer.workers for offer in offered.commands}, self.unanswered
-        names, now_s = list({*commands, *self._stored_s}), self._wall_clock()
+        workers = {offer.command: offer.workers for offer in offered.commands}
+        known = self.unanswered
+        names = list({*commands, *self._stored_s})
+        now_s = self._wall_clock()
         waiting = await self._lengths(names)
         busy = {name for name in names if not workers.get(name) and known.is_busy(name, waiting[name], now_s)}
         busy -= stopped  # their unanswered requests are in the leases of the stopped workers
@@ -211,7 +221,8 @@ class WaitingRequests:
         return uid
 
     def _removed(self, cause: str, command: str, source: str, uid: str, size_bytes: int) -> None:
-        name, now_s = keys.command_list(command), self._wall_clock()
+        name = keys.command_list(command)
+        now_s = self._wall_clock()
         self._lists.removed(name, twin_of(source), size_bytes)
         self.unanswered.removed(mark_of(source, uid))
         self._journal.note(uid, cause, source=source, list=name)

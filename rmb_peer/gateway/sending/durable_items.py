@@ -34,7 +34,8 @@ class DurableItems:
 
     def use_groups(self, groups: GroupMembers, tasks: asyncio.TaskGroup) -> None:
         """Accept groups as destinations. `tasks` owns the task that waits for their members."""
-        self._groups, self._lane = groups, GroupLane(self._accept_held, tasks.create_task)
+        self._groups = groups
+        self._lane = GroupLane(self._accept_held, tasks.create_task)
 
     def add_request(self, taken: TakenItem, uid: str, request: OutgoingRequest, large: LargeDat | None) -> None:
         """Collect a durable request. `uid` is the one that an ordinary request would have."""
@@ -54,9 +55,11 @@ class DurableItems:
         items, self._collected = self._collected, []
         if not items:
             return []
-        offers, replies = [], []
+        offers = []
+        replies = []
         for taken, uid, message, large in items:
-            payload, problem = message.payload, None
+            payload = message.payload
+            problem = None
             if large is not None:
                 try:
                     await in_pieces(large.decoded(decoded := bytearray()))

@@ -70,7 +70,9 @@ def response_message(response: OutgoingResponse, once: bytes) -> PlainMessage:
         "response", response.uid, to, now_s, expiration, once, response.payload, response.schema, response.traceparent
     )
     if response.error is not None:
-        message.kind, message.payload, (message.code, message.text) = "error", b"", response.error
+        message.kind = "error"
+        message.payload = b""
+        (message.code, message.text) = response.error
     return message
 
 

@@ -4,7 +4,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Generic, TypeVar
 
-BYTES_MAX, ITEM_BYTES = 32 * 1024 * 1024, 2048
+BYTES_MAX = 32 * 1024 * 1024
+ITEM_BYTES = 2048
 """The memory for all held items, and what each is estimated to need besides its entry."""
 
 BATCH_COUNT = 256
@@ -18,7 +19,8 @@ class GroupLane(Generic[Item]):
     def __init__(
         self, handle: Callable[[list[Item]], Awaitable[None]], spawn: Callable[[Coroutine[None, None, None]], object]
     ) -> None:
-        self._handle, self._spawn = handle, spawn
+        self._handle = handle
+        self._spawn = spawn
         self._items: list[tuple[Item, int]] = []
         self._bytes = 0
         self._progress = asyncio.Event()

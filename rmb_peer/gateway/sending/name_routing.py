@@ -127,7 +127,8 @@ class NameRouting:
     def _part(self, plan: Outgoing, index: int, site: int | str, member: str = "", expected: int = 0) -> Outgoing:
         assert plan.request is not None
         assert plan.waiting is not None
-        uid, name = self._uid(plan, index), site if isinstance(site, str) else None
+        uid = self._uid(plan, index)
+        name = site if isinstance(site, str) else None
         if index:
             note_taken(self._journal, uid, plan.taken, plan.request, (site,))
         twin = site if isinstance(site, int) else self.twin_of(site)
@@ -149,7 +150,9 @@ class NameRouting:
 
     async def _recorded_members(self, plan: Outgoing, group: str) -> list[Outgoing]:
         """Return the parts that still have a record. Any of those says how many there were."""
-        parts, at, count = [], 0, MEMBERS_MAX
+        parts = []
+        at = 0
+        count = MEMBERS_MAX
         while at < count:
             page = range(at, min(count, 4 * at + 16))  # small at first, because any record lowers `count`
             at = page.stop

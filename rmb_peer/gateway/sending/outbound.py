@@ -65,7 +65,8 @@ IN_FLIGHT_BYTES_MAX = 64 * 1024 * 1024
 This is enough for four messages of the maximum size.
 """
 
-YIELD_EVERY, YIELD_BYTES = 128, 512 * 1024
+YIELD_EVERY = 128
+YIELD_BYTES = 512 * 1024
 """Number and bytes of the messages that are sealed in a row, in a few milliseconds, before other tasks get to run.
 
 They travel together. Each such group wakes the relay, the receiver and its Redis, which costs as much as several
@@ -147,7 +148,9 @@ class Outbound:
     async def handle(self, items: Sequence[TakenItem]) -> None:
         """Parse requests and responses that local programs pushed to Redis, and send the valid ones to relays."""
         large = await large_payloads(items)
-        plans, is_resumed, needs_split = [], False, False
+        plans = []
+        is_resumed = False
+        needs_split = False
         for taken in items:
             if (plan := self._read(taken, large.get(taken.entry))) is not None:
                 plans.append(plan)
@@ -173,7 +176,8 @@ class Outbound:
         await self._submit(plans, {} if names is None else names.shared_trackers(plans))
 
     async def _submit(self, plans: Sequence[Outgoing], trackers: dict[str, OutboxEntryTracker]) -> None:
-        outcomes, names = self._outcomes, self._names
+        outcomes = self._outcomes
+        names = self._names
         count = size_bytes = 0
         for plan in plans:
             tracker = trackers[plan.taken.entry] if plan.is_part else None
@@ -279,19 +283,23 @@ class Outbound:
                 command=request.command,
                 destinations=list(request.destinations),
             )
-        twins, names, name = request.destinations, request.names, None
+        twins = request.destinations
+        names = request.names
+        name = None
         note_taken(self._journal, uid, taken, request, twins or names[:1])
         twin = twins[0] if len(twins) == 1 and not names else UNRESOLVED
         # A request that is already recorded must go to the recorded twin, even if its name has a new holder.
         if not twins and len(names) == 1 and self._names is not None and not taken.remembered and not request.group:
             twin = self._names.twin_of(names[0])
             if twin != UNRESOLVED:  # otherwise `NameRouting.expand` takes over, as for several destinations
-                name, twins = names[0], (twin,)
+                name = names[0]
+                twins = (twin,)
         if taken.remembered and taken.found_since_s is not None:
             request = as_first_sent(request, taken.found_since_s)
         try:
             self._check(request, len(request.payload) if large is None else large.payload_bytes)
-            began_s, once = request.now_s or taken.found_since_s or 0, once_id(self._uid_key, taken.entry, 0)
+            began_s = request.now_s or taken.found_since_s or 0
+            once = once_id(self._uid_key, taken.entry, 0)
             message = request_message(request, uid, began_s, twin, once)
         except RmbError as error:
             self._reject_request(taken, request, error)

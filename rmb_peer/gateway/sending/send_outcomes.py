@@ -50,12 +50,18 @@ class Copy(Sending):
         index: int,
         tracker: OutboxEntryTracker | None,
     ) -> None:
-        self._outcomes, self.plan, self.index = outcomes, plan, index
-        self.tracker, self.message = tracker, message
-        self.large, self.shared, request = plan.large, plan.shared, plan.request
+        self._outcomes = outcomes
+        self.plan = plan
+        self.index = index
+        self.tracker = tracker
+        self.message = message
+        self.large = plan.large
+        self.shared = plan.shared
+        request = plan.request
         self.signed = request is not None and request.signed
         self.compress = request is not None and request.compress
-        self.any_format, self.accounts = False, ()
+        self.any_format = False
+        self.accounts = ()
         outcomes.enter(plan)
 
     def arrived(self, reached: DeliveryState) -> None:
@@ -82,7 +88,8 @@ class SendOutcomes:
         """`count_max` and `bytes_max` limit the copies in flight. The other arguments are those of `Outbound`."""
         self.in_flight = self._bytes = 0
         self.is_full = False
-        self._count_max, self._bytes_max = count_max, bytes_max
+        self._count_max = count_max
+        self._bytes_max = bytes_max
         self._has_room = asyncio.Event()
         self._endpoint = endpoint
         self._writer = writer
@@ -125,7 +132,8 @@ class SendOutcomes:
 
     def failed(self, copy: Copy, error: RmbError) -> None:
         """Finish a copy that could not be sent, and tell the local or remote caller."""
-        plan, to = copy.plan, copy.message.destination
+        plan = copy.plan
+        to = copy.message.destination
         self._journal.note(plan.uid, "not-sent", twin=to.twin, code=error.code, why=str(error))
         if plan.waiting is None or isinstance(error, BadRequest):  # a request's large payload is validated late
             self.add_dead_letter(plan.taken, error, plan.uid)

@@ -20,7 +20,8 @@ from rmb_peer.sdk.errors import NoAnswer
 from rmb_peer.sdk.last_seen import AT_GATEWAY, AT_PEER, SITES_MAX, add_finding, explain, has_left, journal_pages
 from rmb_peer.store.library import AWAY
 
-READ_S_MAX, ASK_S_MAX = 0.25, 0.5
+READ_S_MAX = 0.25
+ASK_S_MAX = 0.5
 """Seconds by which reading the journal, and asking the sites, may delay the errors. Each is spent once a second."""
 
 UNKNOWN = "where it was last seen is not known"
@@ -30,8 +31,11 @@ class TimeoutCauses:
     """The source of the field `explanation`."""
 
     def __init__(self, store: RetryingStore, endpoint: Endpoint, name_of: Callable[[int], str | None]) -> None:
-        self._store, self._endpoint, self._name_of = store, endpoint, name_of
-        self._renewed_s, self._read_s_left = -math.inf, 0.0
+        self._store = store
+        self._endpoint = endpoint
+        self._name_of = name_of
+        self._renewed_s = -math.inf
+        self._read_s_left = 0.0
         self._sites: dict[int, CommandList | None] = {}
         """What the sites said when they were last asked; `None` for one that is offline."""
 
@@ -52,7 +56,8 @@ class TimeoutCauses:
                         {request.uid: events[request.uid] for request, _ in silent if request.ttl_s == life_s}, life_s
                     )
         self._read_s_left -= time.monotonic() - began_s
-        errors, sent = [], []
+        errors = []
+        sent = []
         for request, twin in silent:
             errors.append(error := NoAnswer("", twin=twin))
             explain(error, events[request.uid], site := self._name_of(twin) or f"twin {twin}")

@@ -96,7 +96,8 @@ class AuthorLog:
         Numbers below `first` are skipped. Only the lowest `at_most` missing numbers are included.
         """
         ranges: list[tuple[int, int]] = []
-        number, left = max(self.upto + 1, first), at_most
+        number = max(self.upto + 1, first)
+        left = at_most
         for known in (*sorted(self.beyond), self.highest + 1):
             if known > number and left > 0:
                 last = min(known - 1, number + left - 1)

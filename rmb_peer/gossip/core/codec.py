@@ -55,7 +55,8 @@ We send at most eight. See HyParView, and spec gossip 18: W26.
 """
 SIGNATURE_BYTES_MAX = 128
 """Largest accepted signature. Twin signatures have 65 bytes (spec rmb 2.7)."""
-U32_MAX, U64_MAX = 2**32 - 1, 2**64 - 1
+U32_MAX = 2**32 - 1
+U64_MAX = 2**64 - 1
 
 _MESSAGES = BoundedParser(pb.Message, fields_max=32_768)
 _LISTS = {
@@ -190,7 +191,8 @@ def _write_forward_join(body: ForwardJoin, to: pb.ForwardJoin) -> None:
 
 
 def _write_shuffle(body: Shuffle, to: pb.Shuffle) -> None:
-    to.origin, to.ttl = body.origin, body.ttl
+    to.origin = body.origin
+    to.ttl = body.ttl
     for info in body.nodes:
         _write_info(info, to.nodes.add())
 
@@ -215,7 +217,9 @@ def _write_disconnect(body: Disconnect, to: pb.Disconnect) -> None:
 
 def _write_payload(body: Gossip, to: pb.Payload) -> None:
     _write_id(body.id, to.id)
-    to.content, to.signature, to.repair = body.content, body.signature, body.repair
+    to.content = body.content
+    to.signature = body.signature
+    to.repair = body.repair
     if body.round is not None:
         to.round = body.round
 

@@ -38,7 +38,8 @@ from rmb_peer.gossip.core.messages import (
 )
 from rmb_peer.gossip.core.rng import Rng, up_to
 
-HIGH, LOW = Priority.HIGH, Priority.LOW
+HIGH = Priority.HIGH
+LOW = Priority.LOW
 
 JOIN_AWAITED_S = 5.0
 """Seconds to wait for a peer's response to our request to join a topic. The value is an estimate."""
@@ -310,7 +311,8 @@ class HyParView:
         info = PeerInfo(sender, body.data)
         if sender == self._me:
             return
-        answer, priority = body.answer, body.priority
+        answer = body.answer
+        priority = body.priority
         if answer is None:
             confirms = self._answered.pop(sender, now_s) > now_s
             answer = request is not None or (confirms and sender in self.active)

@@ -161,7 +161,8 @@ class GossipNode:
         state = self._topics.get(topic)
         if state is None:
             return None
-        membership, broadcaster = state.membership, state.broadcaster
+        membership = state.membership
+        broadcaster = state.broadcaster
         return TopicView(
             tuple(membership.active),
             tuple(membership.passive),

@@ -37,8 +37,11 @@ ENTRIES_MAX = 1024
 A valid message has room for far fewer entries.
 """
 
-_SWARM, _GOSSIP = 0, 1
-_RELAY, _IP, _CUSTOM = 0, 1, 2
+_SWARM = 0
+_GOSSIP = 1
+_RELAY = 0
+_IP = 1
+_CUSTOM = 2
 _U64_MAX = 2**64 - 1
 
 T = TypeVar("T")
@@ -190,7 +193,9 @@ def decode_ticket(data: bytes) -> SwarmTicket:
     reader = _Reader(data)
 
     def node() -> tuple[bytes, Address]:
-        key, relay, sockets = reader.take(KEY_BYTES), None, []
+        key = reader.take(KEY_BYTES)
+        relay = None
+        sockets = []
         for _ in range(reader.number(ENTRIES_MAX)):
             kind = reader.number(_CUSTOM)
             if kind == _RELAY:
@@ -211,7 +216,8 @@ class _Reader:
     """Sequential reader of values from bytes in postcard, the binary serialisation format that iroh-gossip uses."""
 
     def __init__(self, data: bytes) -> None:
-        self._data, self._at = data, 0
+        self._data = data
+        self._at = 0
 
     def take(self, count: int) -> bytes:
         taken = self._data[self._at : self._at + count]
@@ -280,7 +286,8 @@ def _disconnect(reader: _Reader) -> Disconnect:
 
 
 def _payload(reader: _Reader) -> Gossip:
-    key, content = reader.key(), reader.blob()
+    key = reader.key()
+    content = reader.blob()
     return Gossip(key, content, None if reader.flag() else reader.number(ROUND_MAX))
 
 

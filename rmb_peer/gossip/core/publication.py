@@ -26,7 +26,8 @@ SCHEMA_BYTES_MAX = 2048
 It still fits into one gossip message together with `INLINE_BYTES_MAX` bytes of data.
 """
 
-BATCH_COUNT_MAX, BATCH_BYTES_MAX = 256, 15 * 1024
+BATCH_COUNT_MAX = 256
+BATCH_BYTES_MAX = 15 * 1024
 """Maximum number and total bytes of the publications that are sent together in one signed gossip message."""
 
 NUMBER_MAX = 2**53
@@ -106,7 +107,8 @@ def batches(publications: Iterable[Publication]) -> Iterator[list[Publication]]:
         more_bytes = _FIELDS_BYTES_MAX + len((each.schema or "").encode()) + data_bytes
         if batch and (size_bytes + more_bytes > BATCH_BYTES_MAX or len(batch) == BATCH_COUNT_MAX):
             yield batch
-            batch, size_bytes = [], 0
+            batch = []
+            size_bytes = 0
         batch.append(each)
         size_bytes += more_bytes
     if batch:
@@ -152,7 +154,8 @@ def decode_batch(content: bytes) -> list[Publication]:
 def _to_wire(publication: Publication) -> pb.Publication:
     epoch, number, sent_at_ms, schema, data, reference, run, run_first = publication
     wire = pb.Publication(epoch=epoch, number=number, sent_at_ms=sent_at_ms, schema=schema, data=data)
-    wire.run, wire.run_first = run, run_first
+    wire.run = run
+    wire.run_first = run_first
     if reference is not None:
         wire.reference.blake3, wire.reference.size_bytes = reference
     return wire

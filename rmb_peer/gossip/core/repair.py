@@ -240,7 +240,10 @@ class Repair:
                 self._gaps[life] = Gap(now_s, now_s + self._wait_s(), None, log.upto)
                 continue
             if log.upto > gap.upto:
-                gap.upto, gap.since_s, gap.tries, gap.backoff = log.upto, now_s, 0, 1
+                gap.upto = log.upto
+                gap.since_s = now_s
+                gap.tries = 0
+                gap.backoff = 1
             if gap.ask_at_s > now_s or not active or left <= 0:
                 continue
             if not log.beyond and self.is_queued(life[0], gap.since_s, now_s):
@@ -262,7 +265,8 @@ class Repair:
                 gap.backoff = 1
             gap.tries += 1
             gap.ask_at_s = now_s + self._wait_s() * gap.backoff
-            gap.beyond, gap.backoff = len(log.beyond), min(2 * gap.backoff, self._config.backoff_max)
+            gap.beyond = len(log.beyond)
+            gap.backoff = min(2 * gap.backoff, self._config.backoff_max)
             ranges = wanted.setdefault(source, [])
             # Skip messages that the source no longer caches, so that they do not block the rest.
             for first, last in log.missing(left, gap.kept_from.get(source, 0)):

@@ -81,7 +81,8 @@ class Ticket:
             body = data[:-_CHECKSUM_BYTES]
             if body + _checksum(body) != data:
                 return None
-            count, rest = body[SECRET_BYTES], body[SECRET_BYTES + 1 :]
+            count = body[SECRET_BYTES]
+            rest = body[SECRET_BYTES + 1 :]
             return cls(rest[4 * count :].decode(), body[:SECRET_BYTES], struct.unpack_from(f">{count}I", rest))
         except (ValueError, IndexError, struct.error):
             return None

@@ -338,7 +338,8 @@ class Topic:
         """
         if now_s < self._maintain_at_s:
             return  # stale timer from before the topic was rejoined
-        membership, contacts = self.membership, self.contacts
+        membership = self.membership
+        contacts = self.contacts
         pings, dead = self.links.due(now_s)
         for peer, nonce in pings:
             out.append(Send(peer, Message(self._topic, Ping(nonce))))
@@ -440,7 +441,8 @@ class Topic:
         While it is too full, take the publisher that uses the most memory, report its missing messages as lost, and
         deliver its buffered ones.
         """
-        ordering, authors = self._ordering, self._authors
+        ordering = self._ordering
+        authors = self._authors
         if ordering is None or authors is None:
             return
         while ordering.size_bytes > self._profile.limits.held_back_bytes:

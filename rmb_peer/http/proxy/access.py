@@ -81,7 +81,8 @@ def check_origin(method: str, headers: Mapping[str, str], route: Route) -> None:
 
 def _is_own(method: str, headers: Mapping[str, str], route: Route) -> bool:
     origins = (f"http://{route.host}", f"https://{route.host}")
-    origin, fetch_site = headers.get("Origin"), headers.get("Sec-Fetch-Site")
+    origin = headers.get("Origin")
+    fetch_site = headers.get("Sec-Fetch-Site")
     if fetch_site == "same-origin":
         return origin in (None, "null", *origins)  # "null" under `Referrer-Policy: no-referrer`
     if origin not in (None, *origins) or fetch_site not in (None, "none"):

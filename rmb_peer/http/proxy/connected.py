@@ -140,7 +140,8 @@ class Transfer:
         self.connection = connection
         self.timeout_s: float | None = timeout_s
         self.unread = b""
-        self._owner, self._write_timeout_s = owner, timeout_s
+        self._owner = owner
+        self._write_timeout_s = timeout_s
         self._sending: asyncio.Task[None] | None = None
         self._failure: ProxyError | None = None
         self._is_sent = self._is_received = False
@@ -199,7 +200,8 @@ class Transfer:
             await end_tasks([self._sending])
 
     async def _send(self, parts: AsyncIterator[bytes]) -> None:
-        connection, timeout_s = self.connection, self._write_timeout_s
+        connection = self.connection
+        timeout_s = self._write_timeout_s
         try:
             async for data in parts:
                 self.line.sent_bytes += len(data)

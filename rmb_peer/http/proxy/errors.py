@@ -77,21 +77,28 @@ def failed_call(error: CallError, timeout_s: float = 0, *, not_sent: bool = Fals
     """
     text = without_wire_prefix(str(error)).rstrip(".")
     if isinstance(error, NotTaken):
-        status, advice = 504, "Start this site's gateway. The request was not sent."
+        status = 504
+        advice = "Start this site's gateway. The request was not sent."
     elif isinstance(error, NoAnswer):
-        status, advice = 504, _TIMEOUT
+        status = 504
+        advice = _TIMEOUT
     elif isinstance(error, RemoteError) and error.code in (413, 429) and _LIMIT_OF_RESPONSE.search(text):
-        status, advice = 502, _ASK_OPERATOR
+        status = 502
+        advice = _ASK_OPERATOR
     elif is_without_worker(error.code, error.text):  # clients take 404 for a missing resource
-        status, advice = 503, f"{_BY_CODE[NO_WORKER][1]} With --wait-for-service, clients wait for a stopped service."
+        status = 503
+        advice = f"{_BY_CODE[NO_WORKER][1]} With --wait-for-service, clients wait for a stopped service."
     elif error.code in _BY_CODE:
         status, advice = _BY_CODE[error.code]
     elif isinstance(error, RelayError):
-        status, advice = 502, "`rmb-peer peers` shows whether the site is online."
+        status = 502
+        advice = "`rmb-peer peers` shows whether the site is online."
     elif isinstance(error, RemoteError):
-        status, advice = 502, _ASK_OPERATOR
+        status = 502
+        advice = _ASK_OPERATOR
     else:
-        status, advice = 502, "Run `rmb-peer doctor`."
+        status = 502
+        advice = "Run `rmb-peer doctor`."
     not_sent |= status < 500 or isinstance(error, NotTaken) or _NOT_SENT.search(text) is not None
     cause = text if not_sent else _RETRY_ADVICE.sub("", text)
     hint = clock_hint(text, error.seconds, timeout_s)

@@ -94,7 +94,9 @@ class Exchange:
         """
         if self._hops_left() == 0:
             return WholeResponse(headers={"Server": "rmb-peer"})
-        message, length, limit = self._message(token), self.request.content_length, self.limits.body_bytes
+        message = self._message(token)
+        length = self.request.content_length
+        limit = self.limits.body_bytes
         self._check_size(length or 0)
         is_repeatable = message.target.partition("?")[0] == "/"  # `serve` may have to follow a redirect with the body
         is_better = (length or 0) > SMALL_BODY_BYTES and self.services.is_supported(self.route) and not is_repeatable
@@ -136,7 +138,8 @@ class Exchange:
         return connection
 
     async def _in_messages(self, client: Client, message: HttpRequest) -> web.StreamResponse:
-        route, connections = self.route, self.services.connections
+        route = self.route
+        connections = self.services.connections
         may_offer = connections.is_linked and self.services.count + self.counts.running <= self.limits.connections
         async with AsyncExitStack() as stack:
             opening = stack.enter_context(connections.offer() if may_offer else nullcontext())
@@ -158,7 +161,8 @@ class Exchange:
             connection = connections.establish(opening, first.twin, response.accepted, route.command)
             transfer = await stack.enter_async_context(self._transfer(connection))
             transfer.end_request()
-            transfer.unread, response = response.body, replace(response, body=b"")
+            transfer.unread = response.body
+            response = replace(response, body=b"")
             del first  # neither this nor `parts` may keep the first bytes for the whole download
             await parts.aclose()
             if is_interim(response.status):
@@ -268,7 +272,8 @@ class Exchange:
 
     def _message(self, token: str | None) -> HttpRequest:
         """Return the request for the service, without its body."""
-        request, route = self.request, self.route
+        request = self.request
+        route = self.route
         offered = ",".join(request.headers.getall("Upgrade", ())).lower().replace(",", " ").split()
         if upgrade := "websocket" in offered:  # other offers may be ignored (RFC 9110, 7.8)
             is_upgrade = "upgrade" in request.headers.get("Connection", "").lower()
@@ -286,7 +291,8 @@ class Exchange:
             raise ProxyError(400, f"The request is invalid: {error}.") from None
         origin = request.headers.get("Origin")
         if origin is not None and self.keeps_origin:
-            headers, origin = (*headers, ("Origin", origin)), None
+            headers = (*headers, ("Origin", origin))
+            origin = None
         if self.adds_via:
             headers = (*headers, ("Via", f"{request.version.major}.{request.version.minor} rmb-peer"))
         if hops := self._hops_left():

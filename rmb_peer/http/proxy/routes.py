@@ -155,10 +155,12 @@ class Route:
     def _cookie(self, value: str) -> str:
         pair, *attributes = value.split(";")
         loose = partial((_LOOSE_SCOPE if self.prefix else _LOOSE_DOMAIN).sub, r"\1%3D")
-        kept, path = [loose(pair)], None
+        kept = [loose(pair)]
+        path = None
         for attribute in attributes:
             name, _, text = attribute.partition("=")
-            name, text = re.sub(_BLANK, "", name).lower(), text.strip()
+            name = re.sub(_BLANK, "", name).lower()
+            text = text.strip()
             if self.prefix and name == "path":
                 path = loose(text).replace('"', "%22") if text.startswith("/") else None
             elif name != "domain":
@@ -190,7 +192,8 @@ class Route:
         )
 
     def _is_other_service(self, url: str) -> bool:
-        there, here = urlsplit(url), urlsplit(f"//{self.host}")
+        there = urlsplit(url)
+        here = urlsplit(f"//{self.host}")
         if there.scheme not in ("", "http", "https"):
             return False
         if not there.hostname:  # clients read `http:/x` or `///x` as a path or as a host

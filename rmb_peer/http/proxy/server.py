@@ -65,11 +65,13 @@ class Proxy:
         """
         self._to = to
         self.drain = Drain(drain_s, _LOG)
-        self._origins, self._adds_via = origins, adds_via
+        self._origins = origins
+        self._adds_via = adds_via
         self._also_ipv6 = also_ipv6
         self._token_file = TokenFile(token_file, token)
         self._client = Client(redis_url)
-        self._host, self.port = host, port
+        self._host = host
+        self.port = port
         self._limits = limits
         self._memory = MemoryBudget()
         self._counts = RequestCounts()
@@ -123,7 +125,8 @@ class Proxy:
 
     def metrics(self) -> list[str]:
         """Return the lines of the proxy's Prometheus metrics."""
-        counts, connections = self._counts, len(self._connections.connections)
+        counts = self._counts
+        connections = len(self._connections.connections)
         return [
             *family("proxy_responses_total", "counter", "Responses of services, by status.", by_code(counts.responses)),
             *family("proxy_errors_total", "counter", "The proxy's own errors, by status.", by_code(counts.errors)),

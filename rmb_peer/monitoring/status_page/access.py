@@ -41,7 +41,8 @@ class TokenFile:
 
     def __init__(self, path: Path | None, token: str | None) -> None:
         """Start with `token`, which was read from `path`."""
-        self._path, self._token = path, token
+        self._path = path
+        self._token = token
 
     def current(self) -> str | None:
         """Return the token in the file. The last one stays if the file is gone; an invalid one admits no client."""

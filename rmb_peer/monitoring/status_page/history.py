@@ -62,5 +62,6 @@ class History:
     def _rate(
         self, name: str, before: tuple[float, Mapping[str, float]], now: tuple[float, Mapping[str, float]]
     ) -> float | None:
-        grown, took_s = now[1].get(name, 0.0) - before[1].get(name, 0.0), now[0] - before[0]
+        grown = now[1].get(name, 0.0) - before[1].get(name, 0.0)
+        took_s = now[0] - before[0]
         return None if grown < 0 or took_s <= 0 else round(grown / took_s, 3)  # negative: the counter was reset

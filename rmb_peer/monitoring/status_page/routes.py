@@ -108,7 +108,8 @@ class StatusPage:
     ) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:
         async def answer(request: web.Request) -> web.StreamResponse:
             ends = [request.transport.get_extra_info(name) if request.transport else None for name in _ENDS]
-            peer, port = ends[0][0] if ends[0] else None, ends[1][1] if ends[1] else 0
+            peer = ends[0][0] if ends[0] else None
+            port = ends[1][1] if ends[1] else 0
             match self._access.answer(peer, request.headers):
                 case "welcome":
                     return await handler(request)

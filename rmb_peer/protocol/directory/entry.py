@@ -14,7 +14,8 @@ from rmb_peer.protocol.twin_record import hex_field, integer_field
 
 NETWORK_KEY_BYTES = 32
 
-EPOCH_MAX, SEQUENCE_MAX = 2**32 - 1, 2**53 - 1
+EPOCH_MAX = 2**32 - 1
+SEQUENCE_MAX = 2**53 - 1
 
 VALUE_CHARS_MAX = 4096
 

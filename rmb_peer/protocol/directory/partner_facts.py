@@ -201,7 +201,8 @@ def parse_partner_fact(value: Any) -> PartnerFact | None:
     """
     match value:
         case {"type": "partner", "key": key, "name": name, "invitation": str(used), "is_active": bool(is_active)}:
-            is_private, may_resume = value.get("is_private") is True, value.get("may_resume") is True
+            is_private = value.get("is_private") is True
+            may_resume = value.get("may_resume") is True
             if isinstance(until_s := value.get("resume_until_s", 0), int) and 0 <= until_s < 2**53:
                 state = is_active, is_private, may_resume, until_s
                 return Partner(read_key(key), check_site_name(name), read_hash(used), *state)

@@ -59,7 +59,8 @@ class Directory:
 
     def clear(self) -> None:
         """Drop all entries, for a new signing key. Each attribute stays the same object, because others hold them."""
-        self.latest, self.primary = BEFORE_ALL, None
+        self.latest = BEFORE_ALL
+        self.primary = None
         self.retired.clear()
         for members in (self.suspended, *self._groups.values()):
             members.clear()

@@ -41,7 +41,8 @@ class SentBody:
             self._reuses_left -= 1
             frame.bodies.add(number=number)
             return data[: -len(body)]
-        self._body, self._reuses_left = body, REUSES_MAX
+        self._body = body
+        self._reuses_left = REUSES_MAX
         frame.bodies.add(number=number, keep_bytes=len(body))
         return data
 
@@ -51,7 +52,8 @@ class SentBody:
         A body is the trailing bytes that several envelopes share. If none is cached, do nothing.
         """
         if self._body:
-            self._body, self._reuses_left = b"", 0
+            self._body = b""
+            self._reuses_left = 0
             frame.forget_body = True
 
 
@@ -75,14 +77,16 @@ class KeptBody:
         Raises:
             LinkBroken: no body is cached, or the restored envelopes would exceed the frame size limit.
         """
-        before, added_bytes = -1, 0
+        before = -1
+        added_bytes = 0
         for note in frame.bodies:
             place = note.number - frame.first
             if not before < place < len(envelopes):
                 raise LinkBroken(f"body note for envelope {note.number} is out of order or outside its frame")
             before = place
             if note.keep_bytes:
-                self._body, self._reuses_left = envelopes[place][-note.keep_bytes :], REUSES_MAX
+                self._body = envelopes[place][-note.keep_bytes :]
+                self._reuses_left = REUSES_MAX
                 continue
             added_bytes += len(self._body)
             if not self._reuses_left or (added_bytes > frame_bytes_max and len(envelopes) > 1):
@@ -90,4 +94,5 @@ class KeptBody:
             self._reuses_left -= 1
             envelopes[place] += self._body
         if frame.forget_body:
-            self._body, self._reuses_left = b"", 0
+            self._body = b""
+            self._reuses_left = 0

@@ -119,7 +119,9 @@ class LinkReceiver:
                 after = number + 1
         unreported.clear()
         self._unheard_bytes = self._unended_bytes
-        self.something_to_say, self._urgent, self._all_safe = False, False, True
+        self.something_to_say = False
+        self._urgent = False
+        self._all_safe = True
         self._pacing.said()
         return reach, runs
 
@@ -134,7 +136,8 @@ class LinkReceiver:
         Each must fit either our announced receive window or the default one (`FIRST_WINDOW`). An envelope may have any
         size if no other is being processed.
         """
-        messages, held_bytes = len(self._unended), self._unended_bytes
+        messages = len(self._unended)
+        held_bytes = self._unended_bytes
         for size_bytes in sizes:
             held = messages, held_bytes, size_bytes
             if not (self._window.has_room(*held) or FIRST_WINDOW.has_room(*held)):

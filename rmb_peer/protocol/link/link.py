@@ -237,7 +237,8 @@ class Link(Generic[Entry]):
 
     def take_frame(self, with_envelopes: bool = True) -> bytes | None:
         """Return the next frame to write, or `None` if there is nothing to send."""
-        outgoing, endings = self.outgoing, self.incoming.something_to_say
+        outgoing = self.outgoing
+        endings = self.incoming.something_to_say
         part_bytes_max = self._part_bytes_max() if outgoing.in_parts else 0
         has_envelopes = with_envelopes and (outgoing.queued or part_bytes_max != 0)
         if not (has_envelopes or endings or self._window or self._blocks):
@@ -276,10 +277,13 @@ class Link(Generic[Entry]):
     def _add_announcements(self, frame: pb.Frame) -> None:
         if self.allowance is not None:
             allowance = self.allowance()
-            frame.allowance.per_s, frame.allowance.left = allowance.per_s, allowance.left
+            frame.allowance.per_s = allowance.per_s
+            frame.allowance.left = allowance.left
         if self._blocks:
             _, block = self._blocks.popitem()
-            frame.block.twin, frame.block.seconds, frame.block.responses = block.twin, block.seconds, block.responses
+            frame.block.twin = block.twin
+            frame.block.seconds = block.seconds
+            frame.block.responses = block.responses
         if self._resumes:
             frame.resume = self._resumes.pop()
         if self._window is not None:
@@ -372,7 +376,8 @@ def _run(message: pb.Outcome) -> Run:
 
 def _write_run(run: Run, message: pb.Outcome) -> None:
     outcome = run.outcome
-    message.first, message.more = run.first, run.more
+    message.first = run.first
+    message.more = run.more
     if outcome is IS_AT_PEER:
         message.ending = pb.AT_PEER
     else:

@@ -61,7 +61,8 @@ class LinkSender(Generic[Entry]):
         """Return whether another envelope of this size fits within the peer's limit on unacknowledged envelopes and
         bytes.
         """
-        window, messages = self.window, len(self._unended) + self.in_parts
+        window = self.window
+        messages = len(self._unended) + self.in_parts
         return messages < window.messages and (not messages or self.unended_bytes + size_bytes <= window.size_bytes)
 
     def put(self, entry: Entry, data: bytes) -> None:
@@ -88,7 +89,8 @@ class LinkSender(Generic[Entry]):
         if len(queue) <= messages_max and self.unended_bytes <= bytes_max:
             self.queued = []
             return first, queue
-        count, left_bytes = 0, bytes_max
+        count = 0
+        left_bytes = bytes_max
         for data in queue[:messages_max]:
             left_bytes -= len(data)
             if left_bytes < 0 and count:
@@ -128,7 +130,8 @@ class LinkSender(Generic[Entry]):
             self.joined = 0 if whole is not None else self._last + 1
             for entry, size_bytes, place, data in parts.released():
                 self._last += 1
-                self._unended[self._last], self._sizes[self._last] = entry, size_bytes
+                self._unended[self._last] = entry
+                self._sizes[self._last] = size_bytes
                 self.queued.append(data)
                 parts.late[self._last] = place
                 self.in_parts -= 1
@@ -152,10 +155,12 @@ class LinkSender(Generic[Entry]):
         Raises:
             LinkBroken: a sequence number was never sent or already has an outcome.
         """
-        sent, unended = self._last - len(self.queued), self._unended
+        sent = self._last - len(self.queued)
+        unended = self._unended
         ends: dict[int, LinkOutcome] = {}
         for run in runs:
-            last, outcome = run.first + run.more, run.outcome
+            last = run.first + run.more
+            outcome = run.outcome
             if last > sent or run.more >= len(unended):
                 raise LinkBroken(f"an outcome for {run.first} and {run.more} more, but {sent} were sent")
             for number in range(run.first, last + 1):

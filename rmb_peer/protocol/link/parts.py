@@ -120,7 +120,8 @@ class PartQueue(Generic[Entry]):
 
         Return empty bytes if only the final fragment is left; `released` returns that one.
         """
-        data, begin = self._waiting[0][1], self._sent_bytes
+        data = self._waiting[0][1]
+        begin = self._sent_bytes
         part_bytes = PART_BYTES if bytes_max is None else min(bytes_max, UNORDERED_PART_BYTES_MAX)
         if len(data) - begin <= part_bytes:
             return b""

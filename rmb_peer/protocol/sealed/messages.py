@@ -33,7 +33,8 @@ A larger one is encrypted separately, which needs its own key but avoids several
 NONCE = slice(1, 1 + NONCE_BYTES)
 """Position of the AES-GCM nonce within the envelope's `signature` field, which format 2 reuses to carry it."""
 
-_UID_FIELD, _BOX_FIELD = Envelope.UID_FIELD_NUMBER, Envelope.BOX_FIELD_NUMBER
+_UID_FIELD = Envelope.UID_FIELD_NUMBER
+_BOX_FIELD = Envelope.BOX_FIELD_NUMBER
 _SIGNATURE = b"2" + bytes(SIGNATURE_BYTES - 1)
 _BODY_NONCE = bytes(NONCE_BYTES)  # safe, because each body key is used once
 _INVALID = "invalid cipher data"
@@ -89,7 +90,9 @@ def seal_message(
         compress_response: ask the receiver of a request to compress its responses.
     """
     message = envelope if isinstance(envelope, PlainMessage) else PlainMessage.of(envelope)
-    box, fail_fast, kind = Box(), False, message.kind
+    box = Box()
+    fail_fast = False
+    kind = message.kind
     if kind == "request":
         box.text = message.text
         if compress_response:
@@ -97,11 +100,13 @@ def seal_message(
         if message.stream:
             box.stream = True
     elif kind == "error":
-        box.code, box.text = message.code, message.text
+        box.code = message.code
+        box.text = message.text
     if message.schema is not None:
         box.schema = message.schema
     if message.tags is not None:
-        box.tags, fail_fast = message.tags, has_fail_fast(message.tags)
+        box.tags = message.tags
+        fail_fast = has_fail_fast(message.tags)
     box.once = message.once
     if message.traceparent:
         box.traceparent = message.traceparent
@@ -110,10 +115,12 @@ def seal_message(
     if isinstance(payload, bytes):
         box.payload = payload
     elif payload.decompressed_bytes:  # a receiver that cannot decompress finds no key, and rejects the message
-        box.compressed_key, box.body_digest = payload.key, payload.digest
+        box.compressed_key = payload.key
+        box.body_digest = payload.digest
         box.decompressed_bytes = payload.decompressed_bytes
     else:
-        box.body_key, box.body_digest = payload.key, payload.digest
+        box.body_key = payload.key
+        box.body_digest = payload.digest
     epoch.messages_left -= 1
     uid = message.uid.encode()
     before, after = _around_nonce(
@@ -141,7 +148,9 @@ def _around_nonce(
         kind: "request", "response" or "error". Any other value leaves the kind unset.
     """
     outer = Envelope.FromString(common)
-    outer.timestamp, outer.expiration, outer.signature = timestamp, expiration, _SIGNATURE
+    outer.timestamp = timestamp
+    outer.expiration = expiration
+    outer.signature = _SIGNATURE
     if kind in ("request", "response", "error"):
         getattr(outer, kind).SetInParent()
     if fail_fast:
@@ -184,7 +193,8 @@ def open_box(envelope: Envelope, kind: str, epoch: ReceivingEpoch) -> Box:
         if box.stream:
             envelope.stream = True
     elif kind == "error":
-        envelope.error.code, envelope.error.message = box.code, box.text
+        envelope.error.code = box.code
+        envelope.error.message = box.text
     if box.HasField("schema"):
         envelope.schema = box.schema
     if box.HasField("tags"):

@@ -81,8 +81,10 @@ class Window:
     """
 
     MESSAGES = 4096
-    BYTES, BYTES_MIN = 4 << 20, 64 << 10
-    QUEUE_S, LONG_S = 2.0, 0.1
+    BYTES = 4 << 20
+    BYTES_MIN = 64 << 10
+    QUEUE_S = 2.0
+    LONG_S = 0.1
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self.bytes_max = self.BYTES
@@ -96,10 +98,12 @@ class Window:
 
         Return a function to call when they are acknowledged, which subtracts them again.
         """
-        count, size = len(data), sum(map(len, data))
+        count = len(data)
+        size = sum(map(len, data))
         self._messages += count
         self._bytes += size
-        opened_s, queued_bytes = self._clock(), self._bytes
+        opened_s = self._clock()
+        queued_bytes = self._bytes
 
         def close() -> None:
             self._adapt(size, queued_bytes, self._clock() - opened_s)
@@ -193,13 +197,15 @@ class Lines:
         new id.
         """
         waiting, self._open, self._rejected = self._open, {}, []
-        self._id, self._next = secrets.token_bytes(16), 1
+        self._id = secrets.token_bytes(16)
+        self._next = 1
         for data, numbered, close in waiting.values():
             close()
             self.add(data, numbered)
 
     def _retry_rejected(self) -> None:
         """Submit again the batches of lines that the px member has rejected, in the order of their sequence numbers."""
-        refused, self._rejected = sorted(self._rejected), []
+        refused = sorted(self._rejected)
+        self._rejected = []
         for seq in refused:
             self._clients.submit(self._id, seq, self._open[seq][0], self._on_outcome)

@@ -42,9 +42,11 @@ def _objects(deliver: Deliver) -> Iterable[bytes]:
         origin = name_of(submission.origin)
         for data in submission.data:
             try:
-                key, text = "data", data.decode()
+                key = "data"
+                text = data.decode()
             except UnicodeDecodeError:
-                key, text = "base64", base64.b64encode(data).decode()
+                key = "base64"
+                text = base64.b64encode(data).decode()
             yield json_line({"number": number, "from": origin, "time": deliver.time_ms, key: text})
             number += 1
 

@@ -126,7 +126,8 @@ class Output(_End):
             OSError: the path cannot be opened.
         """
         super().__init__(way)
-        self._data, self._written = b"", 0
+        self._data = b""
+        self._written = 0
         self._is_pipe = self._is_linked_file = False
         if self.path is None:
             self._use(sys.stdout.fileno())
@@ -165,7 +166,8 @@ class Output(_End):
         unread = self._unread()
         if self._written < len(data) or (unread and self.path is not None):
             return max(0, self._written - unread)
-        self._data, self._written = b"", 0
+        self._data = b""
+        self._written = 0
         return len(data)
 
     def check(self) -> bool:
@@ -242,7 +244,8 @@ class Output(_End):
         self._use(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_NONBLOCK | create, 0o600))
 
     def _use(self, file: int) -> None:
-        self._file, status = file, os.fstat(file)
+        self._file = file
+        status = os.fstat(file)
         self._is_pipe = stat.S_ISFIFO(status.st_mode)
         self._is_linked_file = stat.S_ISREG(status.st_mode) and status.st_nlink > 0
 

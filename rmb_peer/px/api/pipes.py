@@ -128,7 +128,8 @@ class Pipes:
 
     async def _read(self, source: Input, lines: Lines) -> None:
         bytes_max = self._settings.message_bytes_max
-        splitter, chunk = LineSplitter(bytes_max), b"begin"
+        splitter = LineSplitter(bytes_max)
+        chunk = b"begin"
         with _thread("input", source.close) as call:
             while chunk:
                 if (read := await call(partial(self._read_some, source, splitter))) is None:
@@ -180,7 +181,8 @@ class Pipes:
 
     async def _follow(self, call: Call, output: Output) -> None:
         async for portion in self._history.follow(self._printed + 1, portion_bytes=PORTION_BYTES):
-            last, self._journal_problem = portion[-1], ""
+            last = portion[-1]
+            self._journal_problem = ""
             if isinstance(last, Era) and last.cluster == self._reported_cluster.hex():
                 continue
             is_level = isinstance(last, Era) or last.last == self._history.last
@@ -192,7 +194,8 @@ class Pipes:
                 await asyncio.sleep(GATHER_S)
 
     async def _write(self, call: Call, output: Output, portion: list[News]) -> None:
-        data, before = FORMS[self._settings.format](portion), self._printed
+        data = FORMS[self._settings.format](portion)
+        before = self._printed
         if output.write_at_once(data):
             return
         while (delivered := await call(partial(output.write, data))) < len(data):

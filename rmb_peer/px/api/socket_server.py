@@ -83,11 +83,14 @@ class _ClientConnection:
         self._bytes_max = bytes_max
         self._too_long = f"a message may have at most {bytes_max} bytes"
         self._lines = Lines(clients)
-        self._client, self._seq = "", 0  # of the first message in `_collected`; "" for plain lines
+        # of the first message in `_collected`; "" for plain lines
+        self._client = ""
+        self._seq = 0
         self._collected: list[bytes] = []
 
     async def serve(self, reader: asyncio.StreamReader) -> None:
-        splitter, chunk = LineSplitter(_ESCAPED * (self._bytes_max + 1024)), b"begin"
+        splitter = LineSplitter(_ESCAPED * (self._bytes_max + 1024))
+        chunk = b"begin"
         while chunk:
             chunk = await reader.read(READ_BYTES)
             read = b""  # all read requests in this chunk share one result
@@ -146,7 +149,9 @@ class _ClientConnection:
             streaming.cancel()
 
     def _handle_submit(self, request: dict[str, Any]) -> None:
-        client, seq, text = request.get("id"), request["seq"], request.get("data")
+        client = request.get("id")
+        seq = request["seq"]
+        text = request.get("data")
         if not (
             type(client) is str and 0 < len(client) <= ID_CHARACTERS_MAX and type(seq) is int and 0 < seq < SEQ_MAX
         ):
@@ -168,7 +173,8 @@ class _ClientConnection:
         count = len(self._collected)
         if not 0 < count < BATCH_MAX or client != self._client or (client and seq != self._seq + count):
             self._submit_collected()
-            self._client, self._seq = client, seq
+            self._client = client
+            self._seq = seq
         self._collected.append(data)
 
     def _submit_collected(self) -> None:

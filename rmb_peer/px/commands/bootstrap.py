@@ -53,7 +53,8 @@ def make_cluster(
         _add_address(member, places)
     if folder.exists():
         raise ValueError(f"{folder} exists; choose another directory, nothing is overwritten")
-    root, root_key = _new_root(folder), root_key or folder / "root.key"
+    root = _new_root(folder)
+    root_key = root_key or folder / "root.key"
     files = pair_files(root, folder / "root.pem", root_key)
     for name in places:
         files |= _member_files(folder, root, name, places, log or {})
@@ -70,7 +71,8 @@ def write_root(folder: Path, root_key: Path | None = None, *, force: bool = Fals
 
     Existing files are overwritten only with `force`.
     """
-    certificate, key = folder / "root.pem", root_key or folder / "root.key"
+    certificate = folder / "root.pem"
+    key = root_key or folder / "root.key"
     if key.resolve() == certificate.resolve() or _is_member_key(key):
         raise ValueError(f"{key} is another file of the cluster; choose another --root-key")
     with new_directory(folder):
@@ -117,7 +119,8 @@ def add_members(folder: Path, members: list[str], root_key: Path | None = None) 
     places = {one.name: (one.host, one.port) for one in others}
     places |= {peer.name: (peer.host, peer.port) for one in others for peer in one.peers}  # prefer the public address
     names = [_add_address(member, places) for member in members]
-    root, files = _read_root(folder, root_key), {}
+    root = _read_root(folder, root_key)
+    files = {}
     log: dict[str, object] = {}
     for one in others:
         content = read_json(one.file)

@@ -99,7 +99,8 @@ def typed_lines(bytes_max: int) -> Iterator[list[bytes]]:
 
     A line longer than `bytes_max` is truncated but stays above that limit, so that the caller can reject it.
     """
-    splitter, chunk = LineSplitter(bytes_max), b"begin"
+    splitter = LineSplitter(bytes_max)
+    chunk = b"begin"
     while chunk and sys.stdin is not None:
         chunk = os.read(sys.stdin.fileno(), READ_BYTES)
         yield splitter.feed(chunk)
@@ -110,7 +111,9 @@ def send(settings: Settings, portions: Iterable[list[bytes]]) -> int:
 
     Return the exit code: 1 if a line was skipped as too long, otherwise 0.
     """
-    client, seq, count = token_hex(16), 1, 0
+    client = token_hex(16)
+    seq = 1
+    count = 0
     with ControlConnection(settings, None) as talk:
         if not _status_unless_removed(talk)["majority"]:
             print("px: waiting for a majority; `px status` lists the missing members", file=sys.stderr)

@@ -108,7 +108,8 @@ class Acceptor:
         """Empty the in-memory cache of committed log entries, from which lagging members are served."""
         for slot in range(self._first, self.mark + 1):
             del self._slots[slot]
-        self._first, self._chosen_bytes = self.mark + 1, 0
+        self._first = self.mark + 1
+        self._chosen_bytes = 0
 
     def learn(self, entry: Entry) -> list[Record]:
         """Store `entry`, which another member reports as committed, at this member's first uncommitted log position.
@@ -128,7 +129,9 @@ class Acceptor:
         The promised ballot and the entries accepted for later slots are kept.
         """
         self._slots = {slot: held for slot, held in self._slots.items() if slot > mark}
-        self.mark, self._first, self._chosen_bytes = mark, mark + 1, 0
+        self.mark = mark
+        self._first = mark + 1
+        self._chosen_bytes = 0
 
     def open(self) -> tuple[Report, ...]:
         """Return the entries that are accepted but not yet committed, in slot order."""

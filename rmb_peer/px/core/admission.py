@@ -48,7 +48,8 @@ class Admission:
         Current and proposed voters are always accepted. Other members that are not read-only are accepted only while
         the local list of voters is missing or may be outdated.
         """
-        replica, configuration = self._replica, self._replica.state.configuration
+        replica = self._replica
+        configuration = self._replica.state.configuration
         if configuration is not None and member in configuration.voters:
             return True
         proposed = (report.entry for report in replica.acceptor.open())

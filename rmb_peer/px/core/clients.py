@@ -50,7 +50,8 @@ class Clients:
 
     def numbers(self, client: bytes, seq: int, last: int) -> tuple[int, ...]:
         """Return the log positions of a client's sequence numbers `seq` to `last`; 0 where one is no longer stored."""
-        latest, earlier = self._latest[client], self._earlier_of.get(client, [])
+        latest = self._latest[client]
+        earlier = self._earlier_of.get(client, [])
         numbers: list[int] = []
         while seq <= last:
             index = bisect_right(earlier, seq, key=attrgetter("seq")) if seq < latest.seq else 0
@@ -59,7 +60,8 @@ class Clients:
                 numbers.append(0)
                 seq += 1
             else:
-                end, offset = min(last, receipt.last) + 1, receipt.number - receipt.seq
+                end = min(last, receipt.last) + 1
+                offset = receipt.number - receipt.seq
                 numbers += range(seq + offset, end + offset)
                 seq = end
         return tuple(numbers)

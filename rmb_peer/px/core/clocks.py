@@ -42,7 +42,9 @@ class Clocks:
 
         If that differs from the median of the voters' clocks by more than `SKEW_MS_MAX`, return the median instead.
         """
-        own, origins, elapsed = self.own_ms(), self._origins_ms, int(now_s * 1000)
+        own = self.own_ms()
+        origins = self._origins_ms
+        elapsed = int(now_s * 1000)
         times = sorted([own, *[origins[voter] + elapsed for voter in voters if voter in origins]])
         median = min(max(own, times[(len(times) - 1) // 2]), times[len(times) // 2])
         return own if abs(median - own) <= SKEW_MS_MAX else median

@@ -44,7 +44,8 @@ class HeartbeatTimer:
         """
         self.interval_s = min(max(self._beat_s, round_trip_s), self._beat_s * REST_BEATS)
         self._calm = 0 if self._silent else self._calm + 1
-        self._last_s, self._silent = now_s, set(asked)
+        self._last_s = now_s
+        self._silent = set(asked)
 
     def answered(self, member: str) -> None:
         """Record that `member` has answered the latest heartbeat, is healthy and has committed as much of the log as

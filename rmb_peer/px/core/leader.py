@@ -65,7 +65,8 @@ class Leader:
         for proposal in proposer.open.values():
             if type(proposal.entry) is Configuration:
                 wanted.update(dict.fromkeys(proposal.entry.voters))  # early, to save a round (R7)
-        message, passed_s = msg.Prepare(proposer.ballot), self._replica.round_trips.passed_s
+        message = msg.Prepare(proposer.ballot)
+        passed_s = self._replica.round_trips.passed_s
         for voter in wanted:
             if voter == self._replica.me and voter not in proposer.promised_by:
                 self._out.tell(voter, message)  # writes the own promise, for which the other messages wait
@@ -133,7 +134,8 @@ class Leader:
         the leader must catch up first, or the disk is full.
         """
         while self._may_have_proposals() and self.leads() and not self._replica.disk_is_full:
-            proposer, mark = self.proposer, self._replica.acceptor.mark
+            proposer = self.proposer
+            mark = self._replica.acceptor.mark
             assert proposer is not None
             if proposer.barrier() or mark < proposer.catch_up or len(proposer.open) >= AHEAD_MAX:
                 break
@@ -213,7 +215,8 @@ class Leader:
 
         Then commit, in slot order, each entry that a quorum has accepted (DESIGN.md, R4).
         """
-        proposer, acceptor = self.proposer, self._replica.acceptor
+        proposer = self.proposer
+        acceptor = self._replica.acceptor
         if proposer is None:
             return
         proposer.accepted(sender, message.ballot, message.first, message.last)

@@ -161,5 +161,6 @@ class Splitter:
                     self.invalid += 1
             self._skips = False
         if len(self._rest) > self._bytes_max:
-            self._rest, self._skips = b"", True
+            self._rest = b""
+            self._skips = True
         return messages

@@ -70,7 +70,8 @@ class Member:
         self._stopping = False
         self._rhythm = HeartbeatTimer(beat_s)
         self._mark_at_beat = 0
-        leader, service = self._leader, self._service
+        leader = self._leader
+        service = self._service
         follower = Follower(self.replica, leader, service, self._out)
         self._handlers: dict[type, Callable[[str, Any], None]] = {
             msg.Prepare: follower.on_prepare,
@@ -146,7 +147,8 @@ class Member:
                 self._service.read(query)
             case ev.Linked(member, reader):
                 self.replica.links.setdefault(member)
-                left_out, name = self.replica.left_out, name_of(member)
+                left_out = self.replica.left_out
+                name = name_of(member)
                 (left_out.add if reader or name in self.replica.readers else left_out.discard)(name)
             case ev.LeftOut(name):
                 self.replica.left_out.add(name)
@@ -230,9 +232,11 @@ class Member:
         return not (unable or behind > (AHEAD_MAX if replica.state.configuration else 0))
 
     def _beat(self) -> None:
-        election, round_trips = self.replica.election, self.replica.round_trips
+        election = self.replica.election
+        round_trips = self.replica.round_trips
         self.rejoin.beat()
-        followed, willing = election.leader, self._is_eligible()
+        followed = election.leader
+        willing = self._is_eligible()
         stands = election.end_round(
             self.replica.voters(), willing, abstains=bool(self.rejoin.token), timeout_rounds=self._timeout_rounds
         )
@@ -260,7 +264,9 @@ class Member:
         return rounds_until_timeout(self.replica.round_trips.latest_s(member), self._rhythm.interval_s)
 
     def _on_beat(self, sender: str, message: msg.Beat) -> None:
-        election, state, mark = self.replica.election, self.replica.state, self.replica.acceptor.mark
+        election = self.replica.election
+        state = self.replica.state
+        mark = self.replica.acceptor.mark
         able = election.reaches and self._is_eligible()
         progress = (message.round, election.candidate, able, mark, state.number, state.digest)
         beaten = msg.Beaten(*progress, self.clocks.own_ms(), *self.rejoin.seen(sender), bool(self.rejoin.token))
@@ -287,7 +293,8 @@ class Member:
 
     def _leader_is_slower_than(self, member: str) -> bool:
         """Return whether the leader responds, but has not yet answered a heartbeat that `member` has answered."""
-        election, passed_s = self.replica.election, self.replica.round_trips.passed_s
+        election = self.replica.election
+        passed_s = self.replica.round_trips.passed_s
         return election.leader.member in election.heard and passed_s(election.leader.member) < passed_s(member)
 
     def _on_take_over(self, sender: str, message: msg.TakeOver) -> None:

@@ -92,9 +92,11 @@ class Membership:
         connected member to voter in two cases: it is a voter that has returned with an empty disk, or a disaster
         recovery or a readmission invited it.
         """
-        replica, configuration = self._replica, self._replica.state.configuration
+        replica = self._replica
+        configuration = self._replica.state.configuration
         self._marks_at_beats = (self._marks_at_beats[1], replica.acceptor.mark)
-        least, heard = self._marks_at_beats[0] - FAR_SLOTS, replica.election.heard
+        least = self._marks_at_beats[0] - FAR_SLOTS
+        heard = replica.election.heard
         behind = {member for member in heard if replica.marks.get(member, least) < least}
         self.spared = behind if is_majority(replica.voters(), {replica.me, *heard} - behind) else set()
         if configuration is None:

@@ -43,7 +43,8 @@ class ReadIndexRequests:
         """
         if self._asking or not self._next:
             return False
-        self._asking, self._next = list(self._next.items()), {}
+        self._asking = list(self._next.items())
+        self._next = {}
         self._confirmed.clear()
         self._mark = mark
         self.round += 1

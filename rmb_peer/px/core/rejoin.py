@@ -101,7 +101,8 @@ class Rejoin:
         The response reports which votes the sender has seen from this member. If the journal lacks one of them, stop
         voting until every voter has sent its Paxos state.
         """
-        replica, seen = self._replica, (message.seen_ballot, message.seen_slot)
+        replica = self._replica
+        seen = (message.seen_ballot, message.seen_slot)
         if replica.state.configuration is None or sender not in replica.voters():
             return
         forgot = message.seen_ballot > replica.acceptor.promised or message.seen_slot > replica.acceptor.last_slot()
@@ -128,7 +129,8 @@ class Rejoin:
         First copy those voters' promises and accepted entries to the local journal. This restores any votes that the
         journal has lost by being an old copy.
         """
-        replica, acceptor = self._replica, self._replica.acceptor
+        replica = self._replica
+        acceptor = self._replica.acceptor
         if not self.token or (self.missing() and (self.strict or self._beats <= GRACE_BEATS)):
             return
         ahead = {member for member, response in self._responses.items() if response.mark > acceptor.mark}
@@ -141,4 +143,6 @@ class Rejoin:
                 self._out.write(acceptor.adopt(response.accepted))
         if self.strict:
             self._out.act(Verified())
-        self.token, self.strict, self._responses = 0, False, {}
+        self.token = 0
+        self.strict = False
+        self._responses = {}

@@ -62,7 +62,8 @@ class Replica:
         self.marks: dict[str, int] = {}
         self.applied: list[Callable[[Entry], None]] = []
         self._out = outbox
-        self._asked, self._asked_s = (0, self.acceptor.promised), float("-inf")
+        self._asked = (0, self.acceptor.promised)
+        self._asked_s = float("-inf")
 
     def voters(self) -> tuple[str, ...]:
         """Return the ids of the members that vote on the next log entry.
@@ -111,7 +112,8 @@ class Replica:
 
     def install(self, snapshot: Snapshot) -> None:
         """Replace the local state with another member's newer snapshot, and persist it."""
-        acceptor, before = self.acceptor, self.acceptor.mark
+        acceptor = self.acceptor
+        before = self.acceptor.mark
         snapshot = snapshot._replace(configuration=snapshot.configuration.after(self.state.configuration))
         acceptor.skip_to(snapshot.slot)
         self.state.load(snapshot)
@@ -123,7 +125,8 @@ class Replica:
         asking = (self.acceptor.mark, self.acceptor.promised)
         timeout_s = self.resend_s + 2 * self.round_trips.least_s(member)
         if (asking != self._asked or self.now_s >= self._asked_s + timeout_s) and not self.disk_is_full:
-            self._asked, self._asked_s = asking, self.now_s
+            self._asked = asking
+            self._asked_s = self.now_s
             self._out.tell(member, Want(self.acceptor.mark + 1))
 
     def want_more(self, member: str) -> None:

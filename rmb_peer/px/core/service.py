@@ -200,7 +200,8 @@ class Service:
         also go to the other voters, which forward them.
         """
         replica = self._replica
-        now_s, leader = replica.now_s, replica.election.leader.member
+        now_s = replica.now_s
+        leader = replica.election.leader.member
         overdue = self._waiting.overdue(now_s if leader_is_new else self._overdue_before_s(leader), now_s)
         if leader_is_new or overdue:
             self._target = leader
@@ -225,7 +226,8 @@ class Service:
         passes a message only after two heartbeats in sequence were answered. The response to the first arrives after
         the leader's proposal of the message. The second heartbeat is sent after this member's vote on it.
         """
-        replica, passed_s = self._replica, self._replica.round_trips.passed_s(leader)
+        replica = self._replica
+        passed_s = self._replica.round_trips.passed_s(leader)
         before_s = replica.now_s - 2 * replica.resend_s
         if leader != self._target or leader not in replica.election.heard:
             return before_s

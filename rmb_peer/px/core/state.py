@@ -122,7 +122,9 @@ class State:
     def load(self, snapshot: Snapshot) -> None:
         """Replace the whole state with a snapshot."""
         self.configuration = snapshot.configuration if snapshot.slot else None
-        self.eras, self.number, self.time_ms = snapshot.eras, snapshot.number, snapshot.time_ms
+        self.eras = snapshot.eras
+        self.number = snapshot.number
+        self.time_ms = snapshot.time_ms
         self.digest = snapshot.digest
         self._digests = OrderedDict({self.number: self.digest})
         self.clients.load(snapshot.receipts)

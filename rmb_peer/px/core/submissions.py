@@ -127,10 +127,12 @@ class Queue:
         They fit within `BATCH_MAX` messages and `BATCH_BYTES_MAX`, except that the first is always included.
         """
         batch: list[Submission] = []
-        room, room_bytes = BATCH_MAX, BATCH_BYTES_MAX
+        room = BATCH_MAX
+        room_bytes = BATCH_BYTES_MAX
         while self._submissions:
             submission, size = self._submissions[0]
-            room, room_bytes = room - len(submission.data), room_bytes - size
+            room = room - len(submission.data)
+            room_bytes = room_bytes - size
             if batch and (room < 0 or room_bytes < 0):
                 break
             self._bytes -= size

@@ -50,7 +50,8 @@ def read_block(file: IO[bytes]) -> Block | None:
     if len(head) < _HEAD.size or not head.startswith(_MARK):
         return None
     _, length, before = _HEAD.unpack(head)
-    body, digest = read_up_to(file, length), file.read(HASH_BYTES)
+    body = read_up_to(file, length)
+    digest = file.read(HASH_BYTES)
     return Block(before, body, digest) if blake3(head).update(body).digest(length=HASH_BYTES) == digest else None
 
 
@@ -70,7 +71,9 @@ def has_block(data: bytes) -> bool:
     The search time is limited. If there are too many false block headers to check, assume that there is a block and
     return True.
     """
-    file, offset, budget = io.BytesIO(data), -1, _SEARCH_FACTOR * len(data)
+    file = io.BytesIO(data)
+    offset = -1
+    budget = _SEARCH_FACTOR * len(data)
     while 0 <= (offset := data.find(_MARK, offset + 1)) <= len(data) - _HEAD.size:
         length = _HEAD.unpack_from(data, offset)[1]
         if length <= len(data) - offset:

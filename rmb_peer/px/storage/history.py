@@ -69,7 +69,8 @@ class History:
         Call this after loading a snapshot that covers the log up to that message.
         """
         self._recent.clear()
-        self._bytes, self.last = 0, number
+        self._bytes = 0
+        self.last = number
         self.wake()
 
     def wake(self) -> None:
@@ -110,7 +111,8 @@ class History:
                 continue
             upto = era.after if era is not None else self.last
             if self._recent and number >= self._recent[0].first:
-                portion, older = _portion(self._remembered(number), upto, portion_bytes), iter(())
+                portion = _portion(self._remembered(number), upto, portion_bytes)
+                older = iter(())
             elif not (portion := await asyncio.to_thread(_portion, older, upto, portion_bytes)):
                 older = replay(self._journal.archive, number)
                 portion = await asyncio.to_thread(_portion, older, upto, portion_bytes)
@@ -185,7 +187,8 @@ def _size_bytes(deliver: Deliver) -> int:
 def _from(deliver: Deliver, number: int) -> Deliver:
     if deliver.first >= number:
         return deliver
-    skip, messages = number - deliver.first, []
+    skip = number - deliver.first
+    messages = []
     for submission in deliver.messages:
         if (rest := submission.from_seq(submission.seq + max(skip, 0))) is not None:
             messages.append(rest)

@@ -16,7 +16,8 @@ ORIGIN = "origin"
 _STATX = Struct("=I76xqI164x")
 """Layout of Linux's `struct statx`, reduced to the mask of valid fields and the creation time."""
 
-_AT_FDCWD, _STATX_BTIME = -100, 0x800
+_AT_FDCWD = -100
+_STATX_BTIME = 0x800
 
 
 def is_suspect(directory: Path) -> bool:
@@ -50,7 +51,8 @@ def _stamp(path: Path) -> bytes:
 
     The ctime is unsuitable: `chown` changes it.
     """
-    statx, result = getattr(ctypes.CDLL(None), "statx", None), ctypes.create_string_buffer(_STATX.size)
+    statx = getattr(ctypes.CDLL(None), "statx", None)
+    result = ctypes.create_string_buffer(_STATX.size)
     if statx is not None and statx(_AT_FDCWD, bytes(path), 0, _STATX_BTIME, result) == 0:
         mask, seconds, nanoseconds = _STATX.unpack(result.raw)
         if mask & _STATX_BTIME:

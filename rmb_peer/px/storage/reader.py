@@ -26,7 +26,8 @@ Logs of version 1 have no snapshots, and can be read without conversion.
 """
 
 IDENTITY_BYTES_MAX = 16 << 10
-SEGMENT, SNAPSHOT = "px", "snapshot"
+SEGMENT = "px"
+SNAPSHOT = "snapshot"
 NUMBERED = re.compile(rf"([0-9]{{8}})\.({SEGMENT}|{SNAPSHOT})")
 SNAPSHOT_HEAD = Struct("<QQ")
 """Binary layout of a snapshot file's header: the last log slot and the last message number that the snapshot covers."""
@@ -190,10 +191,12 @@ class Archive:
         """
         if start != BEGINNING:
             yield self.checkpoint(start)
-        last, before = max([start.segment, *self.numbered(SEGMENT)]), start.before
+        last = max([start.segment, *self.numbered(SEGMENT)])
+        before = start.before
         following = [other.segment for other in self.starts() if other.segment > start.segment]
         for segment in range(start.segment, min([last + 1, *following])):
-            path, end = self._root / file_name(segment, SEGMENT), 0
+            path = self._root / file_name(segment, SEGMENT)
+            end = 0
             reached(End(segment, 0, 0, before))
             with path.open("rb") as file:
                 while (block := read_block(file)) is not None and block.before == before:

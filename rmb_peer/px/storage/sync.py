@@ -87,7 +87,8 @@ class Disk:
         self._states: deque[Callable[[], bytes]] = deque()
         self._snapshots = asyncio.Queue[Callable[[], None]]()
         self._wake = SingleWaiterEvent()
-        self._seal_at_s, self._seal_is_due = inf, False
+        self._seal_at_s = inf
+        self._seal_is_due = False
         self._backlog_bytes = self._looked_bytes = self._snapshot_bytes = self._records = 0
         self.written = 0
         self._closed_s: dict[int, float] = {}
@@ -132,7 +133,8 @@ class Disk:
                 self._backlog_bytes -= taken_bytes
                 self._tell(ev.Synced(writes[-1].token))
                 self._grown()
-                was_sealed, self._seal_at_s = self._seal_at_s == inf, time.monotonic() + SEAL_S
+                was_sealed = self._seal_at_s == inf
+                self._seal_at_s = time.monotonic() + SEAL_S
                 if was_sealed:
                     self._seal_when_due()
             elif self._seal_is_due:
@@ -150,7 +152,8 @@ class Disk:
         if (left_s := self._seal_at_s - time.monotonic()) > 0.001:
             asyncio.get_running_loop().call_later(left_s, self._seal_when_due)
         else:
-            self._seal_at_s, self._seal_is_due = inf, True
+            self._seal_at_s = inf
+            self._seal_is_due = True
             self._wake.set()
 
     async def _write(self, records: list[ev.Record]) -> None:
@@ -158,7 +161,8 @@ class Disk:
         for index, record in enumerate(records):
             if type(record) is ev.Checkpoint:
                 await self._append(records[begin:index])
-                begin, self._records = index + 1, 0
+                begin = index + 1
+                self._records = 0
                 start = await self._persist(partial(self._journal.begin_segment, record))
                 if record.installed:
                     await self._persist(partial(self._journal.write_snapshot, start, record))
@@ -231,7 +235,8 @@ class Disk:
 
     def _note_snapshots(self) -> None:
         """Record when this process first saw each snapshot file, so that old log history can be deleted by age."""
-        now_s, known = time.monotonic(), self._closed_s
+        now_s = time.monotonic()
+        known = self._closed_s
         self._closed_s = {start.number: known.get(start.number, now_s) for start in self._journal.archive.starts()}
 
     def _write_snapshot(self, start: Start, checkpoint: ev.Checkpoint, state: Callable[[], bytes]) -> None:
@@ -249,7 +254,8 @@ class Disk:
         because file dates and the wall clock may both be wrong.
         """
         grace = 1 if number <= handed_out else 2
-        keep_bytes, keep_s = grace * self._settings.keep_bytes, grace * self._settings.keep_s
+        keep_bytes = grace * self._settings.keep_bytes
+        keep_s = grace * self._settings.keep_s
         return staying_bytes >= keep_bytes or self._closed_s.get(number, inf) < time.monotonic() - keep_s
 
 

@@ -54,7 +54,8 @@ def recovered_from(root: Traversable) -> dict[str, int]:
 
 
 def _check(root: Traversable, advance: Callable[[int], None]) -> Content:
-    archive, content = Archive(root), None
+    archive = Archive(root)
+    content = None
     archive.identity()
 
     def reached(end: End) -> None:

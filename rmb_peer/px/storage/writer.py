@@ -39,7 +39,8 @@ from rmb_peer.runtime.unfinished_files import remove_unfinished
 
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
 
-SMALL_BYTES, ROOM_BYTES = 4 << 10, 128 << 10
+SMALL_BYTES = 4 << 10
+ROOM_BYTES = 128 << 10
 """Thresholds for preallocating space in the write-ahead log file.
 
 After consecutive writes smaller than `SMALL_BYTES`, the file is extended by `ROOM_BYTES` of zeros. Syncing a write into
@@ -126,7 +127,8 @@ class Journal:
     def _switch_to(self, file: int) -> None:
         if self._file >= 0:
             os.close(self._file)
-        self._file, self._preallocated_end = file, 0
+        self._file = file
+        self._preallocated_end = 0
 
     @property
     def segment_bytes(self) -> int:
@@ -178,7 +180,8 @@ class Journal:
 
         The old log files are cut off at the corruption; copies of them are kept as `*.damaged`.
         """
-        damage, start = self._end, self.begin_segment(checkpoint)
+        damage = self._end
+        start = self.begin_segment(checkpoint)
         self.write_snapshot(start, checkpoint)
         for segment in self.archive.numbered(SEGMENT):
             if damage.segment <= segment < start.segment:

@@ -107,11 +107,13 @@ class Connection:
     def _count(self, read_bytes: int) -> None:
         self._read += read_bytes
         if self._read >= self._acknowledged + CONSUMED_BYTES:
-            self._acknowledged, self._slack_ticks = self._read, 0
+            self._acknowledged = self._read
+            self._slack_ticks = 0
             self._send_ack()
 
     def _completed_by(self, data: bytes) -> list[memoryview]:
-        self._silent_ticks, self.has_arrivals = 0, True
+        self._silent_ticks = 0
+        self.has_arrivals = True
         self._count(len(data))
         if self._pieces:
             self._pieces.append(data)
@@ -120,7 +122,8 @@ class Connection:
                 if time.monotonic() >= self._acknowledged_s + PROGRESS_S:
                     self._send_ack()
                 return []
-            data, self._pieces = b"".join(self._pieces), []
+            data = b"".join(self._pieces)
+            self._pieces = []
         return self._split(memoryview(data))
 
     def _split(self, rest: memoryview) -> list[memoryview]:
@@ -130,7 +133,8 @@ class Connection:
             if end > UNTRUSTED_BYTES_MAX:
                 self._check_size(end)
             if end > len(rest):
-                self._pieces, self._missing_bytes = [bytes(rest)], end - len(rest)
+                self._pieces = [bytes(rest)]
+                self._missing_bytes = end - len(rest)
                 break
             frames.append(rest[LENGTH.size : end])
             rest = rest[end:]

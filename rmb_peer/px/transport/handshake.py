@@ -127,7 +127,9 @@ class Handshaker:
     def _check_compatible(self, card: pb.Card) -> pb.Card:
         if not all(map(is_name, (card.member, card.cluster, card.application))):
             raise NotProven("its member id, cluster id or application name is too long or has control characters")
-        ours, they, we = self._card, name_of(card.member), name_of(self._card.member)
+        ours = self._card
+        they = name_of(card.member)
+        we = name_of(self._card.member)
         if card.cluster and ours.cluster and card.cluster != ours.cluster:
             raise NotProven(
                 f"{they} belongs to the cluster {card.cluster}, {we} to {ours.cluster}; "

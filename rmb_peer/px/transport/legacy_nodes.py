@@ -77,7 +77,8 @@ class Guests:
             self.round_trip_s.pop(name, None)
 
     async def _ping(self, name: str) -> None:
-        loop, seqnum = asyncio.get_running_loop(), 1
+        loop = asyncio.get_running_loop()
+        seqnum = 1
         while True:
             begun_s = loop.time()
             self._write(name, Ping(seqnum, "are you there?"))

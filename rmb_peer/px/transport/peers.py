@@ -119,7 +119,8 @@ class Links:
         self._compressed = b""
         self._wanted: tuple[str, Message | None] = ("", None)
         self._unauthenticated = 0
-        self._refusal, self._refusal_due_s = "", 0.0
+        self._refusal = ""
+        self._refusal_due_s = 0.0
         self.listening = asyncio.Event()
         self._peers_changed = asyncio.Event()
         self._back: dict[str, asyncio.Event] = {}
@@ -140,7 +141,8 @@ class Links:
         if line.sent - line.consumed >= limit:
             return
         if message is not self._encoded[0]:  # the same message often goes to all members
-            self._encoded, self._compressed = (message, frame(encode_message(message, self.card.cluster))), b""
+            self._encoded = (message, frame(encode_message(message, self.card.cluster)))
+            self._compressed = b""
         plain = self._encoded[1]
         if (
             len(plain) >= PLAIN_BYTES_MIN
@@ -254,7 +256,8 @@ class Links:
         hellos = Handshaker(settings, self.card, lambda: self.removals)
         for carrier in self._carriers:
             carrier.load(settings)
-        same, self.hellos = hellos.credentials.same_as(self.hellos.credentials), hellos
+        same = hellos.credentials.same_as(self.hellos.credentials)
+        self.hellos = hellos
         for line in self._all_connections():
             if not same or self._peers.get(name_of(line.card.member)) not in settings.peers:
                 line.stream.close()
@@ -270,10 +273,8 @@ class Links:
             OSError: this member cannot listen on its address.
         """
         with ExitStack() as stack:
-            accept, keep = (
-                stack.enter_context(a_task_each(self._accept)),
-                stack.enter_context(a_task_each(self._maintain)),
-            )
+            accept = stack.enter_context(a_task_each(self._accept))
+            keep = stack.enter_context(a_task_each(self._maintain))
             self._begin_spare = stack.enter_context(a_task_each(self._maintain_spare))
             try:
                 stack.callback(await self._carriers[0].listen(accept))
@@ -296,7 +297,8 @@ class Links:
     # --- outgoing connections -----------------------------------------------------------------------------------------
 
     async def _maintain(self, name: str) -> None:
-        backoff, back = Backoff(self._retry_s, 30.0, random.random), self._back[name]
+        backoff = Backoff(self._retry_s, 30.0, random.random)
+        back = self._back[name]
         while name in self._members():
             back.clear()
             try:
@@ -338,7 +340,8 @@ class Links:
             self._spares.discard(name)
 
     async def _connect(self, peer: Peer) -> Stream:
-        first, last = self._carriers[0], self._carriers[-1]
+        first = self._carriers[0]
+        last = self._carriers[-1]
         try:
             stream = await _attempt(first, peer)
         except TimeoutError:
@@ -369,7 +372,8 @@ class Links:
                 await self._serve(stream)
         except NotProven as error:
             if self._refusal != _reason(error) and time.monotonic() >= self._refusal_due_s:
-                self._refusal, self._refusal_due_s = _reason(error), time.monotonic() + REFUSAL_LOG_S
+                self._refusal = _reason(error)
+                self._refusal_due_s = time.monotonic() + REFUSAL_LOG_S
                 event(_log, logging.WARNING, "rejected a connection", reason=self._refusal)
         except _CONNECTION_ERRORS as error:
             event(_log, logging.DEBUG, "a connection ended", reason=_reason(error))
@@ -394,9 +398,11 @@ class Links:
 
         Each message is passed to the Paxos logic. A `preferred` connection takes over from the others.
         """
-        member, name = line.card.member, name_of(line.card.member)
+        member = line.card.member
+        name = name_of(line.card.member)
         line.is_trusted = partial(self.trusts, member)
-        line.compression, line.preferred = self.card.compression and line.card.compression, preferred
+        line.compression = self.card.compression and line.card.compression
+        line.preferred = preferred
         self._close_replaced(line)
         if self.removals:
             self.removals.notices.pop(name, None)

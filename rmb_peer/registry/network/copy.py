@@ -73,7 +73,8 @@ class DirectoryCopy:
 
     def store_in(self, stored: StoredDirectory) -> None:
         """Store the copy from now on, and load what an earlier run has stored before the next request."""
-        self.stored, self._is_prepared = stored, False
+        self.stored = stored
+        self._is_prepared = False
         self.view.on_unfollowed = stored.note_unfollowed
 
     async def prepare(self) -> None:
@@ -132,7 +133,8 @@ class DirectoryCopy:
 
     async def restore(self, channels: Iterable[str]) -> list[str]:
         """Load the stored entries of the channels that are not loaded; return those that were complete."""
-        complete, signing = [], self.view.keys.signing
+        complete = []
+        signing = self.view.keys.signing
         for channel in channels:
             if channel not in self.view.loaded and self.view.pending is None:
                 self.positions.pop(channel, None)
@@ -234,7 +236,8 @@ class DirectoryCopy:
         self._note_addresses()
         if view.loaded:
             event(_LOG, logging.WARNING, "the network has a new signing key", generation=view.keys.generation)
-        view.pending, view.confirmed_at_s = Directory(), None
+        view.pending = Directory()
+        view.confirmed_at_s = None
         view.forget_own()
         self.positions.clear()
         held = view.entries(view.directory)
@@ -249,8 +252,10 @@ class DirectoryCopy:
 
     async def finish(self, channels: Collection[str], review: Review) -> None:
         """Put the pending entries, which are complete in `channels`, in the place of all others."""
-        view, keys = self.view, self.view.keys
-        entries, view.pending = view.entries(view.signed), None
+        view = self.view
+        keys = self.view.keys
+        entries = view.entries(view.signed)
+        view.pending = None
         view.replace(entries, channels, review.sites)
         for tell in tuple(view.void_listeners):
             tell(review.twins, review.names)

@@ -37,7 +37,8 @@ INTRODUCE_S = 10.0
 LOOKUPS_MAX = 40
 """Number of pinned twins and names above which their review reads all sites, instead of each one."""
 
-_ENTRIES, _DIGESTS = "/network/entries", "/network/digests"
+_ENTRIES = "/network/entries"
+_DIGESTS = "/network/digests"
 _LOG = get_logger("registry")
 
 
@@ -54,8 +55,11 @@ class Exchange:
     """Compares a `DirectoryCopy` with relays. Its methods raise `RegistryUnavailable` if that fails."""
 
     def __init__(self, hosts: NetworkHosts, copy: DirectoryCopy, keys: KeyChanges, pins: VoidReview) -> None:
-        self._keys, self._pins = keys, pins
-        self._hosts, self._copy, self._view = hosts, copy, copy.view
+        self._keys = keys
+        self._pins = pins
+        self._hosts = hosts
+        self._copy = copy
+        self._view = copy.view
         self._comparing: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._introducing: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._introduce_at_s: dict[str, float] = {}
@@ -66,7 +70,8 @@ class Exchange:
         If none responds, the stored channels count as loaded.
         """
         await self._copy.prepare()
-        channels, signing = self._view.channels, self._view.keys.signing
+        channels = self._view.channels
+        signing = self._view.keys.signing
         stored = await self._copy.restore(channels)
         try:
             address, reply = await self._hosts.ask("GET", _DIGESTS, query={"channels": ",".join(channels)})
@@ -161,7 +166,8 @@ class Exchange:
         paths = [*(f"sites/{twin_id}" for twin_id in twins), *(f"names/{name}" for name in names)]
         found = []
         if len(paths) > LOOKUPS_MAX:
-            found, paths = await self._read(address, SITES, 0), []
+            found = await self._read(address, SITES, 0)
+            paths = []
         if self._view.twin_id is not None:
             paths.append(f"sites/{self._view.twin_id}")
         for path in paths:
@@ -174,7 +180,8 @@ class Exchange:
         return found
 
     async def _compare_channel(self, address: Address, feed: str, channel: str, digest: object) -> None:
-        view, position = self._view, self._copy.positions.get(channel)
+        view = self._view
+        position = self._copy.positions.get(channel)
         if view.signed.digest(channel) != digest and position is not None and position.feed == feed:
             await self._read(address, channel, position.next)
         if view.signed.digest(channel) != digest:

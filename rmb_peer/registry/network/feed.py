@@ -49,7 +49,10 @@ class NetworkFeed(FeedClient):
         poll_s, held_back_s = (METERED_POLL_S, 0) if metered else (POLL_S, HELD_BACK_S)
         super().__init__(hosts, lambda reply: unusable(hosts.base, reply), poll_s, held_back_s, not metered, False)
         self.on_gap: Callable[[], None] = lambda: None
-        self._hosts, self._copy, self._exchange, self._view = hosts, copy, exchange, copy.view
+        self._hosts = hosts
+        self._copy = copy
+        self._exchange = exchange
+        self._view = copy.view
         self.on_doubt: Callable[[str], None] = lambda url: None
         self._metered = metered
         self._view.source = self
@@ -140,7 +143,8 @@ class NetworkFeed(FeedClient):
         """Compare the copy with the best relay, and continue with that relay's changes."""
         self._restart.clear()
         self._poll_is_due.clear()
-        before, now = self._at, await self._exchange.catch_up()
+        before = self._at
+        now = await self._exchange.catch_up()
         if self.exclusions is not None:
             await self.exclusions.replace(self._copy.excluded())
         if before is not None and before.feed == now.feed and before.next <= now.next:

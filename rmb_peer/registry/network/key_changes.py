@@ -23,7 +23,8 @@ from rmb_peer.runtime.tasks import is_set_within
 AGAIN_S = 5.0
 """Minimum seconds between two searches, and between questions that one relay's entries cause."""
 
-SEARCH_S_MAX, METERED_SEARCH_S_MAX = 300.0, 3600.0
+SEARCH_S_MAX = 300.0
+METERED_SEARCH_S_MAX = 3600.0
 """Maximum seconds between two searches at the addresses that the directory no longer lists."""
 
 
@@ -31,7 +32,10 @@ class KeyChanges:
     """Finds a new signing key, also if forged entries have led the site away from its relays."""
 
     def __init__(self, configured: Sequence[str], copy: DirectoryCopy, trust: RelayTrust, *, metered: bool) -> None:
-        self._configured, self._copy, self._view, self._trust = configured, copy, copy.view, trust
+        self._configured = configured
+        self._copy = copy
+        self._view = copy.view
+        self._trust = trust
         self._pauses = Backoff(AGAIN_S, (METERED_SEARCH_S_MAX if metered else SEARCH_S_MAX) - AGAIN_S, random.random)
         self._asking = defaultdict[str, asyncio.Lock](asyncio.Lock)
         self._again_at_s: dict[str, float] = {}

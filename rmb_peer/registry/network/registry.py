@@ -41,7 +41,8 @@ if TYPE_CHECKING:
 
 _SITE_BYTES_MAX = 1024 * 1024
 
-_NAME_FRESH_S, _NAME_WAIT_S = 60.0, 0.5
+_NAME_FRESH_S = 60.0
+_NAME_WAIT_S = 0.5
 """For how long the name that came with a record may replace the next lookup of it, and when that counts as failed."""
 
 
@@ -79,9 +80,12 @@ class NetworkRegistry(RelayHostedRegistry):
         self._feed = self._changes = NetworkFeed(hosts, self._copy, self._exchange, metered=metered)
         self._sites: Lru[int, Entry] = Lru(PINS_MAX)
         self._recent_names: Lru[int, tuple[str, float]] = Lru(10_000)
-        hosts.prepare, hosts.introduce = self._copy.prepare, self._exchange.introduce
-        hosts.find_more, self._changes.on_doubt = self._keys.find_relays, self._keys.doubt
-        self._copy.ask_keys, self._copy.on_new_key = self._keys.ask_rarely, self._on_new_key
+        hosts.prepare = self._copy.prepare
+        hosts.introduce = self._exchange.introduce
+        hosts.find_more = self._keys.find_relays
+        self._changes.on_doubt = self._keys.doubt
+        self._copy.ask_keys = self._keys.ask_rarely
+        self._copy.on_new_key = self._on_new_key
         trust.recheck = TlsChanges(hosts, self._copy, trust, self._keys).recheck
         hosts.referred = self._copy.add_attached
         self._changes.on_gap = self._on_gap
@@ -271,7 +275,8 @@ class NetworkRegistry(RelayHostedRegistry):
 
     def _has_lost(self, twin_id: int, name: str) -> bool:
         """Return whether the directory has given a name to another site after the entry that a relay has served."""
-        directory, served = self._view.directory, self._sites.get(twin_id)
+        directory = self._view.directory
+        served = self._sites.get(twin_id)
         if (holder := directory.namings.get(name)) in (None, twin_id) or holder in directory.removed:
             return False  # the loser of a contested name gets it back without a new entry
         return (naming := directory.get(Naming(name).place)) is not None and naming.replaces(served)
@@ -301,7 +306,8 @@ class NetworkRegistry(RelayHostedRegistry):
     async def _checked(self, record: SignedTwin, *, asked_knowing: int | None = None, remember: bool = True) -> Twin:
         entry = self._sites.get(record.twin.id)
         site = None if entry is None else fact_of(entry)
-        twin_id, guests = record.twin.id, self._view.guests
+        twin_id = record.twin.id
+        guests = self._view.guests
         if twin_id not in guests.known and not (isinstance(site, Site) and record.twin.descends_from(site.account)):
             self._check_descent(record.twin, await self._by_id(twin_id))
         if (guest := guests.known.get(twin_id)) is not None:

@@ -89,7 +89,8 @@ class NetworkHosts(Hosts):
         self.find_more: Callable[[], Awaitable[None]] = _nothing
         self.referred: Callable[[Reply, str], Awaitable[object]] | None = None
         self.introduce: Callable[[Address], Awaitable[bool]] = _no_repair
-        self._configured, self._directory = tuple(relays), directory
+        self._configured = tuple(relays)
+        self._directory = directory
         self._clients: dict[tuple[str, ...], Host] = {}
         self._failed_at_s: dict[str, float] = {}
         self._budgets = defaultdict[str, PageBudget](PageBudget)

@@ -39,8 +39,11 @@ VOID_SITE = "void"
 READ_S_MAX = 30.0
 """Timeout in seconds for reading a channel, which may have 100,000 entries."""
 
-_LOADED, _PIN = "loaded", "pin"
-_ENDED, _KEYS, _ADDRESS = "ended", "keys", "address"
+_LOADED = "loaded"
+_PIN = "pin"
+_ENDED = "ended"
+_KEYS = "keys"
+_ADDRESS = "address"
 _LASTING = (_PIN, _ENDED, _KEYS, _ADDRESS, VOID_SITE)
 _BATCH = 500
 _WHAT = "the stored directory"

@@ -27,7 +27,10 @@ class TlsChanges:
     """The `RelayTrust.recheck` of a site in a named network."""
 
     def __init__(self, hosts: NetworkHosts, copy: DirectoryCopy, trust: RelayTrust, keys: KeyChanges) -> None:
-        self._hosts, self._copy, self._trust, self._keys = hosts, copy, trust, keys
+        self._hosts = hosts
+        self._copy = copy
+        self._trust = trust
+        self._keys = keys
         self._asking = defaultdict[str, asyncio.Lock](asyncio.Lock)
         self._again_at_s: dict[str, float] = {}
 

@@ -37,11 +37,15 @@ class VoidReview:
     """Compares the pins of a registry client, in its memory and in its store, with a new directory."""
 
     def __init__(self, registry: RelayHostedRegistry, view: NetworkView, in_memory: Pins) -> None:
-        self._registry, self._view, self._in_memory = registry, view, in_memory
+        self._registry = registry
+        self._view = view
+        self._in_memory = in_memory
 
     async def review(self, pending: Directory, look_up: LookUp) -> Review:
         """Delete void records and conflicts if `pending` is still the view's, or raise `RegistryUnavailable`."""
-        view, store, name_pins = self._view, self._registry.known_twins(), self._registry.name_pins()
+        view = self._view
+        store = self._registry.known_twins()
+        name_pins = self._registry.name_pins()
         records = {twin.id: twin for twin in self._in_memory.twins()}
         names, _ = await name_pins.all_stored()
         accounts = {(twin.id, twin.account) for twin in records.values()}

@@ -41,7 +41,8 @@ The margin allows for delays that socket timeouts do not limit: DNS resolution, 
 busy machine.
 """
 
-PAUSE_S_FIRST, PAUSE_S_MAX = 1.0, 6.0
+PAUSE_S_FIRST = 1.0
+PAUSE_S_MAX = 6.0
 """First and maximum seconds of the backoff after all chain nodes have failed. Calls fail immediately during it.
 
 The values are those of the Rust programs (spec rmb 7.5).
@@ -99,7 +100,8 @@ class ChainConnection:
         """
         assert urls, "a chain needs a node"
         self._nodes = Nodes(urls)
-        self._check, self._dial = check, dial
+        self._check = check
+        self._dial = dial
         self._clock = clock
         self._connect_s_max = connect_s_max
         self._check_s_max = check_s_max

@@ -27,7 +27,8 @@ from rmb_peer.runtime.logs import event, get_logger
 ANSWER_S_MAX = 10.0
 """Timeout in seconds for the queries to a chain node about one block; the same as the timeout for looking up a twin."""
 
-PAUSE_S_FIRST, PAUSE_S_MAX = 1.0, 6.0
+PAUSE_S_FIRST = 1.0
+PAUSE_S_MAX = 6.0
 """First and maximum seconds of the exponential backoff between attempts to reconnect to a blockchain node.
 
 The values are those of the Rust relay (spec rmb 7.5).
@@ -105,7 +106,8 @@ class ChainFollower:
         self._nodes = Nodes(urls)
         self._listener = listener
         self._following = following
-        self._check, self._dial = check, dial
+        self._check = check
+        self._dial = dial
         self._connect_s_max = connect_s_max
         self._pauses = pauses or Backoff(PAUSE_S_FIRST, PAUSE_S_MAX, random.random)
         self._clock = clock

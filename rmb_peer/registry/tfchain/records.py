@@ -28,7 +28,8 @@ FREE_UNITS_AT = 16
 Four u32 fields precede the balance.
 """
 
-LINK_BYTES_MAX, HASH_BYTES_MAX = 2048, 50
+LINK_BYTES_MAX = 2048
+HASH_BYTES_MAX = 50
 """Maximum sizes of the URL and the hash of the terms-and-conditions document that an account accepts on tfchain (spec
 tfchain 2).
 """
@@ -43,7 +44,8 @@ def decode_twin(data: bytes) -> Twin:
         BadScale: the bytes are not a valid twin.
     """
     reader = Reader(data)
-    twin_id, account = reader.u32(), reader.take(ACCOUNT_BYTES)
+    twin_id = reader.u32()
+    account = reader.take(ACCOUNT_BYTES)
     relay = reader.optional_text(RELAY_BYTES_MAX)
     for _ in range(reader.compact(ENTITIES_MAX)):
         reader.u32()

@@ -25,7 +25,8 @@ class Reader:
         end = self._at + count
         if end > len(self._data):
             raise BadScale(f"it ends after {len(self._data)} bytes, {end} were expected")
-        piece, self._at = self._data[self._at : end], end
+        piece = self._data[self._at : end]
+        self._at = end
         return piece
 
     def u32(self) -> int:

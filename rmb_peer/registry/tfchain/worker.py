@@ -145,7 +145,8 @@ class Worker:
         """
         with self._lock:
             self._given_up = True
-            jobs, self._unfinished = list(self._unfinished), {}
+            jobs = list(self._unfinished)
+            self._unfinished = {}
             node = self._node if self._doing is not None else None
         self._queue.put(None)
         for job in jobs:
@@ -164,7 +165,8 @@ class Worker:
             if job.outcome.set_running_or_notify_cancel():
                 self._doing = job
                 self._finish(job)
-                self._doing, self.deadline = None, math.inf
+                self._doing = None
+                self.deadline = math.inf
             with self._lock:
                 self._unfinished.pop(job, None)
         self._disconnect()

@@ -143,7 +143,8 @@ def _signed(node: Node, signer: Signer, change: Change) -> str:
     terms_known = read_values(node, [terms_key(signer.account)])[0] is not None
     calls = []
     if change.terms is not None and not terms_known:
-        link, digest = change.terms.link.encode(), change.terms.digest.encode()
+        link = change.terms.link.encode()
+        digest = change.terms.digest.encode()
         calls.append(_compose(interface, PALLET, "user_accept_tc", document_link=link, document_hash=digest))
     function = "create_twin" if change.create else "update_twin"
     relay = None if change.relay is None else change.relay.encode()  # bytes, since a string `0x…` is read as hex
@@ -185,7 +186,8 @@ def _send(node: Node, data: str, free_units: int) -> tuple[str, bool]:
     except NodeFailed as failure:
         if not in_block:
             raise _unknown(failure) from None
-        ended, block = "finalitytimeout", ""
+        ended = "finalitytimeout"
+        block = ""
     if ended == "finalized":
         return block, True
     if ended == "finalitytimeout" and in_block:

@@ -91,7 +91,8 @@ def _section(
 
 def _general_line(draft: _Draft, line: str, number: int) -> None:
     key, colon, value = line.partition(":")
-    key, value = lower(trim(key)), trim(value)
+    key = lower(trim(key))
+    value = trim(value)
     if not colon or not key or not value:
         draft.warnings.append(f"line {number}: ignored, because it is not of the form `key: value`")
     elif key == "server":

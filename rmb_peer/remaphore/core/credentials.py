@@ -38,7 +38,8 @@ def parse(raw: bytes) -> Credentials:
     if len(raw) > CREDENTIALS_BYTES_MAX:
         raise BadCredentials(f"larger than {CREDENTIALS_BYTES_MAX} bytes")
     text = raw.decode("utf-8", "replace")
-    jwt, seed = _JWT.search(text), _SEED.search(text)
+    jwt = _JWT.search(text)
+    seed = _SEED.search(text)
     if jwt is None:
         raise BadCredentials("no block `NATS USER JWT`")
     if seed is None:

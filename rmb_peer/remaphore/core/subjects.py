@@ -67,7 +67,8 @@ def _server_url(entry: str) -> str:
     url = entry if "://" in entry else f"nats://{entry}"
     try:
         parts = urlsplit(url)
-        port, host = parts.port, parts.hostname
+        port = parts.port
+        host = parts.hostname
     except ValueError as error:
         raise BadServer(f"parse {quote(redacted(url))}: {_without_secret(str(error), url)}") from None
     if parts.scheme not in ("nats", "tls", "ws", "wss"):

@@ -13,7 +13,8 @@ def matches(pattern: bytes, name: bytes) -> bool:
     """
     if b"*" in name:
         return False
-    wanted, given = pattern.split(b"."), name.split(b".")
+    wanted = pattern.split(b".")
+    given = name.split(b".")
     if len(given) < len(wanted):
         return False
     for position, segment in enumerate(wanted):

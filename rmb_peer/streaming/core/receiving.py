@@ -7,7 +7,8 @@ from rmb_peer.protocol.credit import FIRST_CREDIT, PART_BYTES_MAX, Credit
 from rmb_peer.protocol.pb.stream_pb2 import StreamAck, StreamError, StreamFrame, StreamPart, StreamParts
 from rmb_peer.streaming.core.limits import KEEPALIVE_S, READER_IDLE_S, TEXT_CHARS_MAX, WINDOW_BYTES, WINDOW_PARTS
 
-POLL_S_FIRST, POLL_S_MAX = 0.01, 0.5
+POLL_S_FIRST = 0.01
+POLL_S_MAX = 0.5
 """Backoff range of the checks of a reply list whose unread parts may be holding up the service."""
 
 _STEPS = 8
@@ -84,7 +85,8 @@ class Receiving:
     def _accept(self, part: StreamPart, size_bytes: int) -> None:
         if not self._has_last:
             self._parts.append(part)
-            self._accepted, self._accepted_bytes = self._accepted + 1, self._accepted_bytes + size_bytes
+            self._accepted = self._accepted + 1
+            self._accepted_bytes = self._accepted_bytes + size_bytes
             self._unread_ends.append((self._accepted, self._accepted_bytes))
             self._has_last = not part.more
 
@@ -98,7 +100,8 @@ class Receiving:
         self.stored += len(batch.parts)
         self._owes_ack = self._owes_ack or bool(batch.parts)
         if self.stored - unread > self._read or not self.unread:
-            self._read, self._read_s = max(self._read, self.stored - unread), now_s
+            self._read = max(self._read, self.stored - unread)
+            self._read_s = now_s
         self.unread = unread
         while self._unread_ends and self._unread_ends[0][0] <= self._read:
             self._read_bytes = self._unread_ends.popleft()[1]
@@ -121,7 +124,9 @@ class Receiving:
         has_grown = new.parts - old.parts >= WINDOW_PARTS // _STEPS or new.bytes - old.bytes >= window_bytes // _STEPS
         if not (self._owes_ack or has_grown or now_s - self._acked_s >= min(KEEPALIVE_S, timeout_s / 3)):
             return None
-        self._announced, self._acked_s, self._owes_ack = new, now_s, False
+        self._announced = new
+        self._acked_s = now_s
+        self._owes_ack = False
         self._ceiling = Credit(max(self._ceiling.parts, new.parts), max(self._ceiling.bytes, new.bytes))
         (gap_round, gap_at), self._gap = self._gap, (0, 0)
         return StreamFrame(

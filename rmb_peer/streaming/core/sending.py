@@ -99,7 +99,8 @@ class Sending:
 
         `kept_bytes` is the size of a payload that the caller keeps, and puts into the frames itself to save copies.
         """
-        added, payload = self._added, part.payload
+        added = self._added
+        payload = part.payload
         size_bytes = len(payload) + kept_bytes
         checksum = None if number is None else zlib.crc32(payload)
         is_repeat = number == added.parts - 1 and checksum == added.checksum and part.more
@@ -141,9 +142,11 @@ class Sending:
 
     def on_ack(self, ack: StreamAck, now_s: float) -> None:
         """Apply an acknowledgement, which may be late or a duplicate."""
-        self._heard_s, self._has_heard = now_s, True
+        self._heard_s = now_s
+        self._has_heard = True
         if ack.stored > self._stored:
-            self._stored, self._probe_after_s = ack.stored, PROBE_S_FIRST
+            self._stored = ack.stored
+            self._probe_after_s = PROBE_S_FIRST
             self._probe_at_s = now_s + self._probe_after_s
             self._release()
         if ack.closed:
@@ -205,7 +208,8 @@ class Sending:
                 frames.append(self._probe())
                 frame_bytes = 0
             frames[-1].parts.parts.append(held.part)
-            frame_bytes, total_bytes = frame_bytes + size_bytes, total_bytes + size_bytes
+            frame_bytes = frame_bytes + size_bytes
+            total_bytes = total_bytes + size_bytes
             self._sent += 1
         return frames
 
@@ -214,7 +218,8 @@ class Sending:
         if self.credit.error is not None:
             return StreamFrame(abort=StreamError(code=self.credit.error[0], text=self.credit.error[1]))
         frame = StreamFrame()
-        frame.parts.first, frame.parts.round = self._sent, self._round
+        frame.parts.first = self._sent
+        frame.parts.round = self._round
         return frame
 
 

@@ -88,7 +88,8 @@ class _Many:
                 lower = upper + distance
                 first = [c if not c & distance else lanes + c - distance for c in range(lanes)]
                 second = [c + distance if not c & distance else lanes + c for c in range(lanes)]
-                a, b = rows[upper], rows[lower]
+                a = rows[upper]
+                b = rows[lower]
                 rows[upper], rows[lower] = self._shuffle(a, b, first), self._shuffle(a, b, second)
             distance //= 2
         return rows
@@ -167,7 +168,8 @@ class _Many:
 
     def text(self) -> str:
         """Return the complete LLVM IR of the kernel function `many`, which hashes many inputs of equal length."""
-        lanes, vector = self._lanes, self._vector
+        lanes = self._lanes
+        vector = self._vector
         self._line(
             "define void @many(ptr %in, i64 %count, i64 %blocks, i64 %counter, i64 %step, i32 %flags, "
             "i32 %first_flags, i32 %last_flags, i32 %last_length, ptr %out) #0 {"
@@ -224,7 +226,8 @@ class _Many:
 
         The hashes are transposed out of eight SIMD vectors, each of which holds one word of every hash.
         """
-        lanes, vector = self._lanes, self._vector
+        lanes = self._lanes
+        vector = self._vector
         at = self._let(f"mul i64 %base, {CV_BYTES}")
         target = self._let(f"getelementptr i8, ptr %out, i64 {at}")
         width = min(lanes, 8)  # words of a CV that one row holds

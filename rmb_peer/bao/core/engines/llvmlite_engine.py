@@ -23,7 +23,9 @@ from rmb_peer.bao.core.engines.kernel import KernelEngine
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-_POINTER, _U64, _U32 = ctypes.c_void_p, ctypes.c_uint64, ctypes.c_uint32
+_POINTER = ctypes.c_void_p
+_U64 = ctypes.c_uint64
+_U32 = ctypes.c_uint32
 _MANY = ctypes.CFUNCTYPE(None, _POINTER, _U64, _U64, _U64, _U64, _U32, _U32, _U32, _U32, _POINTER)
 _LEVELS = ctypes.CFUNCTYPE(None, _POINTER, _U64, _U64, _POINTER)
 
@@ -89,7 +91,8 @@ class LlvmliteEngine(KernelEngine):
     def _many(self, data: Bytes, count: int, blocks: int, counter: int, step: int, *flags_and_length: int) -> bytes:
         out = bytearray((count + self.lanes) * CV_BYTES)
         if count:
-            source, target = _Buffer(), (ctypes.c_char * len(out)).from_buffer(out)
+            source = _Buffer()
+            target = (ctypes.c_char * len(out)).from_buffer(out)
             _get_buffer(data, source, _SIMPLE)
             try:
                 self._many_at(source.address, count, blocks, counter, step, *flags_and_length, ctypes.addressof(target))
@@ -107,7 +110,8 @@ class LlvmliteEngine(KernelEngine):
     def levels(self, data: Bytes, first_chunk: int, chunk_log: int) -> bytes:
         chunks = len(data) // CHUNK_BYTES
         out = bytearray((2 * chunks + self.lanes) * CV_BYTES)
-        source, target = _Buffer(), (ctypes.c_char * len(out)).from_buffer(out)
+        source = _Buffer()
+        target = (ctypes.c_char * len(out)).from_buffer(out)
         _get_buffer(data, source, _SIMPLE)
         try:
             self._levels_at(source.address, chunks, first_chunk, ctypes.addressof(target))

@@ -51,7 +51,10 @@ def compress(h: tuple[int, ...], block: bytes, counter: int, length: int, flags:
     m = _BLOCK.unpack(block)
     v = [*h, *IV[:4], counter & _WORD, counter >> 32, length, flags]
     for a, b, c, d, x, y in _STEPS:
-        va, vb, vc, vd = v[a], v[b], v[c], v[d]
+        va = v[a]
+        vb = v[b]
+        vc = v[c]
+        vd = v[d]
         va = (va + vb + m[x]) & _WORD
         vd ^= va
         vd = (vd >> 16 | vd << 16) & _WORD
@@ -64,7 +67,10 @@ def compress(h: tuple[int, ...], block: bytes, counter: int, length: int, flags:
         vc = (vc + vd) & _WORD
         vb ^= vc
         vb = (vb >> 7 | vb << 25) & _WORD
-        v[a], v[b], v[c], v[d] = va, vb, vc, vd
+        v[a] = va
+        v[b] = vb
+        v[c] = vc
+        v[d] = vd
     return tuple(low ^ high for low, high in zip(v[:8], v[8:], strict=True))
 
 

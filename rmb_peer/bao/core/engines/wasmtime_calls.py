@@ -25,8 +25,10 @@ def caller(store: "Store", function: "Func") -> Callable[[], object]:
 
         ffi: Any = _ffi
         call = ffi.wasmtime_func_call_unchecked
-        context, handle = store._context(), ctypes.byref(function._func)
-        values, trap = (ffi.wasmtime_val_raw_t * 1)(), ctypes.POINTER(ffi.wasm_trap_t)()
+        context = store._context()
+        handle = ctypes.byref(function._func)
+        values = (ffi.wasmtime_val_raw_t * 1)()
+        trap = ctypes.POINTER(ffi.wasm_trap_t)()
     except (ImportError, AttributeError, TypeError):
         return lambda: function(store)
     trap_at = ctypes.byref(trap)

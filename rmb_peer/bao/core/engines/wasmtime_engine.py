@@ -41,7 +41,8 @@ class _Instance:
 
         self._store = Store(compiler)
         exports = Instance(self._store, module, []).exports(self._store)
-        functions, memory = [exports[name] for name in ("many", "reduce", "levels")], exports["memory"]
+        functions = [exports[name] for name in ("many", "reduce", "levels")]
+        memory = exports["memory"]
         self._many, self._reduce, self._levels = (
             caller(self._store, found) for found in functions if isinstance(found, Func)
         )
@@ -66,12 +67,14 @@ class _Instance:
         return bytes(self._memory[_OUTPUT : _OUTPUT + count * CV_BYTES])
 
     def levels(self, data: Bytes, first_chunk: int, chunk_log: int) -> bytes:
-        memory, view = self._memory, memoryview(data)
+        memory = self._memory
+        view = memoryview(data)
         chunks = len(view) // CHUNK_BYTES
         function = self._levels if len(view) <= _INPUT_MAX else self._many
         for offset in range(0, len(view), _INPUT_MAX):
             piece = view[offset : offset + _INPUT_MAX]
-            index, count = offset // CHUNK_BYTES, len(piece) // CHUNK_BYTES
+            index = offset // CHUNK_BYTES
+            count = len(piece) // CHUNK_BYTES
             _COMMAND.pack_into(
                 memory, 0, count, CHUNK_BLOCKS, first_chunk + index, 1, 0, CHUNK_START, CHUNK_END, BLOCK_BYTES,
                 index * CV_BYTES,
