@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from rmb_peer.gateway.access_control import known_commands
 from rmb_peer.gateway.access_control.access import Access, topic_members
 from rmb_peer.gateway.configuration.config import config_of, read_config_file
 from rmb_peer.protocol.errors import BadRequest
@@ -134,6 +135,30 @@ async def test_only_known_commands() -> None:
         for command in ("new", "named.x"):
             await peer.send(peer.request(node.twin.id, command, b"1"))
             await node.popped(f"msgbus.{command}")
+
+
+async def test_a_command_stays_known_if_it_leaves_the_cache_during_its_batch(monkeypatch: pytest.MonkeyPatch) -> None:
+    registry = MemoryRegistry()
+    async with (
+        scripted_relay() as relay,
+        running_node(registry, [relay.url], known_commands_only=True) as node,
+        direct_peer(registry, relay.url, encrypted=True) as peer,
+    ):
+        node.database.redis.sadd(keys.COMMANDS, "served", "other")
+        known, announced = node.inbound._known, node.queues.announced
+        await known.learn(["served"])
+
+        async def overtaken(commands: list[str]) -> list[bool]:
+            monkeypatch.setattr(node.queues, "announced", announced)
+            monkeypatch.setattr(known, "_clock", lambda: time.monotonic() + known_commands.KEPT_S)
+            await known.learn(["other"])  # as for a large request or a durable message
+            return await announced(commands)
+
+        monkeypatch.setattr(node.queues, "announced", overtaken)
+        for command in ("served", "missing"):
+            await peer.send(peer.request(node.twin.id, command, b"1"))
+        assert (await peer.receive()).error.message == "unknown command 'missing'"
+        await node.popped("msgbus.served")
 
 
 def test_site_names_in_rules_fail_closed() -> None:

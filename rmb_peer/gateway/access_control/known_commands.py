@@ -33,10 +33,10 @@ class KnownCommands:
         self._clock = clock
         self._until_s: dict[str, float] = {}
 
-    async def learn(self, commands: Iterable[str]) -> None:
-        """Ask Redis which of these commands a local service offers, and cache those.
+    async def learn(self, commands: Iterable[str]) -> set[str]:
+        """Ask Redis which of these commands a local service offers, cache those, and return the unknown ones.
 
-        Await this before testing a command with `command in self`, which does not query Redis.
+        Decide by the result, not by `command in self`: a concurrent call may remove expired commands from the cache.
         """
         now_s = self._clock()
         self._until_s = {command: until_s for command, until_s in self._until_s.items() if until_s > now_s}
@@ -44,6 +44,7 @@ class KnownCommands:
         for command, announced in zip(uncached, await self._queues.announced(uncached), strict=True):
             if announced:
                 self._until_s[command] = now_s + KEPT_S
+        return {command for command in uncached if command not in self}
 
     def __contains__(self, command: str) -> bool:
         return command in self._until_s or self._named(command)

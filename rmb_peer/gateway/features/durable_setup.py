@@ -71,10 +71,7 @@ class DurableMessages(Durable):
         """Register the handler of `rmb.durable` under the gateway's access rules."""
 
         async def unknown(commands: Collection[str]) -> list[str]:
-            if known is None:
-                return []
-            await known.learn(commands)
-            return [command for command in commands if command not in known]
+            return [] if known is None else list(await known.learn(commands))
 
         quota = Quota(
             queues.store,

@@ -225,17 +225,17 @@ class Inbound:
         arrival.settle()
 
     async def _look_up(self, batch: Sequence[Arrival]) -> Sequence[_Record]:
-        """Learn whether the commands of the requests are known, and return the record for each response or error."""
+        """Return the record for each response or error."""
         uids = [arrival.uid for arrival in batch if arrival.kind != "request"]
-        records = await self._pending.recall(uids) if uids else ()
-        if self._known is not None and len(uids) < len(batch):
-            await self._known.learn(arrival.command for arrival in batch if arrival.kind == "request")
-        return records
+        return await self._pending.recall(uids) if uids else ()
 
     async def _prepare(
         self, batch: Sequence[Arrival], records: Sequence[_Record], *, is_large: bool = False
     ) -> tuple[list[Arrival], list[Delivery]]:
         """Return the messages that are neither dropped nor rejected, and their list entries."""
+        unknown: set[str] = set()
+        if self._known is not None and len(records) < len(batch):
+            unknown = await self._known.learn(arrival.command for arrival in batch if arrival.kind == "request")
         waiting = iter(records)
         arrivals = []
         deliveries = []
@@ -246,7 +246,7 @@ class Inbound:
                 twin = arrival.source.twin
                 name = self._name_of(twin)
             if is_request := arrival.kind == "request":
-                delivery = self._for_service(arrival, name, is_large)
+                delivery = self._for_service(arrival, name, unknown, is_large)
             else:
                 delivery = self._for_client(arrival, name, next(waiting), is_large)
             if delivery is None or (is_request and arrival.envelope.stream and await self._rejects_stream(arrival)):
@@ -288,13 +288,13 @@ class Inbound:
             await asyncio.wait(self._large)
         await self.wait_for_earlier_batches()
 
-    def _for_service(self, arrival: Arrival, name: str | None, is_large: bool) -> Delivery | None:
+    def _for_service(self, arrival: Arrival, name: str | None, unknown: set[str], is_large: bool) -> Delivery | None:
         envelope = arrival.envelope
         command = arrival.command
         twin = arrival.source.twin
         try:
             list_name = _checked_list(command)
-            if self._known is not None and command not in self._known:
+            if command in unknown:
                 raise UnknownCommand(command)
         except PeerError as error:
             self._endpoint.refuse(error, envelope)
