@@ -14,10 +14,7 @@ EXIT_OK = 0
 EXIT_FAILED = 1
 EXIT_USAGE = 2
 
-BOLD = "1"
-RED = "31"
-GREEN = "32"
-YELLOW = "33"
+BOLD, RED, GREEN, YELLOW = "1", "31", "32", "33"
 """ANSI colour codes (ECMA-48, SGR)."""
 
 _SHOWN_MAX = 200

@@ -2,8 +2,7 @@
 
 import hashlib
 
-GROUPS = 6
-GROUP_DIGITS = 5
+GROUPS, GROUP_DIGITS = 6, 5
 """Number of digit groups in a fingerprint, and digits per group.
 
 With 30 digits, finding another key with the same fingerprint is infeasible.

@@ -2,8 +2,7 @@
 
 from collections.abc import Iterable
 
-ENTRIES_MAX = 64
-BYTES = 1024 * 1024
+ENTRIES_MAX, BYTES = 64, 1024 * 1024
 """The most entries in a batch, and its intended size. The values are estimates."""
 
 

@@ -58,8 +58,7 @@ from rmb_peer.store.script import KeyedScript
 
 keep_former_names(__name__)
 
-START = "0-0"
-NEWEST = "+"
+START, NEWEST = "0-0", "+"
 """Stream ids that sort before and after every entry."""
 
 PAGE_ENTRIES_MAX = 64

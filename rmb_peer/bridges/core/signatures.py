@@ -15,8 +15,7 @@ from rmb_peer.bridges.core.errors import BadRecord
 if TYPE_CHECKING:
     from nacl.signing import SigningKey
 
-GROUP = 8
-LARGE_GROUP = 64
+GROUP, LARGE_GROUP = 8, 64
 """Number of messages that share one signature, through a Merkle tree. Each doubling adds a hash to every path."""
 
 SIGNATURE_BYTES = 64

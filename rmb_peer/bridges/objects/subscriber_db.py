@@ -21,9 +21,7 @@ from rmb_peer.bridges.s3.store import Headers
 
 FILE = "subscribed.sqlite"
 
-WANTED = 0
-HELD = 1
-LEFT = 2
+WANTED, HELD, LEFT = 0, 1, 2
 """Object states: still to be fetched or deleted, stored locally, and deliberately skipped."""
 
 PENDING = 3
