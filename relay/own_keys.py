@@ -30,7 +30,8 @@ if TYPE_CHECKING:
 LOOK_S = 5.0
 """Seconds between two checks of whether Redis was emptied. In a network, the directory notices that sooner."""
 
-PING_S_MAX, RESTORE_S_MAX = 1.0, 20.0
+PING_S_MAX = 1.0
+RESTORE_S_MAX = 20.0
 """Seconds for which a stopping relay waits for a sign of life from Redis, and then for storing what Redis has lost."""
 
 _LOG = get_logger("relay")

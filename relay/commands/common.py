@@ -14,7 +14,10 @@ EXIT_OK = 0
 EXIT_FAILED = 1
 EXIT_USAGE = 2
 
-BOLD, RED, GREEN, YELLOW = "1", "31", "32", "33"
+BOLD = "1"
+RED = "31"
+GREEN = "32"
+YELLOW = "33"
 """ANSI colour codes (ECMA-48, SGR)."""
 
 _SHOWN_MAX = 200

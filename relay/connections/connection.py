@@ -41,7 +41,8 @@ TURN_FRAMES = 64
 Handling this many is estimated to take a few milliseconds.
 """
 
-FAR_S, TOGETHER_S = 1.0, 0.25
+FAR_S = 1.0
+TOGETHER_S = 0.25
 """Seconds used to make the ping timers of many connections fire together.
 
 A deadline more than `FAR_S` away is rounded up to a multiple of `TOGETHER_S`. Thousands of idle clients then wake the

@@ -13,7 +13,8 @@ from websockets.server import ServerProtocol
 
 from rmb_peer.transport.splitter import BINARY
 
-TEXT, CLOSE = 0x81, 0x88
+TEXT = 0x81
+CLOSE = 0x88
 """First header byte (FIN bit and opcode) of a text frame and of a Close frame; the parser labels results with them."""
 
 

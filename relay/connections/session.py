@@ -27,7 +27,8 @@ from rmb_peer.runtime.logs import event, get_logger
 
 keep_former_names(__name__)
 
-READ_RETRY_S_FIRST, READ_RETRY_S_MAX = 0.05, 2.0
+READ_RETRY_S_FIRST = 0.05
+READ_RETRY_S_MAX = 2.0
 """Initial and maximum seconds between attempts to read the mailbox while Redis fails.
 
 Both values were chosen by estimate.

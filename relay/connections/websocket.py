@@ -50,7 +50,8 @@ FRAME_OVERHEAD_BYTES = 100
 """Estimated bytes of memory that a received frame takes in the queue besides its payload: two objects and a list slot.
 """
 
-LOST, BROKEN = -1, -2
+LOST = -1
+BROKEN = -2
 """Values that `ClientSocket.receive` returns in place of a frame's first header byte when the connection has ended.
 
 `LOST` means that the connection was lost, `BROKEN` that it was closed for a protocol violation.

@@ -22,7 +22,8 @@ class Pace(NamedTuple):
     tolerance_s: float
 
 
-REQUESTS, RESPONSES = Pace(100, 8 * 1024 * 1024, 0.0), Pace(5000, 32 * 1024 * 1024, 2.0)
+REQUESTS = Pace(100, 8 * 1024 * 1024, 0.0)
+RESPONSES = Pace(5000, 32 * 1024 * 1024, 2.0)
 """The rates above which a blocked twin is paused.
 
 The blocking client may have caused the responses by calling that twin. So their rates are about the most that a gateway

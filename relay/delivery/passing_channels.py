@@ -44,7 +44,8 @@ PROBE_S = 1.0
 SILENT_S = 3.0
 """Seconds without a reply or a publication after which a connection is replaced."""
 
-RETRY_S, DENIED_RETRY_S = 0.25, 30.0
+RETRY_S = 0.25
+DENIED_RETRY_S = 30.0
 """Seconds before the next attempt to subscribe after a failure, and after Redis has denied a channel or a command."""
 
 _LOG = get_logger("relay.passing")

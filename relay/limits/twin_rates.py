@@ -22,7 +22,8 @@ EXCESS = Rate(250, 25)
 Rejecting an envelope costs as much as forwarding it. Without this shared limit, these twins could saturate the relay.
 """
 
-GROUP_MESSAGES, GROUP_S_MAX = 8, 0.2
+GROUP_MESSAGES = 8
+GROUP_S_MAX = 0.2
 """How far a twin may exceed its rate limit before the relay pauses reading from it.
 
 The margin is `GROUP_MESSAGES` messages or `GROUP_S_MAX` seconds' worth of messages, whichever is less. It lets the

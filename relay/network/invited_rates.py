@@ -13,7 +13,8 @@ from relay.network.invitations import Held, NetworkInvitations, site_digests
 from relay.signin.token import ticket_of
 from rmb_peer.registry.errors import RegistryUnavailable
 
-REQUESTS_PER_USE, USES_COUNTED = 30, 100
+REQUESTS_PER_USE = 30
+USES_COUNTED = 100
 """Requests a minute for each use of an invitation, and the most uses that count. Joining takes about six."""
 
 REREAD_S = 0.1

@@ -31,7 +31,8 @@ BODY_WAIT_S_MAX = 10.0
 IDS_MAX = 100
 """Maximum number of twins in an `ids=` list: a URL of about 1 KiB, which every proxy accepts."""
 
-UNFINISHED_BYTES_MAX, ADDRESS_BYTES_MAX = 32 * 1024 * 1024, 4 * 1024 * 1024
+UNFINISHED_BYTES_MAX = 32 * 1024 * 1024
+ADDRESS_BYTES_MAX = 4 * 1024 * 1024
 """Maximum total size of the bodies that a process is reading, and of those from one address.
 
 A body of up to `BODY_BYTES_MAX` is always read, so that large ones cannot keep sites from joining.

@@ -14,7 +14,8 @@ CROWD = 4
 With fewer, each may send `LONG_TURN` envelopes, which makes larger Redis batches.
 """
 
-LONG_TURN, SHORT_TURN = 64, 8
+LONG_TURN = 64
+SHORT_TURN = 8
 """Number of envelopes that the relay reads from one sender per round-robin turn: `LONG_TURN` if fewer than `CROWD`
 senders are waiting for a turn, otherwise `SHORT_TURN`.
 """
@@ -26,7 +27,8 @@ The pause delays the next sender's turn, and only applies if many senders are wa
 milliseconds for this many writes.
 """
 
-LOOKS_MAX, LOOK_S = 3, 0.001
+LOOKS_MAX = 3
+LOOK_S = 0.001
 """Maximum number of pauses before a sender's round-robin turn, and the seconds of each pause.
 
 The scheduler pauses while too many mailbox writes are pending. The wait is kept short because some Redis servers are

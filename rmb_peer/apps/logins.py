@@ -15,7 +15,8 @@ LOGINS = "rmb:apps"
 SEEN = b":seen"
 """An empty field that the gateway adds to `LOGINS`. A flush deletes it, and the removal of a login does not."""
 
-CHANGED, APPLIED = "rmb:apps:changed", "rmb:apps:applied:"
+CHANGED = "rmb:apps:changed"
+APPLIED = "rmb:apps:applied:"
 """Channels. A command publishes a token to the first. The gateway applies `LOGINS`, and publishes to the second plus
 that token why it cannot listen, as a JSON object by address."""
 

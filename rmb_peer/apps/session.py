@@ -10,7 +10,8 @@ from rmb_peer.apps.logins import Login, digest_of
 from rmb_peer.apps.rights import acl_rules
 from rmb_peer.runtime.tasks import end_tasks
 
-LOGIN_S_MAX, LOGIN_COMMANDS_MAX = 30.0, 64
+LOGIN_S_MAX = 30.0
+LOGIN_COMMANDS_MAX = 64
 """Limits on a connection that has not logged in."""
 
 READ_BYTES = 64 * 1024

@@ -22,7 +22,9 @@ from rmb_peer.endpoint.policy import Policy
 from rmb_peer.protocol.errors import NotAllowed, PeerError
 from rmb_peer.protocol.shares import ShareOf, share_of
 
-OPEN_MAX, OPEN_BYTES_MAX, SHARES = 16 * 1024, 64 * 1024 * 1024, 16
+OPEN_MAX = 16 * 1024
+OPEN_BYTES_MAX = 64 * 1024 * 1024
+SHARES = 16
 """Maximum number and total bytes of incoming requests that a bridge handles at once.
 
 One peer may use 1/`SHARES` of each limit: 1,024 requests and 4 MiB.

@@ -45,7 +45,8 @@ Beyond that, the twin with the most sessions loses its least recently used one, 
 request.
 """
 
-ALIKE_FLOWS_MAX, UNUSED_S_MAX = 4, 90.0
+ALIKE_FLOWS_MAX = 4
+UNUSED_S_MAX = 90.0
 """Limits on the NATS stream readers that stay open between subscribers' requests.
 
 `ALIKE_FLOWS_MAX` is the most readers for the same subscriber, stream and subject filters. Retries cause such

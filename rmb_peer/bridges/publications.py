@@ -16,7 +16,8 @@ from rmb_peer.bridges.nats.peeker import reader
 from rmb_peer.bridges.nats.stream import stream_facts
 from rmb_peer.bridges.restarts import short, unexpected
 
-CHECK_EVERY_S, RETRY_S = 15.0, 2.0
+CHECK_EVERY_S = 15.0
+RETRY_S = 2.0
 """Seconds between health checks of a NATS stream offered to other sites: after a success, and after a failure."""
 
 

@@ -4,7 +4,8 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-FEW, FEW_BYTES = 8, 64 * 1024
+FEW = 8
+FEW_BYTES = 64 * 1024
 """Largest batch of messages, by count and bytes, that is signed or verified on the event loop.
 
 For such a batch, switching to a worker thread would take longer than the work.

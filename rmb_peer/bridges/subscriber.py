@@ -58,7 +58,8 @@ RESPONSE_TIMEOUT_S = 20.0
 PATIENCE_S = RESPONSE_TIMEOUT_S
 """Compatibility alias of `RESPONSE_TIMEOUT_S`: seconds to wait for a response beyond the long-poll duration."""
 
-OVERDUE_S, SILENCE_S = 3.0, 25.0
+OVERDUE_S = 3.0
+SILENCE_S = 25.0
 """Two timeouts, in seconds, for a long-poll request to the publishing bridge.
 
 If the response is late by `OVERDUE_S`, a test request checks whether that bridge is alive. If the total wait reaches
@@ -71,7 +72,8 @@ CHECK_TARGET_EVERY_S = 5.0
 After such a change, the subscription copies lost messages again or reports an error.
 """
 
-RETRY_S_FIRST, RETRY_S_MAX = 0.25, 5.0
+RETRY_S_FIRST = 0.25
+RETRY_S_MAX = 5.0
 """First and maximum delay, in seconds, before a subscription retries after a failure to list or copy streams."""
 
 LOOK_FOR_STREAMS_EVERY_S = 60.0

@@ -31,7 +31,9 @@ _TWIN_ID_MAX = 2**32 - 1  # u32 (spec rmb 1)
 RELAY_DEFAULT = "ws://localhost:8080"
 """Default relay URL, the same as for the gateway's `--relay`."""
 
-RELAY_VARIABLE, REGISTRY_VARIABLE, SUBSTRATE_VARIABLE = "RMB_RELAY", "RMB_REGISTRY", "RMB_SUBSTRATE"
+RELAY_VARIABLE = "RMB_RELAY"
+REGISTRY_VARIABLE = "RMB_REGISTRY"
+SUBSTRATE_VARIABLE = "RMB_SUBSTRATE"
 """Environment variables equivalent to `--relay`, `--registry` and `--substrate`."""
 
 

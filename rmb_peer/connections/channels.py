@@ -34,7 +34,8 @@ BACKLOG_BYTES_MAX = 32 * 2**20
 TOKEN_BYTES = 16
 REDIS_S_MAX = 10.0
 RETRY_S = 1.0
-ENTRIES_MAX, LIST_TTL_S = 256, 30
+ENTRIES_MAX = 256
+LIST_TTL_S = 30
 """Limits on a list whose reader is slow or has died. An entry holds messages up to twice `FRAME_BYTES_MAX`."""
 
 _LENGTH = struct.Struct("!I")

@@ -36,7 +36,8 @@ from rmb_peer.store.library import AWAY
 
 ADVERT_EVERY_S = 5.0
 ADVERT_TTL_S = 30
-STRANGERS_MAX, TOKEN_S_MAX = 32, 10.0
+STRANGERS_MAX = 32
+TOKEN_S_MAX = 10.0
 """Limits on the sockets that have not sent the token: their number, beyond which the oldest is closed, and time."""
 
 DROPPING_S = 30.0

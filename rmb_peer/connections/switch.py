@@ -35,10 +35,12 @@ from rmb_peer.runtime.sweeper import Sweeper
 from rmb_peer.streaming.core.limits import UID_CHARS_MAX
 from rmb_peer.streaming.wire import Wire
 
-UNSENT_MAX, UNSENT_BYTES_MAX = 8192, 48 * 2**20
+UNSENT_MAX = 8192
+UNSENT_BYTES_MAX = 48 * 2**20
 """Limits on the frames that no relay has accepted yet. Further ones are dropped and counted."""
 
-REGISTER_S, UNKNOWN_MAX = 10.0, 16_384
+REGISTER_S = 10.0
+UNKNOWN_MAX = 16_384
 """Seconds for which an unknown connection is not reset, and how many of those are remembered.
 
 Its program may yet register it: the gateway has restarted, or the frame was faster than a Redis list.

@@ -39,7 +39,8 @@ LINK_TIMEOUT_S = 3.0
 After that, requests use relays until the link is up.
 """
 
-RETRY_S_FIRST, RETRY_S_MAX = 1.0, 30.0
+RETRY_S_FIRST = 1.0
+RETRY_S_MAX = 30.0
 """Initial and maximum backoff after a failed attempt to dial a peer."""
 
 IDLE_S = 300.0

@@ -18,7 +18,8 @@ Other messages wait meanwhile. Without a result, the message is accepted.
 """
 
 LOOKUPS_MAX = 64
-KNOWN_S, UNKNOWN_S = 1.0, 10.0
+KNOWN_S = 1.0
+UNKNOWN_S = 10.0
 """Seconds for which a twin's account, or the lack of one, is cached."""
 
 CACHED_MAX = 10_000

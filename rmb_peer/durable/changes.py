@@ -17,7 +17,8 @@ from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.store.connection import LARGE_BYTES
 
-CLIENT_LIST_PREFIX, CLIENT_LIST_S = "rmb-call.", 3600
+CLIENT_LIST_PREFIX = "rmb-call."
+CLIENT_LIST_S = 3600
 """The reply lists of the SDK expire after a push, because an outcome can come days after the client has gone."""
 
 Word = bytes | str | int

@@ -19,7 +19,8 @@ from rmb_peer.queues.keys import PROBE
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.store.script import Script
 
-STOP_MESSAGES_MAX, STOP_BYTES_MAX = 256, 1024 * 1024
+STOP_MESSAGES_MAX = 256
+STOP_BYTES_MAX = 1024 * 1024
 """Limits on the messages that are read into memory at once in order to fail them."""
 
 RECEIVERS_MAX = 100_000

@@ -26,7 +26,9 @@ KEEP_S_MAX = 30 * 24 * 3600
 LIFETIME_S = 1800
 """Lifetime of the envelopes. It covers clock skew, and the transfer of a large message over a slow link."""
 
-STORED, KNOWN_KEY, KNOWN_KEY_OTHER_PAYLOAD = 0, 1, 2
+STORED = 0
+KNOWN_KEY = 1
+KNOWN_KEY_OTHER_PAYLOAD = 2
 """The results of a message that are not error codes."""
 
 KEY_USED = 409

@@ -11,7 +11,8 @@ from pathlib import Path
 _INCREMENTAL = re.compile(rb"(?m)^file ([\w.]+) seq \d+ type i\b")
 _BLOCK_BYTES = 64 * 1024
 
-OVERSIZED_BYTES_MIN, OVERSIZED_FACTOR = 16 * 1024 * 1024, 8
+OVERSIZED_BYTES_MIN = 16 * 1024 * 1024
+OVERSIZED_FACTOR = 8
 """A file is compacted if it exceeds this size and this multiple of the data. Writes grow by a seventh at most."""
 
 

@@ -30,7 +30,8 @@ START_S_MAX = 15.0
 Startup takes 12 to 40 ms on an idle machine. The timeout is extended while the server reports that it is loading data.
 """
 
-LOADING_TOLD_S_FIRST, LOADING_TOLD_EVERY_S = 1.0, 10.0
+LOADING_TOLD_S_FIRST = 1.0
+LOADING_TOLD_EVERY_S = 10.0
 """Timing of the log messages that report a starting server's progress in loading its data.
 
 The values are the seconds until the first message, and the seconds between later messages.

@@ -12,7 +12,8 @@ from rmb_peer.registry.network_view import NetworkView
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.token_bucket import Bucket, Rate
 
-REJECTED_MAX, REJECTED_S = 5, 3600.0
+REJECTED_MAX = 5
+REJECTED_S = 3600.0
 """The number of rejected calls that the status shows, and the seconds for which it shows each."""
 
 _PROBE = "rmb.version"

@@ -14,7 +14,8 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.token_bucket import Bucket, Rate
 
-BURST, PER_S = 1200, 100
+BURST = 1200
+PER_S = 100
 """The budget of one outsider, in messages. The burst exceeds a relay's window, so a sender that is only slow to learn
 of its rejections gets an error for each request.
 """

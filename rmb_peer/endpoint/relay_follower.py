@@ -50,7 +50,8 @@ GONE_S = 3600.0
 RECHECK_S = 10.0
 """Seconds from a change of the links to a lookup of the record, in case the change feed has missed a write."""
 
-RETRY_S_FIRST, RETRY_S_MAX = 0.5, 15.0
+RETRY_S_FIRST = 0.5
+RETRY_S_MAX = 15.0
 """First and maximum seconds between attempts to write the record."""
 
 _LOG = get_logger("link")

@@ -26,7 +26,8 @@ that never accept their responses could cause any number of retries.
 RETRIES_BYTES_MAX = 64 * 1024 * 1024
 """Maximum total size of the responses that are kept for resending after a relay has rejected them temporarily."""
 
-PAUSE_S_FIRST, PAUSE_S_MAX = 0.5, 10.0
+PAUSE_S_FIRST = 0.5
+PAUSE_S_MAX = 10.0
 """First and maximum backoff, in seconds, before a response that a relay rejected temporarily is resent.
 
 It is added to the delay that the relay requests, to spread retries and spare an overloaded relay.

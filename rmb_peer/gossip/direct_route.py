@@ -23,7 +23,8 @@ from rmb_peer.registry.cached import CachedRegistry
 ADDRESS_COMMAND = "rmb.topic.direct"
 """Command with which neighbors exchange direct-link addresses. An access rule for `rmb.topic*` covers it."""
 
-PROBE_EVERY_S, PROBE_S = 2.0, 10.0
+PROBE_EVERY_S = 2.0
+PROBE_S = 10.0
 """Seconds between health probes of a direct link on which gossip is being sent, and the timeout of a probe."""
 
 UNPROVEN_MAX = 64

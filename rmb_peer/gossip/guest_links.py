@@ -12,7 +12,8 @@ from rmb_peer.gossip.swarm import Swarm
 from rmb_peer.protocol.live_sets import TwinSet
 from rmb_peer.runtime.logs import event, get_logger
 
-AGAIN_S_FIRST, AGAIN_S_MAX = 2.0, 300.0
+AGAIN_S_FIRST = 2.0
+AGAIN_S_MAX = 300.0
 """Seconds between attempts to get a guest as a neighbor. The search for neighbors ends at the first own site."""
 
 _ASKED_MAX = 4

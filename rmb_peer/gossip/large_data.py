@@ -31,7 +31,8 @@ COMMAND = "rmb.topic.data"
 DATA_BYTES_MAX = 1024 * 1024
 """Maximum size in bytes of the payload of one message published to a topic."""
 
-KEPT_BYTES_MAX, KEPT_S = 64 * 1024 * 1024, 600
+KEPT_BYTES_MAX = 64 * 1024 * 1024
+KEPT_S = 600
 """Size in bytes and TTL in seconds of the cache for payloads that are too large for a gossip message.
 
 Public topics and access-restricted topics each get a pool of this size. The TTL equals the retention time of messages.

@@ -17,7 +17,9 @@ from rmb_peer.gossip.membership import KEPT_S, JoinedTopic
 from rmb_peer.gossip.pacer import Pacer
 from rmb_peer.gossip.swarm import Swarm
 
-PAUSE_S_MIN, PAUSE_S_MAX, BUSY_PER_S = 0.02, 0.1, 400
+PAUSE_S_MIN = 0.02
+PAUSE_S_MAX = 0.1
+BUSY_PER_S = 400
 """Limits on how often this gateway sends a batch of its publications to a topic.
 
 The pause between two batches is `PAUSE_S_MIN` to `PAUSE_S_MAX` seconds. It grows with the topic's total message rate,
@@ -38,7 +40,8 @@ because none is connected yet.
 Beyond this the oldest are dropped, because the gossip protocol's cache of recent messages has evicted them too.
 """
 
-WINDOW_TIMEOUT_S, IMPATIENT_S = 10.0, 60.0
+WINDOW_TIMEOUT_S = 10.0
+IMPATIENT_S = 60.0
 """Timeouts in seconds for backpressure, which pauses publishing while too much sent data is unconfirmed.
 
 The pause times out if neighbors confirm less than `PROGRESS_BYTES` within `WINDOW_TIMEOUT_S`. The topic then ignores

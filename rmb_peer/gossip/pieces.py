@@ -18,7 +18,9 @@ REQUEST = struct.Struct(">32sII")
 PIECE_S = 4.0
 """Target duration in seconds for downloading one piece of a large payload. The piece size is adjusted to meet it."""
 
-FIRST_BYTES, BYTES_MIN, BYTES_MAX = 128 * 1024, 8 * 1024, 2 * 1024 * 1024
+FIRST_BYTES = 128 * 1024
+BYTES_MIN = 8 * 1024
+BYTES_MAX = 2 * 1024 * 1024
 """Initial, minimum and maximum size in bytes of the pieces in which a large payload is downloaded.
 
 The initial size is used until the peer's speed has been measured.

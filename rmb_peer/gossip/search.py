@@ -29,7 +29,8 @@ ANSWER_S = 0.5
 This allows for several round trips.
 """
 
-AGAIN_S_FIRST, AGAIN_S_MAX = 5.0, 600.0
+AGAIN_S_FIRST = 5.0
+AGAIN_S_MAX = 600.0
 """First and maximum seconds between attempts to find a member of a topic in which we have no neighbor.
 
 The values are estimates.

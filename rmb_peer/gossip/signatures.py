@@ -34,7 +34,8 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry, NotCached
 
-HELD_MAX, HELD_BYTES_MAX = 512, 8 * 1024 * 1024
+HELD_MAX = 512
+HELD_BYTES_MAX = 8 * 1024 * 1024
 """Maximum number and size of the messages per peer and topic that wait for a publisher's key from the registry.
 
 Further ones are dropped, and fetched again later.

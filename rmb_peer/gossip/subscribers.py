@@ -21,7 +21,8 @@ from rmb_peer.queues.plain_json import PAYLOAD_BYTES_MAX, may_be_json
 from rmb_peer.queues.topic_messages import Subscription, charged_size, topic_message, with_large_json
 from rmb_peer.runtime.logs import event, get_logger
 
-BATCH_COUNT, BATCH_BYTES = 256, 4 * 1024 * 1024
+BATCH_COUNT = 256
+BATCH_BYTES = 4 * 1024 * 1024
 """Maximum number and total size of the topic messages that one Lua script call pushes to subscribers' lists.
 
 Redis is blocked during the call.

@@ -48,7 +48,8 @@ PART_BYTES = 256 * 1024
 GATHER_S = 0.05
 """How long a body may take to end before it is streamed instead of sent as one part."""
 
-LATE_S, LATE_BUSY_S = 1.0, 0.05
+LATE_S = 1.0
+LATE_BUSY_S = 0.05
 """How long a worker waits for a head before the exchange moves to a connection, which costs further messages.
 
 The second applies while more than half of the workers are waiting.
@@ -61,7 +62,8 @@ It is shorter than the keep-alive timeout of common servers (2 s in Gunicorn), s
 does not meet a connection that the server is just closing.
 """
 
-HEARTBEAT_S_MIN, HEARTBEAT_S_MAX = 0.5, 10.0
+HEARTBEAT_S_MIN = 0.5
+HEARTBEAT_S_MAX = 10.0
 """Range of the interval between the empty parts that keep a quiet event stream from timing out."""
 
 STOP_S = 10.0

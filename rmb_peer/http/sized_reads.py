@@ -7,7 +7,8 @@ from aiohttp import StreamReader
 
 from rmb_peer.connections.core.limits import PART_BYTES_MAX
 
-SHARED_BYTES, SHARES = 8 * 2**20, 16
+SHARED_BYTES = 8 * 2**20
+SHARES = 16
 """A socket is read in steps of one share of what the sockets with unfinished bodies leave of these bytes."""
 
 READ_BYTES_MIN = 8 * 1024

@@ -31,7 +31,8 @@ QUIET_S = 2.0
 The check detects whether Redis has lost its last writes.
 """
 
-FULL_S_FIRST, FULL_S_MAX = 0.02, 1.0
+FULL_S_FIRST = 0.02
+FULL_S_MAX = 1.0
 """Initial and maximum seconds between attempts to push to an ordered list in Redis that accepts no entries, for example
 because it is full.
 """

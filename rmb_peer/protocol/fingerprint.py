@@ -2,7 +2,8 @@
 
 import hashlib
 
-GROUPS, GROUP_DIGITS = 6, 5
+GROUPS = 6
+GROUP_DIGITS = 5
 """Number of digit groups in a fingerprint, and digits per group.
 
 With 30 digits, finding another key with the same fingerprint is infeasible.

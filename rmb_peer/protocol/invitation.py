@@ -39,7 +39,8 @@ _OTHER_RELAY = 11
 _NAMES = 13
 _HEAD_BYTES = 3
 
-_KEYS, _KEYS_VALUE = 12, struct.Struct(">32sQ32s")
+_KEYS = 12
+_KEYS_VALUE = struct.Struct(">32sQ32s")
 """The field with the recovery key, the generation and the signing key."""
 
 

@@ -41,7 +41,8 @@ _KINDS: dict[str, Any] = {
     "reconfigure": msg.Reconfigure,
     "snapshot": Snapshot,
 }
-SUBMISSIONS_MAX, SUBMITTED_MESSAGES_MAX = 1 << 16, 1 << 19
+SUBMISSIONS_MAX = 1 << 16
+SUBMITTED_MESSAGES_MAX = 1 << 19
 """Limits on one `Submit` message, in which another member forwards client messages: the number of client batches, and
 the total number of messages in them.
 

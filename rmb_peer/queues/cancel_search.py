@@ -22,7 +22,8 @@ from rmb_peer.store.address import Command
 from rmb_peer.store.full import DESPITE_FULL
 from rmb_peer.store.script import Script
 
-STEP_ENTRIES, STEP_BYTES = 250, 1024 * 1024
+STEP_ENTRIES = 250
+STEP_BYTES = 1024 * 1024
 """Limits of one search step. A step ends with the entry that exceeds the byte limit."""
 
 PAUSE_FACTOR = 3

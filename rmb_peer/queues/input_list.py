@@ -8,7 +8,8 @@ from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.full import DESPITE_FULL
 from rmb_peer.store.script import Script
 
-TAKE_COUNT, TAKE_BYTES = 256, 2 * 1024 * 1024
+TAKE_COUNT = 256
+TAKE_BYTES = 2 * 1024 * 1024
 """Maximum number and total size of the entries that are taken from Redis as one batch."""
 
 WAIT_S = 5.0

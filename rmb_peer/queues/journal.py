@@ -60,7 +60,8 @@ The `stored-at-…` events occur only with protocol `rmb.2`, in which relays ack
 WRITE_EVERY_S = 0.25
 """Seconds between writes to Redis. An event is buffered for one such period at most, or under load for two."""
 
-HELD_MIN, HELD_MAX = 64, 512
+HELD_MIN = 64
+HELD_MAX = 512
 """If a period has at least `HELD_MIN` new messages, the newest `HELD_MAX` wait for the next write.
 
 Their remaining events then join them. A uid does not compress, and costs about 20 bytes in each batch that has it.

@@ -111,7 +111,9 @@ DEPARTED = "rmb:departed"
 DEAD = "rmb:dead"
 """Stream. Dead letters: undeliverable messages, each with the reason. Writers only add; see `dead_letters.py`."""
 
-DEAD_DURABLE, DEAD_RESPONSE, DEAD_OTHER = "durable", "durable-response", "other"
+DEAD_DURABLE = "durable"
+DEAD_RESPONSE = "durable-response"
+DEAD_OTHER = "other"
 """The values of a dead letter's field `group`, which selects its limit. Older releases do not write the field."""
 
 DEAD_ENTRIES_MAX = 10_000

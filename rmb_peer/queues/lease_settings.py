@@ -6,7 +6,8 @@ LEASE_S_DEFAULT = 30.0
 A worker that is only slowed by memory swapping stays within this time, and callers do not wait too long.
 """
 
-LEASE_S_MIN, LEASE_S_MAX = 1.0, 3600.0
+LEASE_S_MIN = 1.0
+LEASE_S_MAX = 3600.0
 """Bounds for `--lease`, the seconds without a heartbeat after which a worker's request is requeued.
 
 A loaded machine can pause for a second; after an hour most messages have expired.

@@ -10,14 +10,16 @@ from rmb_peer.queues.durable_fields import KEEP_S_MAX
 from rmb_peer.queues.keys import LEASE_PREFIX, OWN_PREFIX, lease_list
 from rmb_peer.queues.program_side import Request, ReturnTo, UnreadableRequest, answer_json, read_request
 
-PAUSE_S_FIRST, PAUSE_S_MAX = 1.0, 60.0
+PAUSE_S_FIRST = 1.0
+PAUSE_S_MAX = 60.0
 """Backoff range, in seconds, for retrying a request that a worker left unfinished.
 
 The backoff starts with the second retry, and grows exponentially. The first retry is immediate, because most workers
 die for reasons unrelated to the message, such as a deployment.
 """
 
-TRIES_S_MIN, TRIES_S_MAX = 60, 24 * 3600
+TRIES_S_MIN = 60
+TRIES_S_MAX = 24 * 3600
 """The least lifetime assumed for a retried request, and the longest of an ordinary one (`endpoint/checks.py`)."""
 
 TRIES_SPARE_S = 2 * 24 * 3600

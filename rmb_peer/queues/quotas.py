@@ -61,7 +61,8 @@ MODERATE_SHARES = 3
 STOPPED_S = 2.0
 """Seconds without a pop after which the limits on a list's entries apply again."""
 
-RATE_S_MIN, RATE_S_MAX = 0.25, 5.0
+RATE_S_MIN = 0.25
+RATE_S_MAX = 5.0
 """The shortest and longest period over which a service's rate is averaged."""
 
 HOUR_S = 3600

@@ -19,7 +19,8 @@ from rmb_peer.store.full import call_despite_full, call_of, pipeline_despite_ful
 from rmb_peer.store.script import Script
 from rmb_peer.store.value_limit import ALWAYS_BYTES, accepts_value
 
-RETRY_S_FIRST, RETRY_S_MAX = 0.05, 2.0
+RETRY_S_FIRST = 0.05
+RETRY_S_MAX = 2.0
 """Backoff range while Redis is unavailable; a local server restarts within a second or two."""
 
 _UNAVAILABLE = (exceptions.ConnectionError, exceptions.TimeoutError, TimeoutError)

@@ -63,7 +63,8 @@ LARGE_JSON_FRACTION = 0.2
 The copy is not charged on arrival, but after a restart it counts against the total.
 """
 
-PAUSE_EVERY_S, PAUSE_STEPS_MAX = 15.0, 5
+PAUSE_EVERY_S = 15.0
+PAUSE_STEPS_MAX = 5
 """Limits on the pauses in which a service's rate is measured, each step of which delays all deliveries."""
 
 SCAN_COUNT = 1000

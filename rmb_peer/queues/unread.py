@@ -17,7 +17,8 @@ from rmb_peer.queues.service_lists import SCAN_COUNT
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.script import Script
 
-EVERY_S, UNREAD_S = 10.0, 30.0
+EVERY_S = 10.0
+UNREAD_S = 30.0
 """Seconds between scans, and for which a list's oldest response must stay until the list is reported."""
 
 LISTS_MAX = 10_000

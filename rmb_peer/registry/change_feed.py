@@ -28,7 +28,8 @@ METERED_POLL_S = 3600.0
 Cached records expire sooner, and are read again on use.
 """
 
-RETRY_S_FIRST, POLL_S_MAX = 1.0, 60.0
+RETRY_S_FIRST = 1.0
+POLL_S_MAX = 60.0
 """Range of the exponential backoff between polls that the registry rejects, and between reads of a copy.
 
 A registry that is down is polled every `POLL_S`, so that its exclusions apply soon after it is back.

@@ -12,7 +12,8 @@ from rmb_peer.runtime.directory_owner import OwnerCannot
 from rmb_peer.runtime.printable import printable
 
 FAILED = 1
-INTERRUPTED, NO_READER = 130, 141
+INTERRUPTED = 130
+NO_READER = 141
 """The exit codes after Ctrl-C and after a broken output pipe: as in shells, 128 plus the number of SIGINT or SIGPIPE.
 """
 

@@ -18,7 +18,9 @@ from rmb_peer.runtime.settings import read_toml
 SYSTEM_UNITS = Path("/etc/systemd/system")
 SYSTEM_STATE = Path("/var/lib")
 
-GATEWAY, BRIDGE, RELAY = "RMB message gateway", "RMB bridge", "RMB relay"
+GATEWAY = "RMB message gateway"
+BRIDGE = "RMB bridge"
+RELAY = "RMB relay"
 """The descriptions of the units. They tell the programs apart, also in the units of earlier releases."""
 
 _UNIT = re.compile(r"^Description=(RMB .*?)$.*^ExecStart=(.*?)$.*^WorkingDirectory=(.*?)$", re.M | re.S)

@@ -2,7 +2,8 @@
 
 from collections.abc import Iterable
 
-ENTRIES_MAX, BYTES = 64, 1024 * 1024
+ENTRIES_MAX = 64
+BYTES = 1024 * 1024
 """The most entries in a batch, and its intended size. The values are estimates."""
 
 

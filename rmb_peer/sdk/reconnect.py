@@ -9,7 +9,8 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.url import public_url
 
-PAUSE_S_FIRST, PAUSE_S_MAX = 0.1, 5.0
+PAUSE_S_FIRST = 0.1
+PAUSE_S_MAX = 5.0
 """Range of the Redis retry delay. Redis is normally local and restarts within a second."""
 
 _LOG = get_logger("serve")

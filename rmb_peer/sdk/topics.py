@@ -45,7 +45,8 @@ from rmb_peer.store.url import public_url
 LIST_PREFIX = "rmb-call.topic."
 """Prefix of the Redis lists that receive topic messages. It shares `rmb-call.` with the lists for RPC responses."""
 
-LIVES_S, RENEW_S = 60, 20
+LIVES_S = 60
+RENEW_S = 20
 """Seconds after which a topic subscription expires unless it is renewed, and seconds between its renewals."""
 
 BEGIN_S = 20.0

@@ -26,7 +26,9 @@ NEW_KEY_FORMAT = 3
 COMPACT_FORMAT = 2
 """The version of a gateway's data once it has sets of deduplication marks. `queues/marks.lua` writes it with them."""
 
-VERSION, RELEASE, RESTORING = "version", "release", "restoring"
+VERSION = "version"
+RELEASE = "release"
+RESTORING = "restoring"
 """Field names in the Redis hash that describes the data format.
 
 They hold the format version, the first release that reads it, and a marker for an unfinished restore.

@@ -19,19 +19,24 @@ from rmb_peer.store.lease_members import Member
 NO_RELAY_S = 15.0
 """Seconds without a relay after which the holder hands over. A term with a relay for this long is a success."""
 
-HEAD_START_S, OUTAGE_SHARE, OUTAGE_S_MAX = 5.0, 0.1, 300.0
+HEAD_START_S = 5.0
+OUTAGE_SHARE = 0.1
+OUTAGE_S_MAX = 300.0
 """A standby must reach a relay for `HEAD_START_S` plus a share of the outage, while the holder does not.
 
 That is longer than the holder's reconnect delay, so a relay that comes back causes no handover.
 """
 
-CHECK_S_MIN, CHECK_S, METERED_CHECK_S = 2.0, 30.0, 900.0
+CHECK_S_MIN = 2.0
+CHECK_S = 30.0
+METERED_CHECK_S = 900.0
 """Seconds between a standby's checks: while the holder has no relay, normally, and on a metered link."""
 
 DEFER_S = 3.0
 """Seconds for which a process leaves a free lease to a better one."""
 
-REST_S_FIRST, REST_S_MAX = 60.0, 900.0
+REST_S_FIRST = 60.0
+REST_S_MAX = 900.0
 """Range of the backoff for which a process is not handed the lease again after a term without success.
 
 It limits the handovers between processes that pass their checks, and then cannot work.

@@ -44,7 +44,8 @@ _CLOSED = "the client was closed"
 T = TypeVar("T")
 
 
-REPEAT_S_FIRST, REPEAT_S_MAX = 0.01, 1.0
+REPEAT_S_FIRST = 0.01
+REPEAT_S_MAX = 1.0
 """The base and the cap, in seconds, of the exponential backoff before a failed Redis command is retried."""
 
 

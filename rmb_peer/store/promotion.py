@@ -20,7 +20,8 @@ from dataclasses import dataclass
 LAG_S = 0.5
 """Seconds for which a write waits for all online replicas, before it goes on with the required number."""
 
-RETRY_S, RETRY_WAIT_S = 2.0, 0.1
+RETRY_S = 2.0
+RETRY_WAIT_S = 0.1
 """How often, and for how long, a write waits again for a replica that was left behind."""
 
 

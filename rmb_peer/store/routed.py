@@ -20,7 +20,8 @@ from rmb_peer.store.script import with_source
 from rmb_peer.store.slots import UNKNOWN_HOST, Node, slot_of
 from rmb_peer.store.topology import Topology
 
-PAUSE_S_FIRST, PAUSE_S_MAX = 0.01, 0.25
+PAUSE_S_FIRST = 0.01
+PAUSE_S_MAX = 0.25
 """Range of the delay before a call is sent again while its slot moves or the cluster is down."""
 
 UNAVAILABLE_S_MAX = 5.0

@@ -28,7 +28,8 @@ from rmb_peer.store.watch import note_replicas
 VERSION_MIN = (6, 2)
 """Oldest supported Redis version: the first with BLMOVE and exclusive stream ranges."""
 
-RETRY_S_FIRST, RETRY_S_MAX = 0.1, 2.0
+RETRY_S_FIRST = 0.1
+RETRY_S_MAX = 2.0
 """Range of the retry delay while the server loads its data, which can take minutes."""
 
 IN_CLUSTER_MODE = "it is in cluster mode, where a gateway cannot work: use a Redis or Valkey without it"

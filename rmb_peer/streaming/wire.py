@@ -26,7 +26,8 @@ FRAME_LIFETIME_S = 300
 INLINE_BYTES_MAX = 2**20
 """Size up to which a frame is sealed on the event loop, which takes about a millisecond."""
 
-SMALL_UNSENT_MAX, SMALL_UNSENT_BYTES_MAX = 4096, 4 * 2**20
+SMALL_UNSENT_MAX = 4096
+SMALL_UNSENT_BYTES_MAX = 4 * 2**20
 """Limits on the acknowledgements and errors that no relay has accepted yet. Further ones are dropped and counted."""
 
 FRAME_PARTS_MAX = 2 * WINDOW_PARTS

@@ -23,7 +23,8 @@ PROBE_AFTER_TRANSFER_S = 2
 The delay is short, because a broken connection may be the reason for the stop.
 """
 
-TEST_S_MIN, TEST_ROUND_TRIPS = 2.5, 4
+TEST_S_MIN = 2.5
+TEST_ROUND_TRIPS = 4
 """Timeout of the second connection that tests whether a silent server is reachable.
 
 The timeout is `TEST_ROUND_TRIPS` round trips, but at least `TEST_S_MIN` seconds.

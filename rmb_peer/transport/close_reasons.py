@@ -17,7 +17,8 @@ TRY_AGAIN_LATER = 1013
 SUPERSEDED = 4001
 """Close code of rmb-relay: another connection with the same identity has replaced this one."""
 
-SUPERSEDED_RETRY_S, SUPERSEDED_RETRY_S_MAX = 60.0, 900.0
+SUPERSEDED_RETRY_S = 60.0
+SUPERSEDED_RETRY_S_MAX = 900.0
 """Range of the reconnect backoff after another gateway with the same identity has replaced this connection.
 
 The delay is long so that the two do not evict each other constantly: after a few rounds they do so about four times an

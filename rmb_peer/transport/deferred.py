@@ -11,13 +11,15 @@ from heapq import heapify, heappop, heappush
 from rmb_peer.protocol.link.outcomes import LinkOutcome
 from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope
 
-POSTPONED_MAX, POSTPONED_BYTES_MAX = 32_768, 64 * 1024 * 1024
+POSTPONED_MAX = 32_768
+POSTPONED_BYTES_MAX = 64 * 1024 * 1024
 """Limits on the waiting envelopes that no longer count against their owners' limits on messages in flight.
 
 Beyond them a request still waits, and slows its owner. A response is rejected: a remote caller must not slow it.
 """
 
-RATE_MIN, RATE_PERIOD_S = 50, 15.0
+RATE_MIN = 50
+RATE_PERIOD_S = 15.0
 """Requests beyond those limits fail if their destination took fewer envelopes per second in the last period.
 
 A relay slows a sender that cannot wait down to this rate, so a burst that would succeed there does not fail here.
@@ -25,7 +27,8 @@ A relay slows a sender that cannot wait down to this rate, so a burst that would
 
 LIMITS_TEXT = f"{POSTPONED_MAX:,} messages or {POSTPONED_BYTES_MAX // 2**20} MiB"
 
-BATCH_FIRST, BATCH_MAX = 256, 2048
+BATCH_FIRST = 256
+BATCH_MAX = 2048
 """Envelopes per batch. The maximum is half of a relay's window."""
 
 BATCH_ENTRY_BYTES = 8192

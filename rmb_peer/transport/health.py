@@ -32,7 +32,8 @@ The limit keeps a stall of this process from making the relay look unhealthy. Du
 unread in the local socket.
 """
 
-PROBATION_S_FIRST, PROBATION_S_MAX = 2.0, 60.0
+PROBATION_S_FIRST = 2.0
+PROBATION_S_MAX = 60.0
 """Range of the probation period, during which a recovered relay is used only if no healthy one is available.
 
 The period doubles with each failure.

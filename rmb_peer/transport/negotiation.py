@@ -22,7 +22,8 @@ It falls back when the offer of rmb.2 may have caused a connection failure. The 
 software is rarely replaced.
 """
 
-DOUBT_S_FIRST, DOUBT_GROWTH = 0.5, 8
+DOUBT_S_FIRST = 0.5
+DOUBT_GROWTH = 8
 """How soon to try rmb.2 again after a fallback to rmb.1: the first delay in seconds, and its growth factor.
 
 This applies only if the server is rmb-relay, which is known to support rmb.2. A failed connection can cause a fallback

@@ -67,7 +67,8 @@ PROBE_S = 12
 The probe lets an idle gateway notice that its NAT has a new address.
 """
 
-METERED_IDLE_S, METERED_RELAY_IDLE_S = 55, 70
+METERED_IDLE_S = 55
+METERED_RELAY_IDLE_S = 70
 """Keepalive intervals, in seconds of silence, for a metered link (one on which traffic should be minimal).
 
 The gateway pings after the first interval. It is just below one minute, the idle timeout of many reverse proxies and

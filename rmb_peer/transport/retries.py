@@ -4,13 +4,15 @@ from collections.abc import Callable
 
 from rmb_peer.protocol.backoff import Backoff
 
-RETRY_S_FIRST, RETRY_S_MAX = 0.2, 30.0
+RETRY_S_FIRST = 0.2
+RETRY_S_MAX = 30.0
 """Range of the reconnect backoff. The Rust gateway uses a fixed 2 s."""
 
 STEADY_S = 1.0
 """How long a connection to the relay must last for the reconnect backoff to be reset."""
 
-AWAY_S_MIN, AWAY_SHARE = 1.0, 0.1
+AWAY_S_MIN = 1.0
+AWAY_SHARE = 0.1
 """Upper limit on the reconnect delay for an unreachable relay: a tenth of the outage so far, but at least one second.
 
 Early retries are frequent, so the gateway catches a relay that is up only briefly between restarts. A relay that is

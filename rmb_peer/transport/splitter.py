@@ -18,7 +18,9 @@ RAW = 0
 In the results it takes the place of a frame's first header byte.
 """
 
-BINARY, PING, PONG = 0x82, 0x89, 0x8A
+BINARY = 0x82
+PING = 0x89
+PONG = 0x8A
 """First bytes of unfragmented binary, ping and pong frames: FIN is set, and no extension bit."""
 
 CONTROL_BYTES_MAX = 125

@@ -23,13 +23,15 @@ Normally, after a successful test connection, the detector waits for one more re
 does so only if the connection carries a large transfer.
 """
 
-REPLY_S_MIN, REPLY_ROUND_TRIPS = 0.5, 2
+REPLY_S_MIN = 0.5
+REPLY_ROUND_TRIPS = 2
 """How long to wait for the acknowledgement of a TCP retransmission before the connection counts as broken.
 
 The wait is `REPLY_ROUND_TRIPS` round trips, but at least `REPLY_S_MIN` seconds.
 """
 
-TRANSFER_BYTES, TRANSFER_S = 8 * 1024, 3.0
+TRANSFER_BYTES = 8 * 1024
+TRANSFER_S = 3.0
 """The threshold for treating a connection's traffic as a large transfer: about this many bytes in this many seconds.
 
 The seconds are counted back from the last time that bytes moved.

@@ -30,7 +30,8 @@ Such bytes show that the connection is alive even though no pong arrives. Earlie
 frame. The value is far above scheduling delays.
 """
 
-PROBE_AGAIN_S, PROBES_MAX = 1, 60
+PROBE_AGAIN_S = 1
+PROBES_MAX = 60
 """Seconds between unanswered TCP keepalive probes, and how many may fail before the kernel closes the connection.
 
 All the probes together take longer than the ping timeout. So the ping timeout alone decides when an outage ends a

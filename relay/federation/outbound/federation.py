@@ -39,7 +39,8 @@ relays with queued envelopes.
 COUNTED_FRACTION = 1 / 64
 """The backlog, as a part of one outbox, from which entries are counted per twin. Ordinary traffic stays below it."""
 
-STALLED_MAX, STALLED_FOR_S = 1024, 1.0
+STALLED_MAX = 1024
+STALLED_FOR_S = 1.0
 """How many twins `note_stalled` remembers, and for how long."""
 
 RETRY_FULL_MS = 5000

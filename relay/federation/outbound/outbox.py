@@ -58,7 +58,8 @@ from rmb_peer.store.script import KeyedScript
 
 keep_former_names(__name__)
 
-START, NEWEST = "0-0", "+"
+START = "0-0"
+NEWEST = "+"
 """Stream ids that sort before and after every entry."""
 
 PAGE_ENTRIES_MAX = 64

@@ -28,7 +28,8 @@ PIECE_BYTES_MAX = 16 * 1024 * 1024
 """Maximum bytes of S3 object data in one requested byte range, and in one `bridge.bytes` response with several ranges.
 """
 
-CHANGES_MAX, CHANGES_BYTES_MAX = 4096, 8 * 1024 * 1024
+CHANGES_MAX = 4096
+CHANGES_BYTES_MAX = 8 * 1024 * 1024
 """Maximum number of changes and maximum bytes that a subscriber accepts in one `bridge.objects` response.
 
 A change is a new version or a deletion of an S3 object. This implementation's publisher stays below the limit: it sends
@@ -47,7 +48,8 @@ OBJECT_BYTES_MAX = 2**46
 No real object reaches it: S3 allows at most 10,000 parts of 5 GiB.
 """
 
-PROBLEMS_MAX, REASON_MAX = 20, 400
+PROBLEMS_MAX = 20
+REASON_MAX = 400
 """Maximum number of unreadable or archived objects listed in a response, and maximum length of each reason."""
 
 ARCHIVED = "the object is archived at the publisher"

@@ -23,7 +23,8 @@ Without this limit, frequent messages would use up all of the subscriber's open 
 then wait a round trip for new requests.
 """
 
-BUSY_PER_S, BUSY_GAPS = 1000, 4
+BUSY_PER_S = 1000
+BUSY_GAPS = 4
 """The message rate per second above which a stream counts as busy, and the delay factor for a busy stream.
 
 The publisher waits briefly to collect messages for one response. For a busy stream, it waits `BUSY_GAPS` times the

@@ -40,7 +40,8 @@ from rmb_peer.protocol.leb128 import unsigned
 MARK = b"RB\x01"
 AUTHOR_BYTES = 32
 _NUMBERS = struct.Struct(">QQQ")
-PLACE, PLACE_AT = struct.Struct(">QQ"), len(MARK) + AUTHOR_BYTES + 8
+PLACE = struct.Struct(">QQ")
+PLACE_AT = len(MARK) + AUTHOR_BYTES + 8
 """The binary layout of a message's sequence and timestamp, and their byte offset within an encoded record."""
 _HEADERS_MAX = BLOCK_BYTES_MAX // len(b"a:\r\n")
 

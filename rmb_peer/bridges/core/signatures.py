@@ -15,7 +15,8 @@ from rmb_peer.bridges.core.errors import BadRecord
 if TYPE_CHECKING:
     from nacl.signing import SigningKey
 
-GROUP, LARGE_GROUP = 8, 64
+GROUP = 8
+LARGE_GROUP = 64
 """Number of messages that share one signature, through a Merkle tree. Each doubling adds a hash to every path."""
 
 SIGNATURE_BYTES = 64

@@ -29,10 +29,12 @@ ANSWER_S_MAX = 10.0
 The value was not measured. It allows for a busy cluster, which needs seconds to place a consumer.
 """
 
-RETRY_S_FIRST, RETRY_S_MAX = 0.25, 3.0
+RETRY_S_FIRST = 0.25
+RETRY_S_MAX = 3.0
 """First and maximum backoff between connection attempts."""
 
-PING_EVERY_S, PINGS_OUT_MAX = 5, 2
+PING_EVERY_S = 5
+PINGS_OUT_MAX = 2
 """Ping interval and maximum unanswered pings: the connection is dropped after 15 s of silence."""
 
 NO_MESSAGE = 10037

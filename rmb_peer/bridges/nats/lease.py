@@ -24,7 +24,8 @@ from rmb_peer.store.fenced_lease import Member
 from rmb_peer.store.lease import LEASE_S, BaseLease
 from rmb_peer.transport.nats_client import Denial
 
-STREAM, SUBJECTS = "RMB_BRIDGE", "$RMB.bridge"
+STREAM = "RMB_BRIDGE"
+SUBJECTS = "$RMB.bridge"
 """The stream's name, and the prefix of its subjects."""
 
 MEMBERS_S = 1.0

@@ -35,7 +35,8 @@ from rmb_peer.transport.nats_client import Denial
 
 keep_former_names(__name__)
 
-ROUTES_TTL_S, BATCH_ROUTES_TTL_S = 1.0, 0.05
+ROUTES_TTL_S = 1.0
+BATCH_ROUTES_TTL_S = 0.05
 """Maximum age, in seconds, of the cached configuration of the local NATS streams.
 
 `ROUTES_TTL_S` applies when publishing a single message, and `BATCH_ROUTES_TTL_S` when publishing several.

@@ -21,10 +21,12 @@ from rmb_peer.bridges.restarts import short
 from rmb_peer.bridges.s3.store import BucketMissing, ObjectArchived, ObjectChanged, ObjectGone, StoreError, Version
 from rmb_peer.runtime.tasks import is_set_within
 
-EVERY_S, RETRY_S = 15.0, 3.0
+EVERY_S = 15.0
+RETRY_S = 3.0
 """Delay between two listings of the local bucket, and the retry delay after a failed one."""
 
-FREE_PAGES, PAGE_EVERY_S = 4, 5.0
+FREE_PAGES = 4
+PAGE_EVERY_S = 5.0
 """Pacing of the periodic listing of the local S3 bucket.
 
 The first `FREE_PAGES` pages of keys are read without delay; each later page is followed by `PAGE_EVERY_S` seconds of

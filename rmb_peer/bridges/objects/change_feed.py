@@ -23,7 +23,8 @@ from rmb_peer.runtime.former_names import keep_former_names
 
 keep_former_names(__name__)
 
-WAIT_S, TIMEOUT_S = 8.0, 20.0
+WAIT_S = 8.0
+TIMEOUT_S = 20.0
 """Time limits, in seconds, of a long poll for a bucket's changed objects.
 
 The publisher may hold the request open for `WAIT_S`. Without a response after `TIMEOUT_S`, the publisher counts as

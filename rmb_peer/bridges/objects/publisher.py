@@ -39,7 +39,8 @@ SMALL_BYTES = 1024 * 1024
 """Objects up to this size are read in one request, several at a time; larger ones are hashed one at a time."""
 
 WORKERS = 12
-CACHE_BYTES, CACHE_OBJECTS = 4 * 1024 * 1024, 4096
+CACHE_BYTES = 4 * 1024 * 1024
+CACHE_OBJECTS = 4096
 """Maximum bytes and objects in the cache of small S3 objects that were just hashed, which subscribers will soon fetch.
 """
 

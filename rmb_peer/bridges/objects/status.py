@@ -16,7 +16,8 @@ from rmb_peer.runtime.printable import printable
 
 Status = dict[str, Any]
 
-EXAMPLES, TEXT_BYTES_MAX = 10, 240
+EXAMPLES = 10
+TEXT_BYTES_MAX = 240
 """Maximum number of example objects listed per state, and maximum bytes of each key and reason."""
 
 

@@ -21,7 +21,9 @@ from rmb_peer.bridges.s3.store import Headers
 
 FILE = "subscribed.sqlite"
 
-WANTED, HELD, LEFT = 0, 1, 2
+WANTED = 0
+HELD = 1
+LEFT = 2
 """Object states: still to be fetched or deleted, stored locally, and deliberately skipped."""
 
 PENDING = 3

@@ -1,6 +1,9 @@
 """The parts of `rmb-peer join`: the site directory, its ports, and the first connection to a relay."""
 
-MNEMONIC, TICKET, STORE, AUTHORITIES = "me.mnemonic", "ticket", "store", "ca.pem"
+MNEMONIC = "me.mnemonic"
+TICKET = "ticket"
+STORE = "store"
+AUTHORITIES = "ca.pem"
 """Names in a site directory: the mnemonic, the relay tickets, the embedded Redis's data, the CA certificates."""
 
 STATUS_TOKEN = "status-token"  # noqa: S105  # a file name

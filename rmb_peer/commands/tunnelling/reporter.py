@@ -18,7 +18,8 @@ from rmb_peer.runtime.tunnel_reports import REPORT, Report
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.library import AWAY, open_redis
 
-LOOK_S_MIN, LOOK_S_MAX = 0.02, 1.0
+LOOK_S_MIN = 0.02
+LOOK_S_MAX = 1.0
 """Range of the pause between reads of the gateway's status. It is short after a change."""
 
 TABLE_S_MAX = 3.0

@@ -19,7 +19,8 @@ from rmb_peer.runtime.service_manager import tell
 from rmb_peer.runtime.tasks import Stopped, end_tasks, in_own_task, is_set_within, unless_stopped
 from rmb_peer.runtime.tunnel_reports import STARTING, Report
 
-RETRY_S_MIN, RETRY_S_MAX = 0.01, 1.0
+RETRY_S_MIN = 0.01
+RETRY_S_MAX = 1.0
 """Range of the pause before a failed entry is tried again. It is short, because a port is often just changing hands."""
 
 _LOG = get_logger("tunnels")

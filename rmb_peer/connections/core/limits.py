@@ -1,45 +1,58 @@
 """The limits and timers of connections."""
 
-PART_BYTES_MIN, PART_BYTES_MAX = 20 * 1024, 250_000
+PART_BYTES_MIN = 20 * 1024
+PART_BYTES_MAX = 250_000
 """Range of the size of a download's parts. Links let others overtake all of them, and none is a large envelope."""
 
 SMALL_BYTES = 4096
 """Bytes that a connection may have in flight outside its peer's window, so that keystrokes wait for no download."""
 
-SMALL_PARTS_MIN, SMALL_PARTS_FIRST, SMALL_PARTS_MAX = 16, 256, 4096
+SMALL_PARTS_MIN = 16
+SMALL_PARTS_FIRST = 256
+SMALL_PARTS_MAX = 4096
 """Range of the number of parts of up to `SMALL_BYTES` in flight to one peer, since relays also limit messages.
 
 For a connection that has none in flight, the limit is at least `SMALL_PARTS_FIRST`.
 """
 
-PATH_KEPT_S, PATHS_KEPT_MAX = 60.0, 1024
+PATH_KEPT_S = 60.0
+PATHS_KEPT_MAX = 1024
 """For how long after its last connection the estimate of a peer's path is used again, and for how many peers."""
 
-PATH_BYTES_MIN, PATH_BYTES_MAX = 128 * 1024, 12 * 2**20
+PATH_BYTES_MIN = 128 * 1024
+PATH_BYTES_MAX = 12 * 2**20
 """Range of the bytes that a program has in flight to one peer."""
 
-PEER_BYTES, TOTAL_BYTES = 16 * 2**20, 32 * 2**20
+PEER_BYTES = 16 * 2**20
+TOTAL_BYTES = 32 * 2**20
 """Limits on a program's unacknowledged bytes, and likewise on its unread ones: for one peer, and for all."""
 
-WITH_RESERVE, WITH_LAST_RESERVE = 1.75, 2.25
+WITH_RESERVE = 1.75
+WITH_LAST_RESERVE = 2.25
 """Multiples of those limits up to which readers still get more than the least window: all, and those that read on."""
 
-SPILL_S, SPILL_FROM_BYTES = 0.5, 9 * 2**20
+SPILL_S = 0.5
+SPILL_FROM_BYTES = 9 * 2**20
 """A part that has waited so long for its reader moves to disk, if the program has so many unread bytes in memory.
 
 That is more than one reader can hold.
 """
 
-DISK_PEER_BYTES, DISK_TOTAL_BYTES, DISK_FREE_BYTES = 3 * 2**29, 2 * 2**30, 2**30
+DISK_PEER_BYTES = 3 * 2**29
+DISK_TOTAL_BYTES = 2 * 2**30
+DISK_FREE_BYTES = 2**30
 """Limits on a program's bytes on disk, for one peer and for all, and the space that it leaves free there."""
 
-BLOCK_BYTES, PIECE_BYTES = 32 * 1024, 32 * 1024 - 16
+BLOCK_BYTES = 32 * 1024
+PIECE_BYTES = 32 * 1024 - 16
 """The unit of space on disk, and the bytes that fit into it once they are encrypted."""
 
 OVERRUN = 3
 """Multiple of those limits at which a connection with more than its first window unread is reset."""
 
-WINDOW_BYTES_MIN, WINDOW_BYTES_FIRST, IDLE_S = 16 * 1024, 64 * 1024, 2.0
+WINDOW_BYTES_MIN = 16 * 1024
+WINDOW_BYTES_FIRST = 64 * 1024
+IDLE_S = 2.0
 """A reader's least window, and the one that a writer assumes at the start and after a pause of `IDLE_S`."""
 
 UNSENT_BYTES = 64 * 1024
@@ -48,7 +61,8 @@ UNSENT_BYTES = 64 * 1024
 BUFFERED_BYTES = UNSENT_BYTES + 144 * 1024
 """About what the sockets to a client accept even if it reads nothing. These first bytes earn no window."""
 
-LATE_S, BACKLOG_S = 0.1, 0.5
+LATE_S = 0.1
+BACKLOG_S = 0.5
 """Seconds of waiting for its reader after which a part is late, and seconds of late parts before a window shrinks."""
 
 START_BYTES = 256 * 1024
@@ -57,7 +71,8 @@ START_BYTES = 256 * 1024
 GROWTH_FIRST = 7
 """The bytes of window that a consumed byte earns until its reader first falls behind. After that, it earns one."""
 
-ACK_DELAY_S, ACK_BYTES = 0.02, 2 * 2**20
+ACK_DELAY_S = 0.02
+ACK_BYTES = 2 * 2**20
 """An acknowledgement waits so long for data that it can accompany, unless it covers so many bytes."""
 
 READ_REPORT_S = 0.25

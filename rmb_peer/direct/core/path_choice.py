@@ -27,7 +27,8 @@ A slower link is also used at first if its round trip is less than half that of 
 BULK_BYTES = 4096
 """Minimum size in bytes of a response that is used to measure the throughput of a path."""
 
-PAUSE_FIRST, PAUSE_MAX = 3, 192
+PAUSE_FIRST = 3
+PAUSE_MAX = 192
 """Initial and maximum pause before the unused path to a peer is tried.
 
 The pause is counted in measurement periods with steady throughput.

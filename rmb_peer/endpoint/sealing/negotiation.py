@@ -40,7 +40,8 @@ message stay unacknowledged.
 LIFETIME_S = 660
 """Lifetime of prekey requests and responses; tolerates ten minutes of clock skew."""
 
-LOCKED_MAX, LOCKED_BYTES_MAX = 512, 16 * 1024 * 1024
+LOCKED_MAX = 512
+LOCKED_BYTES_MAX = 16 * 1024 * 1024
 """Limits on the number and bytes of received messages that wait for a missing decryption key.
 
 The key is fetched from the sender. The limits are half of what a relay connection may have unacknowledged, so that the
@@ -50,7 +51,8 @@ response with the key can still arrive.
 LOCKED_OF_ONE_MAX = 256
 """Maximum received messages from one sender that are queued while their missing decryption key is fetched."""
 
-HELD_MAX, HELD_BYTES_MAX = 1024, 16 * 1024 * 1024
+HELD_MAX = 1024
+HELD_BYTES_MAX = 16 * 1024 * 1024
 """Limits on the number and bytes of outgoing responses that wait for their receiver's prekey.
 
 Untrusted peers can cause such responses, so they get only a quarter of a gateway's in-flight limit.

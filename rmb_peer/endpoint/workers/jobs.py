@@ -22,7 +22,10 @@ from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.secret import MINI_SECRET_BYTES
 from rmb_peer.protocol.signatures import KEY_TYPES, KeyType
 
-KEYS, READY, SEAL, OPEN = 1, 2, 3, 4
+KEYS = 1
+READY = 2
+SEAL = 3
+OPEN = 4
 """Types of the frames on a worker process's pipe.
 
 `KEYS`, the first frame, carries the twin's keys, and `READY` is the worker's reply. `SEAL` is a job to encrypt and

@@ -69,7 +69,8 @@ LOOK_EVERY_S = 1.0
 A worker's silence is measured in checks, not in seconds, so that a system suspend does not get it killed.
 """
 
-RESTART_S_FIRST, RESTART_S_MAX = 0.1, 15.0
+RESTART_S_FIRST = 0.1
+RESTART_S_MAX = 15.0
 """First and maximum delay in seconds before a worker process is restarted.
 
 The delay is reset once a worker has returned a result. The values are estimates.

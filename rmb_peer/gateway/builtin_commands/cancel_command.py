@@ -24,7 +24,8 @@ from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
 from rmb_peer.queues.cancel_search import CancelSearch, mark_of, twin_of
 from rmb_peer.queues.journal import Journal
 
-WAITING_PER_TWIN_MAX, WAITING_MAX = 2500, 20_000
+WAITING_PER_TWIN_MAX = 2500
+WAITING_MAX = 20_000
 """Maximum number of cancellations in progress, of one twin and in total. The first is a twin's share of one list."""
 
 COMMANDS_PER_TWIN_MAX = 64

@@ -20,10 +20,13 @@ from rmb_peer.runtime.tunnel_reports import STARTING, Report
 from rmb_peer.runtime.tunnel_tables import SERVE
 from rmb_peer.store.library import AWAY
 
-CHECK_S, ASK_S, SILENCE_S = 3.0, 6.0, 15.0
+CHECK_S = 3.0
+ASK_S = 6.0
+SILENCE_S = 15.0
 """Seconds between the checks of a process, after which it is asked to repeat its report, and after which it is gone."""
 
-PROCESSES_MAX, PAUSE_S = 8, 0.1
+PROCESSES_MAX = 8
+PAUSE_S = 0.1
 """Limits on the kept reports of untrusted programs, and on how often the file is read and the status written."""
 
 NO_PROCESS = "`rmb-peer tunnels` is not running, or does not reach this gateway"

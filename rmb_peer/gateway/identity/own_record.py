@@ -31,7 +31,8 @@ from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.runtime.ticks import next_tick
 from rmb_peer.transport.outgoing_envelope import LinkStatus
 
-RETRY_S_FIRST, RETRY_S_MAX = 0.5, 15.0
+RETRY_S_FIRST = 0.5
+RETRY_S_MAX = 15.0
 """First and maximum seconds between attempts to write the gateway's record while the registry is unavailable.
 
 The first delay is short because relays and gateways are often started together.

@@ -15,7 +15,8 @@ from rmb_peer.registry.urls import http_of_relay, parse_registry_url
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskGroup
 
-RETRY_S_FIRST, RETRY_S_MAX = 5.0, 300.0
+RETRY_S_FIRST = 5.0
+RETRY_S_MAX = 300.0
 """First and maximum delay in seconds before a server that did not respond is asked for its identity again."""
 
 ONE_RELAY = "two URLs lead to one relay, and each connection ends the other: give one of them"

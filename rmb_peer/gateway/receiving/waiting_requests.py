@@ -34,7 +34,8 @@ STORED_SPARE_S = 60
 RECOUNTED_MAX = 100
 """Maximum requests of the last run that are read from one list. With more, a busy worker is assumed."""
 
-UNSERVED_S, UNSERVED_MAX = 25.0, 10
+UNSERVED_S = 25.0
+UNSERVED_MAX = 10
 """A command is reported once its requests have been removed for this long, without a gap of this length."""
 
 _HEAD = re.compile(rb'\{"ver":1,"ref":"([^"]*)","src":"([^"]*)"')

@@ -4,7 +4,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Generic, TypeVar
 
-BYTES_MAX, ITEM_BYTES = 32 * 1024 * 1024, 2048
+BYTES_MAX = 32 * 1024 * 1024
+ITEM_BYTES = 2048
 """The memory for all held items, and what each is estimated to need besides its entry."""
 
 BATCH_COUNT = 256

@@ -65,7 +65,8 @@ IN_FLIGHT_BYTES_MAX = 64 * 1024 * 1024
 This is enough for four messages of the maximum size.
 """
 
-YIELD_EVERY, YIELD_BYTES = 128, 512 * 1024
+YIELD_EVERY = 128
+YIELD_BYTES = 512 * 1024
 """Number and bytes of the messages that are sealed in a row, in a few milliseconds, before other tasks get to run.
 
 They travel together. Each such group wakes the relay, the receiver and its Redis, which costs as much as several

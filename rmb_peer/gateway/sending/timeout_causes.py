@@ -20,7 +20,8 @@ from rmb_peer.sdk.errors import NoAnswer
 from rmb_peer.sdk.last_seen import AT_GATEWAY, AT_PEER, SITES_MAX, add_finding, explain, has_left, journal_pages
 from rmb_peer.store.library import AWAY
 
-READ_S_MAX, ASK_S_MAX = 0.25, 0.5
+READ_S_MAX = 0.25
+ASK_S_MAX = 0.5
 """Seconds by which reading the journal, and asking the sites, may delay the errors. Each is spent once a second."""
 
 UNKNOWN = "where it was last seen is not known"

@@ -26,7 +26,8 @@ SCHEMA_BYTES_MAX = 2048
 It still fits into one gossip message together with `INLINE_BYTES_MAX` bytes of data.
 """
 
-BATCH_COUNT_MAX, BATCH_BYTES_MAX = 256, 15 * 1024
+BATCH_COUNT_MAX = 256
+BATCH_BYTES_MAX = 15 * 1024
 """Maximum number and total bytes of the publications that are sent together in one signed gossip message."""
 
 NUMBER_MAX = 2**53

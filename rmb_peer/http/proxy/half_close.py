@@ -12,7 +12,8 @@ from typing import Any
 
 from rmb_peer.transport.tcp import idle_option
 
-CHECK_S_MIN, CHECK_S_MAX = 0.005, 1.0
+CHECK_S_MIN = 0.005
+CHECK_S_MAX = 1.0
 """Range of the growing interval between checks for a reset. The event loop no longer watches the socket."""
 
 KEEPALIVE_S = 30

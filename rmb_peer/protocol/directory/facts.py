@@ -25,7 +25,8 @@ SITES = "sites"
 INVITATIONS = "invitations"
 """The channel of invitations. Only relays that hold the network key can decrypt its entries."""
 
-NEW_ID_MIN, NEW_ID_MAX = 2**24, 2**31 - 1
+NEW_ID_MIN = 2**24
+NEW_ID_MAX = 2**31 - 1
 """The range of the random ids of new sites. Two networks thus hardly ever use the same id."""
 
 

@@ -25,7 +25,8 @@ COPY_BYTES = 1 << 20
 ATTEMPTS = 20
 AGAIN_S = 0.5
 
-EXPANSION_MAX, EXPANSION_FREE_BYTES = 20, 16 << 20
+EXPANSION_MAX = 20
+EXPANSION_FREE_BYTES = 16 << 20
 """Limits on the unpacked size of a backup, as protection against ZIP bombs.
 
 A backup may unpack to `EXPANSION_MAX` times its size, or to `EXPANSION_FREE_BYTES` bytes if that is more.

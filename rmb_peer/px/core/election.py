@@ -16,7 +16,8 @@ TIMEOUT_ROUNDS = 3
 Several rounds are allowed because a busy machine may stall a healthy process for 0.1 s.
 """
 
-TIMEOUT_ROUND_TRIPS, TIMEOUT_S_MAX = 4, 10.0
+TIMEOUT_ROUND_TRIPS = 4
+TIMEOUT_S_MAX = 10.0
 """How long a silent member on a slow link still counts as reachable.
 
 The time is `TIMEOUT_ROUND_TRIPS` measured round trips, but at most `TIMEOUT_S_MAX` seconds. It allows for a lost

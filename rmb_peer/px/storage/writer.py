@@ -39,7 +39,8 @@ from rmb_peer.runtime.unfinished_files import remove_unfinished
 
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
 
-SMALL_BYTES, ROOM_BYTES = 4 << 10, 128 << 10
+SMALL_BYTES = 4 << 10
+ROOM_BYTES = 128 << 10
 """Thresholds for preallocating space in the write-ahead log file.
 
 After consecutive writes smaller than `SMALL_BYTES`, the file is extended by `ROOM_BYTES` of zeros. Syncing a write into

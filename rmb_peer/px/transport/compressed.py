@@ -11,7 +11,8 @@ from rmb_peer.protocol.pb import paxos_pb2 as pb
 from rmb_peer.px.codec import MESSAGES, Malformed
 from rmb_peer.px.transport.handshake import LENGTH, frame
 
-PLAIN_BYTES_MIN, PLAIN_BYTES_MAX = 256, 8 << 20
+PLAIN_BYTES_MIN = 256
+PLAIN_BYTES_MAX = 8 << 20
 """Range of message sizes that are compressed. A receiver rejects a message that decompresses to more."""
 
 COMPRESSED_TAG = head_of(pb.Message.COMPRESSED_FIELD_NUMBER, 0)[:2]

@@ -42,7 +42,8 @@ GUEST_UNREAD_BYTES_MAX = 2 << 20
 This member reads from such peers slowly, and the QUIC library qh3 cannot make a sender wait.
 """
 
-GUEST_BYTES_PER_S, GUEST_BURST_BYTES = 32 << 10, 64 << 10
+GUEST_BYTES_PER_S = 32 << 10
+GUEST_BURST_BYTES = 64 << 10
 """Rate limit and burst size for datagrams from a node of the older px implementation.
 
 Excess datagrams are dropped before decryption, so the node's congestion control slows it down.

@@ -23,7 +23,8 @@ from rmb_peer.runtime.tasks import is_set_within
 AGAIN_S = 5.0
 """Minimum seconds between two searches, and between questions that one relay's entries cause."""
 
-SEARCH_S_MAX, METERED_SEARCH_S_MAX = 300.0, 3600.0
+SEARCH_S_MAX = 300.0
+METERED_SEARCH_S_MAX = 3600.0
 """Maximum seconds between two searches at the addresses that the directory no longer lists."""
 
 

@@ -41,7 +41,8 @@ if TYPE_CHECKING:
 
 _SITE_BYTES_MAX = 1024 * 1024
 
-_NAME_FRESH_S, _NAME_WAIT_S = 60.0, 0.5
+_NAME_FRESH_S = 60.0
+_NAME_WAIT_S = 0.5
 """For how long the name that came with a record may replace the next lookup of it, and when that counts as failed."""
 
 

@@ -41,7 +41,8 @@ The margin allows for delays that socket timeouts do not limit: DNS resolution, 
 busy machine.
 """
 
-PAUSE_S_FIRST, PAUSE_S_MAX = 1.0, 6.0
+PAUSE_S_FIRST = 1.0
+PAUSE_S_MAX = 6.0
 """First and maximum seconds of the backoff after all chain nodes have failed. Calls fail immediately during it.
 
 The values are those of the Rust programs (spec rmb 7.5).

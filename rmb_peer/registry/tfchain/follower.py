@@ -27,7 +27,8 @@ from rmb_peer.runtime.logs import event, get_logger
 ANSWER_S_MAX = 10.0
 """Timeout in seconds for the queries to a chain node about one block; the same as the timeout for looking up a twin."""
 
-PAUSE_S_FIRST, PAUSE_S_MAX = 1.0, 6.0
+PAUSE_S_FIRST = 1.0
+PAUSE_S_MAX = 6.0
 """First and maximum seconds of the exponential backoff between attempts to reconnect to a blockchain node.
 
 The values are those of the Rust relay (spec rmb 7.5).

@@ -28,7 +28,8 @@ FREE_UNITS_AT = 16
 Four u32 fields precede the balance.
 """
 
-LINK_BYTES_MAX, HASH_BYTES_MAX = 2048, 50
+LINK_BYTES_MAX = 2048
+HASH_BYTES_MAX = 50
 """Maximum sizes of the URL and the hash of the terms-and-conditions document that an account accepts on tfchain (spec
 tfchain 2).
 """

@@ -8,7 +8,8 @@ from dataclasses import dataclass
 
 from rmb_peer.protocol.errors import BadRequest
 
-LINK_CHARS_MAX, DIGEST_CHARS_MAX = 2048, 50
+LINK_CHARS_MAX = 2048
+DIGEST_CHARS_MAX = 50
 """Maximum characters in the link to the terms and conditions, and in their hash.
 
 The chain cannot decode longer values (spec tfchain 2, 3).

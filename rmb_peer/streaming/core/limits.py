@@ -38,7 +38,8 @@ UID_CHARS_MAX = 256
 KEEPALIVE_S = 10.0
 """Maximum seconds between the acknowledgements of an open stream, and between the entries of its credit list."""
 
-PROBE_S_FIRST, PROBE_S_MAX = 1.0, 5.0
+PROBE_S_FIRST = 1.0
+PROBE_S_MAX = 5.0
 """Backoff range of the probes that are sent while parts are unacknowledged."""
 
 READER_IDLE_S = 300.0

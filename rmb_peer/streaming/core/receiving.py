@@ -7,7 +7,8 @@ from rmb_peer.protocol.credit import FIRST_CREDIT, PART_BYTES_MAX, Credit
 from rmb_peer.protocol.pb.stream_pb2 import StreamAck, StreamError, StreamFrame, StreamPart, StreamParts
 from rmb_peer.streaming.core.limits import KEEPALIVE_S, READER_IDLE_S, TEXT_CHARS_MAX, WINDOW_BYTES, WINDOW_PARTS
 
-POLL_S_FIRST, POLL_S_MAX = 0.01, 0.5
+POLL_S_FIRST = 0.01
+POLL_S_MAX = 0.5
 """Backoff range of the checks of a reply list whose unread parts may be holding up the service."""
 
 _STEPS = 8
