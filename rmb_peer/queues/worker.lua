@@ -1,12 +1,13 @@
 -- The steps of a worker in any language (docs/guides/leases.md). Each is safe to repeat.
 -- KEYS: lease list
--- ARGV: "take", seconds: returns the request to work on, or ""
+-- ARGV: "take", seconds: returns the request to work on, or ""; fails while the gateway stops
 --       "renew", seconds: returns 1
 --       "finish", request, response: returns 1, or 0 if the request already has an outcome
 local LEASES, LATER, REPLIES = "rmb:leases", "rmb:later", "msgbus.system.reply"
 local NAME, RESPONSES_MAX = "^rmb:lease:([%w_.-]+):([%w_.-]+):(.+)$", 16
 local CLOCK, SKIPPED_MAX, SKIPPED_BYTES_MAX = "rmb:expiry-clock", 250, 1048576
 local TRIES_SPARE_S = 172800 -- `leases.py`
+local STOPPING = "rmb:alive:gateway:stopping" -- `keys.py`
 local lease, step = KEYS[1] or "", ARGV[1]
 local worker, slot, command = lease:match(NAME)
 if not worker or #worker > 64 or #slot > 16 then
@@ -93,6 +94,13 @@ redis.call("SADD", LEASES, lease)
 redis.call("SADD", "rmb:commands", command)
 redis.pcall("HSETNX", "rmb:retries", command, 3) -- the default; it marks a command with leases (`offered_commands.py`)
 if step == "renew" then return 1 end
+
+-- After "", a worker's wait would move the request again at once. After an error, it pauses.
+-- A step that has also finished a request must not fail here: its worker could not tell that it may exit.
+if redis.pcall("EXISTS", STOPPING) == 1 then
+  for _ = 1, redis.call("LLEN", lease) do redis.call("LMOVE", lease, queue, "LEFT", "RIGHT") end
+  return redis.error_reply("ERR the gateway is stopping and hands out no requests: try again in a second")
+end
 
 -- A repeated wait has moved several requests. All but the oldest go back, in order.
 for _ = 2, redis.call("LLEN", lease) do redis.call("LMOVE", lease, queue, "LEFT", "RIGHT") end
