@@ -106,10 +106,11 @@ stream rmb:dead. A program may therefore run more than once for one request, but
 
 Ctrl-C or SIGTERM: running requests are completed, then serve exits. A second signal kills the programs; their callers
 get error 503. Streams that continue for 10 s after the first signal get error 503 too. SIGHUP is ignored.
+If Redis is unavailable, a stopping serve waits about 20 s with a response; then it leaves the request for a retry.
 
 exit codes:
   0  stopped by a signal, all dequeued requests were completed
-  1  stopped by a second signal, or the Redis URL or the address of --metrics cannot be used
+  1  stopped by a second signal or with a response unsent, or the Redis URL or the address of --metrics cannot be used
   2  wrong usage
 limits: {WORKERS_MAX} workers, {OUTPUT_BYTES_MAX} bytes of output
 """

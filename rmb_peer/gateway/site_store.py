@@ -134,6 +134,12 @@ class SiteStore:
             unsubscribe()
             await redis.aclose()
 
+    async def finish_jobs(self) -> None:
+        """Let the workers finish if Redis stops with the gateway. On an external one, they need no gateway for that."""
+        if self.is_embedded:
+            async with self.open() as redis:
+                await let_workers_finish(redis)
+
     def open(self) -> Redis:
         """Return a new client, which the caller closes."""
         redis = open_redis(self.url)
@@ -239,7 +245,7 @@ async def open_store(
             if is_embedded(config.redis):
                 if search is not None:
                     searching.append(asyncio.create_task(search.run()))
-                await let_workers_finish(redis)
+                await let_workers_finish(redis)  # if the gateway could not wait online
                 if journal is not None:
                     with suppress(TimeoutError):
                         await asyncio.wait_for(journal.flush(queues), _FLUSH_S_MAX)

@@ -384,6 +384,12 @@ ALIVE_PREFIX = "rmb:alive:"
 A worker whose string has expired counts as dead.
 """
 
+STOPPING = "rmb:alive:gateway:stopping"
+"""Expiring string. While it exists, workers begin no request, because the embedded Redis is about to stop.
+
+Every worker's ACL covers its prefix, and no worker's name has a colon.
+"""
+
 WORKER_SCRIPT = "rmb:worker-script"
 """String. The source of `worker.lua`, which the gateway stores and workers run with EVAL."""
 

@@ -23,9 +23,9 @@ from rmb_peer.store.heartbeats import FILE_STATE
 from rmb_peer.store.library import AWAY
 
 FINISH_S_MAX = 25.0
-"""Seconds for which a stopping gateway keeps its embedded Redis up for requests that workers hold.
+"""Seconds for which a stopping gateway with an embedded Redis stays online for requests that workers hold.
 
-With 5 s to send and 20 s for Redis to stop, this fits into the 60 s that the units, Compose and the chart allow.
+With 6 s to send and 20 s for Redis to stop, this fits into the 60 s that the units, Compose and the chart allow.
 """
 
 LOOK_EVERY_S = 1.0
@@ -39,6 +39,8 @@ _EXEMPT = re.compile(rb"script|awaited|checks|\S+ \d+")
 
 _POLL_S = 0.2
 _READ_S_MAX = 3.0
+_SEND_S_MAX = 1.0
+_STOPPING_S = 60
 _HELD = script_source("held.lua")
 _LOG = get_logger("leases")
 _SCRIPT = (FILE_STATE + script_source("expiry.lua") + script_source("worker.lua")).encode()
@@ -51,31 +53,48 @@ async def publish_script(redis: Redis) -> None:
 
 
 async def await_workers(redis: Redis, *, is_embedded: bool) -> None:
-    """Store the workers' script, and give them time to reconnect if Redis has just started."""
+    """Store the workers' script, let them work again, and give them time to reconnect if Redis has just started."""
     with suppress(ResponseError):  # INFO is denied, or writes are, which the janitor reports
+        await redis.delete(keys.STOPPING)
         await publish_script(redis)
         up_s = 0 if is_embedded else (await redis.info("server")).get("uptime_in_seconds", RECONNECT_S)
         await extend_heartbeats(redis, RECONNECT_S - max(up_s, 0))
 
 
 async def let_workers_finish(redis: Redis) -> None:
-    """Wait at most `FINISH_S_MAX` for the requests that live workers hold now. Those taken later do not count."""
+    """Hand out no more requests, and wait at most `FINISH_S_MAX` for those that live workers hold now.
+
+    Workers with plain commands can still take others, which do not count. A second call returns at once.
+    """
     until_s = time.monotonic() + FINISH_S_MAX
     try:
         async with asyncio.timeout(_READ_S_MAX):
+            if not await call_despite_full(redis.execute_command, "SET", keys.STOPPING, 1, "NX", "EX", _STOPPING_S):
+                return
             held = await _held(redis, await announced_leases(redis))
-        if held:
-            event(_LOG, logging.INFO, "waiting for workers to finish", requests=len(held), at_most_s=FINISH_S_MAX)
+        if not held:
+            return
+        event(_LOG, logging.INFO, "waiting for workers to finish", requests=len(held), at_most_s=FINISH_S_MAX)
         while held and time.monotonic() < until_s:
             await asyncio.sleep(_POLL_S)
             async with asyncio.timeout(_READ_S_MAX):
                 held &= await _held(redis, [lease for lease, _ in held])
+        await _let_responses_leave(redis)
     except AWAY as error:
         event(_LOG, logging.WARNING, "cannot wait for workers", reason=str(error) or "Redis does not respond")
         return
     if held:
         text = "workers have not finished: a request runs again if its worker ends before the gateway is back"
         event(_LOG, logging.WARNING, text, commands=sorted({lease.command for lease, _ in held}))
+
+
+async def _let_responses_leave(redis: Redis) -> None:
+    """Wait briefly until the last responses are sent. The rest leave after the next start."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_SEND_S_MAX):
+            lists = (keys.LOCAL_REPLIES, keys.TAKING_REPLIES)
+            while await redis.exists(*lists) or await redis.xlen(keys.OUTBOX):  # noqa: ASYNC110 - Redis must be polled
+                await asyncio.sleep(_POLL_S)
 
 
 async def _held(redis: Redis, leases: Sequence[LeaseList]) -> set[tuple[LeaseList, bytes]]:

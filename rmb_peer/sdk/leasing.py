@@ -9,6 +9,7 @@ progress survives Redis outages. All slots share the heartbeat's connection.
 import asyncio
 import contextlib
 import logging
+import math
 import os
 import socket
 import time
@@ -54,6 +55,9 @@ PART_S_MAX = 2.0
 
 If the deletion fails, the key expires by itself.
 """
+
+RESPOND_S_MAX = 20.0
+"""Seconds for which a stopping worker waits for Redis to take a response. Kubernetes kills a process after 30."""
 
 _FINISH = KeyedScript(script_source("finish.lua"))
 _FORGET = KeyedScript(script_source("forget.lua"))
@@ -103,6 +107,9 @@ class Slot:
         self.lease = lease
         self.entry: bytes | None = None
         """The request that this worker holds."""
+        self.has_lost_response = False
+        """Whether this worker stopped without pushing its last response."""
+        self._stopped_at_s = math.inf
         self._url = url
         self._queue = keys.command_list(lease.command)
         self._store = heart.store
@@ -139,6 +146,7 @@ class Slot:
 
     async def stop(self) -> None:
         """Stop this worker's reader. `run` returns once the current request is finished."""
+        self._stopped_at_s = time.monotonic()
         await self._reader.stop()
 
     def abort(self) -> None:
@@ -180,11 +188,14 @@ class Slot:
         names = (self.lease.list_name, ending.reply_list or keys.LOCAL_REPLIES, keys.DEAD)
         values = (entry, ending.answer, ending.dead_because, keys.DEAD_OTHER, self._queue)
         packed = _FINISH.packed(names, values, len(entry) + len(ending.answer) >= LARGE_BYTES)
+        began_s = time.monotonic()
         for attempt in range(10**9):
             try:
                 ended = await self._store.run_packed(packed, _FINISH.load)
             except AWAY as error:
-                if self._aborting.is_set():
+                waited_s = time.monotonic() - max(began_s, self._stopped_at_s)
+                if self._aborting.is_set() or waited_s >= RESPOND_S_MAX:
+                    self.has_lost_response = True
                     # The entry stays in the lease list and is requeued when the heartbeat expires.
                     event(_LOG, logging.ERROR, "stopped before the response could be pushed", reason=str(error))
                     return

@@ -17,12 +17,12 @@ from redis.exceptions import NoPermissionError, OutOfMemoryError, ResponseError
 from rmb_peer.queues import keys
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.tasks import end_tasks, is_set_within
 from rmb_peer.sdk.batches import batch_size
 from rmb_peer.sdk.reconnect import RedisRetryBackoff
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, StoreConnection, pack
-from rmb_peer.store.full import DESPITE_FULL, POLL_S, raise_unless_full
+from rmb_peer.store.full import DESPITE_FULL, POLL_S, pipeline_despite_full, raise_unless_full
 from rmb_peer.store.library import AWAY
 from rmb_peer.store.script import KeyedScript
 
@@ -39,6 +39,8 @@ RECHECK_S = 5.0
 """Minimum seconds between looks at a free lease list whose move got no reply. Redis may still run that move."""
 
 _UNBLOCK_S = 0.05  # CLIENT UNBLOCK is retried, because it may arrive just before the BLMOVE
+_PAUSE_S = 0.5
+_IS_STOPPING = pack(("EXISTS", keys.STOPPING))
 _TAKE_WHEN_FULL = KeyedScript(DESPITE_FULL + script_source("take_when_full.lua"))
 _LOG = get_logger("serve")
 
@@ -66,6 +68,7 @@ class RequestReader(ABC):
         self._free: dict[str, asyncio.Future[bytes | None]] = {}
         self._batch = 1
         self._check_at_s: dict[str, float] = {}  # by lease list whose move got no reply
+        self._gateway_stops = False
         self._users = 0
         self._task: asyncio.Task[None] | None = None
 
@@ -121,6 +124,9 @@ class RequestReader(ABC):
             names = unsure or list(islice(self._free, self._batch))
             try:
                 entries = await (self._held(names) if unsure else self._move(names))
+                if self._gateway_stops:
+                    await self._pause(names)
+                    continue
                 if not self._is_fresh() and any(entries):  # this process stalled, so a janitor may have requeued them
                     entries = await self._held(names)
             except AWAY as error:
@@ -136,6 +142,16 @@ class RequestReader(ABC):
                 if entry is not None:
                     self._give(name, entry)
             await asyncio.sleep(0)  # the workers record their requests before the next move
+
+    async def _pause(self, names: list[str]) -> None:
+        """Put the requests in these lease lists back in order, and wait while the gateway stops."""
+        await pipeline_despite_full(
+            self._store, [("LMOVE", name, self._queue, "LEFT", "RIGHT") for name in names[::-1]]
+        )
+        while await self._store.call(("EXISTS", keys.STOPPING)):
+            if await is_set_within(self._stopping, _PAUSE_S):
+                return
+        self._gateway_stops = False
 
     def _due_for_check(self) -> list[str]:
         now_s = time.monotonic()
@@ -195,9 +211,10 @@ class OrderedReader(RequestReader):
             moves = [pack(("LMOVE", self._queue, name, "RIGHT", "LEFT")) for name in names]
         self._is_moving = True
         try:
-            replies = await connection.send_many([*moves, pack(("LLEN", self._queue))])
+            replies = await connection.send_many([*moves, pack(("LLEN", self._queue)), _IS_STOPPING])
         finally:
             self._is_moving = False
+        self._gateway_stops = replies.pop() == 1
         entries = [reply if isinstance(reply, bytes) else None for reply in replies[:-1]]
         if len(names) > 1 and isinstance(replies[0], NoPermissionError):  # this Redis user may have only BLMOVE
             self._may_batch = False

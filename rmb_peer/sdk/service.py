@@ -214,6 +214,7 @@ class Service:
                 await heart.begin(self._slots, retries, self._stopping)
                 helpers = [waker, sweeper, *map(tasks.create_task, (heart.run(), heart.watch()))]
                 await asyncio.gather(*(tasks.create_task(slot.run()) for slot in self._slots))
+                self.aborted |= any(slot.has_lost_response for slot in self._slots)
                 for helper in helpers:
                     helper.cancel()
         finally:
@@ -227,7 +228,7 @@ class Service:
         """Begin a graceful shutdown: take no more requests from Redis. Thread-safe.
 
         `serve` returns when the requests in progress have finished. Streams that continue for 10 s more end with
-        error 503.
+        error 503. If Redis takes no response for 20 s, the request is left for a retry, and `aborted` is set.
         """
         self._in_loop(self._stopping.set)
 
