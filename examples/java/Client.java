@@ -1,42 +1,114 @@
-// Calls a command at a site, and prints the result.
+// Calls commands at other sites. Share one object between all threads.
 import java.util.*;
+import java.util.concurrent.*;
+import java.util.concurrent.locks.LockSupport;
 import org.json.*;
 import redis.clients.jedis.JedisPooled;
-import redis.clients.jedis.exceptions.JedisException;
+import redis.clients.jedis.args.ListDirection;
 
-public class Client {
-    static Object call(JedisPooled redis, String site, String command, Object payload) throws Exception {
-        int exp = 30;
-        String ret = "answers." + UUID.randomUUID();
-        var request = new JSONObject(Map.of("cmd", command, "dst", site, "json", payload, "ret", ret, "exp", exp));
-        redis.lpush("msgbus.system.local", request.toString());
-        for (long deadline = System.currentTimeMillis() + (exp + 10) * 1000; System.currentTimeMillis() < deadline; ) {
+public class Client implements AutoCloseable {
+    private record Unsent(String request, CompletableFuture<String> response) {}
+
+    private final String ret = "answers." + UUID.randomUUID();
+    private final Map<String, CompletableFuture<String>> calls = new ConcurrentHashMap<>(); // by `ref`
+    private final BlockingQueue<Unsent> unsent = new LinkedBlockingQueue<>();
+    private final ExecutorService threads = Executors.newCachedThreadPool();
+    private final JedisPooled redis;
+    private long now, readAt;
+
+    public Client(String url) {
+        redis = new JedisPooled(url);
+        threads.submit(this::send);
+        threads.submit(this::receive);
+    }
+
+    public CompletableFuture<Object> call(String site, String command, Object payload, int exp) {
+        if (threads.isShutdown()) throw new IllegalStateException("the client is closed");
+        String ref = UUID.randomUUID().toString();
+        var fields = Map.of("ref", ref, "cmd", command, "dst", site, "ret", ret, "exp", exp, "json", payload);
+        String request = new JSONObject(fields).toString(0);
+        var response = new CompletableFuture<String>().completeOnTimeout(null, exp + 10, TimeUnit.SECONDS);
+        calls.put(ref, response);
+        unsent.add(new Unsent(request, response));
+        return response.whenCompleteAsync((entry, error) -> calls.remove(ref), threads).thenApply(Client::result);
+    }
+
+    public void close() {
+        calls.values().forEach(response -> response.cancel(false));
+        threads.shutdownNow();
+        redis.close();
+    }
+
+    private static Object result(String entry) {
+        if (entry == null) throw new RuntimeException("no response: is the gateway running?");
+        var response = new JSONObject(entry);
+        var error = response.optJSONObject("err");
+        if (error != null) throw new RuntimeException("error " + error.get("code") + ": " + error.get("message"));
+        if (!response.has("json")) throw new RuntimeException("the result is not in `json`: decode `dat`");
+        return response.get("json");
+    }
+
+    // The gateway's time, because this machine's clock may be wrong. It is read at most once a second.
+    private long now() {
+        long second = System.currentTimeMillis() / 1000;
+        if (second != readAt) {
+            String ahead = redis.get("rmb:expiry-clock");
+            long time = (Long) redis.eval("return tonumber(redis.call('TIME')[1])"); // JedisPooled has no time()
+            now = ahead == null ? 0 : time + (long) Math.ceil(Double.parseDouble(ahead)) + 1;
+            readAt = second;
+        }
+        return now;
+    }
+
+    private Void send() throws InterruptedException {
+        while (true) {
+            var batch = new ArrayList<>(List.of(unsent.take()));
+            unsent.drainTo(batch, 63);
             try {
-                List<String> popped = redis.brpop(2, ret);
-                if (popped == null) continue;
-                var response = new JSONObject(popped.get(1));
-                var error = response.optJSONObject("err");
-                if (error != null) throw new Exception("error " + error.get("code") + ": " + error.get("message"));
-                if (!response.has("json")) throw new Exception("the result is not in `json`: decode `dat`");
-                return response.get("json");
-            } catch (JedisException error) {
-                Thread.sleep(1000); // the pool reconnects
+                String start = "{\"now\":" + now() + ",";
+                batch.removeIf(one -> one.response.isDone());
+                var entries = batch.stream().map(one -> start + one.request.substring(1)).toArray(String[]::new);
+                if (entries.length > 0) redis.lpush("msgbus.system.local", entries);
+            } catch (RuntimeException error) { // no retry: a repeated LPUSH is a second request
+                batch.forEach(one -> one.response.completeExceptionally(error));
             }
         }
-        throw new Exception("no response: is the gateway running?");
+    }
+
+    private void receive() {
+        while (!threads.isShutdown()) {
+            try {
+                var popped = redis.blmpop(2, ListDirection.RIGHT, 64, ret);
+                if (popped == null) continue;
+                for (String entry : popped.getValue()) {
+                    // Without `json`, the last key, so that a result that org.json rejects fails only its own call.
+                    String ref = new JSONObject(entry.replaceFirst("(?s),\"json\":.*", "}")).optString("ref");
+                    var response = calls.get(ref);
+                    if (response != null) response.complete(entry);
+                }
+            } catch (RuntimeException error) {
+                if (threads.isShutdown()) return;
+                System.err.println(error.getMessage());
+                redis.getPool().clear(); // the idle connection is probably broken too
+                LockSupport.parkNanos(1_000_000_000);
+            }
+        }
     }
 
     public static void main(String[] args) {
-        if (args.length != 3 || System.getenv("RMB_REDIS") == null) {
-            System.err.println("usage: RMB_REDIS=URL java -cp 'target/dependency/*' Client.java SITE COMMAND JSON");
+        if (args.length < 3 || System.getenv("RMB_REDIS") == null) {
+            System.err.println("usage: RMB_REDIS=URL java -cp 'target/dependency/*' Client.java SITE COMMAND JSON...");
             System.exit(2);
         }
-        try (var redis = new JedisPooled(System.getenv("RMB_REDIS"))) {
-            Object result = call(redis, args[0], args[1], new JSONTokener(args[2]).nextValue());
-            System.out.println(JSONObject.valueToString(result));
-        } catch (Exception error) {
+        try (var client = new Client(System.getenv("RMB_REDIS"))) {
+            var printed = Arrays.stream(args, 2, args.length).map(payload -> client
+                .call(args[0], args[1], new JSONTokener(payload).nextValue(), 30)
+                .thenAccept(result -> System.out.println(JSONObject.valueToString(result))));
+            CompletableFuture.allOf(printed.toArray(CompletableFuture[]::new)).join();
+        } catch (RuntimeException error) {
             System.err.println(error.getMessage());
             System.exit(1);
         }
+        System.exit(0);
     }
 }

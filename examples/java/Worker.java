@@ -1,4 +1,6 @@
 // A crash-safe worker for the command `upper`: RMB_REDIS=URL java -cp 'target/dependency/*' Worker.java
+import java.nio.charset.StandardCharsets;
+import java.security.MessageDigest;
 import java.util.*;
 import java.util.concurrent.locks.LockSupport;
 import org.json.JSONObject;
@@ -11,6 +13,9 @@ public class Worker {
     static final String LEASE = "rmb:lease:" + UUID.randomUUID() + ":1:" + COMMAND;
     static final JedisPooled redis = new JedisPooled(
         Objects.requireNonNull(System.getenv("RMB_REDIS"), "set RMB_REDIS to the URL from `rmb-peer app add`"));
+    static String sha; // of the loaded script
+    static volatile String entry = ""; // the request that this worker holds
+    static volatile boolean stopping;
 
     static Object handle(JSONObject job) throws Exception {
         System.out.println("job " + job.optString("id"));
@@ -18,41 +23,66 @@ public class Worker {
         return job.getString("text").toUpperCase(Locale.ROOT);
     }
 
-    static Object step(String... args) {
+    static synchronized Object step(String... args) {
         while (true) {
             try {
-                String script = redis.get("rmb:worker-script");
-                if (script == null) throw new JedisException("waiting for the gateway");
-                return redis.eval(script, List.of(LEASE), List.of(args));
+                if (sha == null) {
+                    String script = redis.get("rmb:worker-script");
+                    if (script == null) throw new JedisException("waiting for the gateway");
+                    sha = redis.scriptLoad(script, LEASE);
+                }
+                return redis.evalsha(sha, List.of(LEASE), List.of(args));
             } catch (JedisException error) {
                 System.err.println(error.getMessage());
+                sha = null;
+                if (stopping && entry.isEmpty()) return "";
                 LockSupport.parkNanos(1_000_000_000);
             }
         }
     }
 
-    public static void main(String[] args) throws InterruptedException {
+    static String respond() {
+        var response = new JSONObject();
+        try {
+            // First without `json`, the last key: org.json rejects some valid payloads.
+            var request = new JSONObject(entry.replaceFirst("(?s),\"json\":.*", "}"));
+            response.put("ref", request.get("ref")).put("dst", request.get("src"));
+            return response.put("json", handle(new JSONObject(entry).getJSONObject("json"))).toString(0);
+        } catch (Throwable error) {
+            response.remove("json");
+            return response.put("err", Map.of("code", 500, "message", error.toString())).toString();
+        }
+    }
+
+    public static void main(String[] args) throws Exception {
+        var loop = Thread.currentThread();
+        Runtime.getRuntime().addShutdownHook(new Thread(() -> { // on SIGTERM, Java exits when this thread ends
+            stopping = true;
+            while (loop.isAlive()) LockSupport.parkNanos(50_000_000);
+        }));
         new Timer(true).schedule(new TimerTask() { // a daemon thread: renewals end if this thread dies
             public void run() { step("renew", SECONDS); }
         }, 0, Long.parseLong(SECONDS) * 1000 / 3);
-        while (true) {
-            String entry = (String) step("take", SECONDS);
+        entry = (String) step("next", SECONDS);
+        while (!entry.isEmpty() || !stopping) {
             if (entry.isEmpty()) {
                 try {
                     redis.brpoplpush("msgbus." + COMMAND, LEASE, 2);
                 } catch (JedisException error) {
                     Thread.sleep(1000);
                 }
-                continue;
+            } else {
+                String response = respond();
+                byte[] digest = MessageDigest.getInstance("SHA-1").digest(entry.getBytes(StandardCharsets.UTF_8));
+                if (!stopping && step("next", SECONDS, HexFormat.of().formatHex(digest), response) instanceof String next) {
+                    entry = next;
+                    continue;
+                }
+                step("finish", entry, response);
+                entry = "";
+                if (stopping) return;
             }
-            var request = new JSONObject(entry);
-            var response = new JSONObject().put("ref", request.get("ref")).put("dst", request.get("src"));
-            try {
-                response.put("json", handle(request.getJSONObject("json")));
-            } catch (Exception error) {
-                response.put("err", Map.of("code", 500, "message", error.toString()));
-            }
-            step("finish", entry, response.toString());
+            entry = (String) step("next", SECONDS);
         }
     }
 }

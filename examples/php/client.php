@@ -5,7 +5,9 @@ require __DIR__ . '/connect.php';
 function call(string $dst, string $cmd, mixed $json, int $exp = 30): mixed {
     $ret = 'answers.' . bin2hex(random_bytes(16));
     $redis = connect();
-    $request = json_encode(compact('cmd', 'dst', 'json', 'ret', 'exp'), JSON_THROW_ON_ERROR);
+    $ahead = $redis->get('rmb:expiry-clock');
+    $now = $ahead === false ? 0 : $redis->time()[0] + (int) ceil($ahead) + 1; // the gateway's time: this clock may be wrong
+    $request = json_encode(compact('cmd', 'dst', 'json', 'ret', 'exp', 'now'), JSON_THROW_ON_ERROR);
     $redis->lPush('msgbus.system.local', $request) ?: throw new Exception((string) $redis->getLastError());
     for ($deadline = time() + $exp + 10; time() < $deadline; ) {
         try {

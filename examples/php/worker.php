@@ -11,25 +11,51 @@ function handle(array $job): mixed {
 $command = 'upper';
 $seconds = getenv('LEASE_SECONDS') ?: 120; // nothing renews the lease during a job: choose more than the longest one
 $lease = 'rmb:lease:' . bin2hex(random_bytes(16)) . ":1:$command";
+$entry = ''; // the request that this worker holds
+$signalled = false;
+
+function stopping(): bool {
+    if (extension_loaded('pcntl')) pcntl_signal_dispatch();
+    return $GLOBALS['signalled'];
+}
 
 function step(...$args): string|int {
-    global $redis, $lease;
+    global $redis, $lease, $entry;
+    static $sha; // of the loaded script
     while (true) {
         try {
             $redis ??= connect();
-            $script = $redis->get('rmb:worker-script') ?: throw new RedisException('waiting for the gateway');
-            $result = $redis->eval($script, [$lease, ...$args], 1);
+            $sha ??= $redis->script('load', $redis->get('rmb:worker-script') ?: throw new RedisException('waiting for the gateway'));
+            $result = $redis->evalSha($sha, [$lease, ...$args], 1);
             return $result !== false ? $result : throw new RedisException((string) $redis->getLastError());
         } catch (RedisException $error) {
             error_log($error->getMessage());
-            $redis = null;
+            $redis = $sha = null;
+            if (stopping() && $entry === '') return '';
             sleep(1);
         }
     }
 }
 
-while (true) {
-    $entry = step('take', $seconds);
+function respond(string $entry): string {
+    $address = [];
+    try {
+        // First without `json`, the last key: PHP rejects some valid payloads.
+        $head = strstr($entry, ',"json":', true);
+        $request = json_decode($head ? $head . '}' : $entry, true, flags: JSON_THROW_ON_ERROR);
+        $address = ['ref' => $request['ref'], 'dst' => $request['src']];
+        $result = handle(json_decode($entry, true, flags: JSON_THROW_ON_ERROR)['json'] ?? null);
+        return json_encode($address + ['json' => $result], JSON_THROW_ON_ERROR);
+    } catch (Throwable $error) {
+        return json_encode($address + ['err' => ['code' => 500, 'message' => $error->getMessage()]], JSON_INVALID_UTF8_SUBSTITUTE);
+    }
+}
+
+if (extension_loaded('pcntl')) { // without it, a signal interrupts the job, which then runs again
+    foreach ([SIGTERM, SIGINT] as $signal) pcntl_signal($signal, fn () => $GLOBALS['signalled'] = true);
+}
+$entry = step('next', $seconds);
+while ($entry !== '' || !stopping()) {
     if ($entry === '') {
         try {
             $redis->brpoplpush("msgbus.$command", $lease, 2);
@@ -37,14 +63,15 @@ while (true) {
             $redis = null;
             sleep(1);
         }
-        continue;
+    } else {
+        $response = respond($entry);
+        if (!stopping() && is_string($next = step('next', $seconds, sha1($entry), $response))) {
+            $entry = $next;
+            continue;
+        }
+        step('finish', $entry, $response);
+        $entry = '';
+        if (stopping()) break;
     }
-    $request = json_decode($entry, true);
-    $response = ['ref' => $request['ref'], 'dst' => $request['src']];
-    try {
-        $response['json'] = handle($request['json']);
-    } catch (Throwable $error) {
-        $response['err'] = ['code' => 500, 'message' => $error->getMessage()];
-    }
-    step('finish', $entry, json_encode($response, JSON_THROW_ON_ERROR));
+    $entry = step('next', $seconds);
 }

@@ -3,6 +3,8 @@
 -- ARGV: "take", seconds: returns the request to work on, or ""; fails while the gateway stops
 --       "renew", seconds: returns 1
 --       "finish", request, response: returns 1, or 0 if the request already has an outcome
+--       "next", seconds: like "take"
+--       "next", seconds, SHA-1 of the request, response: finishes and takes; returns 0 if the lease lacks that request
 local LEASES, LATER, REPLIES = "rmb:leases", "rmb:later", "msgbus.system.reply"
 local NAME, RESPONSES_MAX = "^rmb:lease:([%w_.-]+):([%w_.-]+):(.+)$", 16
 local CLOCK, SKIPPED_MAX, SKIPPED_BYTES_MAX = "rmb:expiry-clock", 250, 1048576
@@ -52,11 +54,19 @@ local function holds_request()
   end
 end
 
+local function respond(request, response, tries)
+  redis.call("LPUSH", REPLIES, response)
+  fail_if_unaddressed(request, response)
+  redis.call("DEL", tries)
+end
+
 if step == "finish" and #ARGV == 3 then
   redis.call("LLEN", REPLIES) -- a key of a wrong type fails here, before anything is removed
   local request, tries = ARGV[2], "rmb:tries:" .. redis.sha1hex(ARGV[2])
   local was_requeued = redis.call("EXISTS", tries) == 1
-  local is_open = redis.call("LREM", lease, -1, request) == 1 or redis.pcall("LREM", OVERDUE, 1, request) == 1
+  -- LREM writes the whole request to the append-only file.
+  local is_open = redis.call("LINDEX", lease, -1) == request and redis.call("LTRIM", lease, 0, -2)
+    or redis.call("LREM", lease, -1, request) == 1 or redis.pcall("LREM", OVERDUE, 1, request) == 1
   if not is_open and not (was_requeued and withdraw(request)) then
     local held, head = redis.call("LINDEX", lease, -1), request:match('"ref": ?("[^"]+")')
     if held and head and held:match('"ref": ?("[^"]+")') == head then -- the next take would run it again
@@ -64,19 +74,18 @@ if step == "finish" and #ARGV == 3 then
     end
     return 0
   end
-  redis.call("LPUSH", REPLIES, ARGV[3])
-  fail_if_unaddressed(request, ARGV[3])
-  redis.call("DEL", tries)
+  respond(request, ARGV[3], tries)
   return 1
 end
 
-local seconds = #ARGV == 2 and tonumber(ARGV[2]:match("^%d+$") or "") or 0
-if (step ~= "take" and step ~= "renew") or seconds < 1 or seconds > 86400 then
-  return redis.error_reply("ERR use take SECONDS, renew SECONDS (1 to 86400), or finish REQUEST RESPONSE")
+local has_response = step == "next" and #ARGV == 4
+local seconds = (#ARGV == 2 or has_response) and tonumber(ARGV[2]:match("^%d+$") or "") or 0
+if (step ~= "take" and step ~= "next" and step ~= "renew") or seconds < 1 or seconds > 86400 then
+  return redis.error_reply("ERR use take SECONDS, renew SECONDS (1 to 86400), next SECONDS [SHA1 RESPONSE], or finish REQUEST RESPONSE")
 end
 local alive = "rmb:alive:" .. worker
-local is_idle = redis.call("EXISTS", lease, queue) == 0 and redis.call("SISMEMBER", LEASES, lease) == 1
-if step == "take" and is_idle then
+local only_takes = step ~= "renew" and not has_response
+if only_takes and redis.call("EXISTS", lease, queue) == 0 and redis.call("SISMEMBER", LEASES, lease) == 1 then
   local left_s = redis.call("TTL", alive)
   if left_s > seconds * 2 / 3 then return "" end
   -- This heartbeat protects no request, so it need not be on disk (`store/heartbeats.py`).
@@ -95,10 +104,18 @@ redis.call("SADD", "rmb:commands", command)
 redis.pcall("HSETNX", "rmb:retries", command, 3) -- the default; it marks a command with leases (`offered_commands.py`)
 if step == "renew" then return 1 end
 
+if has_response then -- after the heartbeat, because only the first write shows whether Redis is full
+  local request = redis.call("LINDEX", lease, -1)
+  if not request or redis.sha1hex(request) ~= ARGV[3] then return 0 end
+  respond(request, ARGV[4], "rmb:tries:" .. ARGV[3])
+  redis.call("LTRIM", lease, 0, -2)
+end
+
 -- After "", a worker's wait would move the request again at once. After an error, it pauses.
 -- A step that has also finished a request must not fail here: its worker could not tell that it may exit.
 if redis.pcall("EXISTS", STOPPING) == 1 then
   for _ = 1, redis.call("LLEN", lease) do redis.call("LMOVE", lease, queue, "LEFT", "RIGHT") end
+  if has_response then return "" end
   return redis.error_reply("ERR the gateway is stopping and hands out no requests: try again in a second")
 end
 

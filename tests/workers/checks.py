@@ -1,7 +1,20 @@
 """What a correct worker survives. docs/guides/write-a-worker.md describes the handler that these checks need."""
 
+from base64 import b64encode
+
 from tests.support.waiting import until
 from tests.workers.site import LEASE_S, QUEUE
+
+ODD_PAYLOADS = (
+    b'{"text":"a","text":"b"}',
+    rb'{"text":"\ud83d"}',
+    rb'{"\u0000":1,"text":"\u0000"}',
+    b'{"text":"a","json":' + b"9" * 300 + b"}",
+    b"[" * 32 + b"]" * 32,
+    b"null",
+    b"\xff",
+    b"",
+)
 
 
 async def lost_reply_with_the_request(site):
@@ -29,6 +42,23 @@ async def failing_handler(site):
     await site.settle()
     outcomes = await site.outcomes("failing")
     assert outcomes == [500], f"the caller got {outcomes} instead of error 500"
+
+
+async def odd_payloads(site):
+    for payload in ODD_PAYLOADS:
+        await site.send("odd", ver=1, now=0, dat=b64encode(payload).decode())
+    await site.settle()
+    outcomes = await site.outcomes("odd")
+    assert len(outcomes) == len(ODD_PAYLOADS), f"the callers got {outcomes}"
+
+
+async def script_loaded_once(site):
+    await site.round_trip()
+    site.line.repair()
+    await site.settle()
+    assert not any(b"redis.call" in sent for sent in site.line.sent.values()), "the worker sent the script again"
+    await site.redis.script_flush()
+    await site.round_trip()
 
 
 async def backlog_in_order(site):
@@ -94,6 +124,32 @@ async def kill_9(site):
     await site.expect("killed-job", runs=2)
 
 
+async def sigterm_during_a_job(site):
+    site.line.down_at = b"last-job"  # the job cannot finish before the signal
+    await site.send("last-job", seconds=1)
+    await site.send("following")
+    await site.begun("last-job")
+    site.terminate_worker()
+    site.line.repair()
+    assert await site.workers[-1].end() is not None, "the worker did not end"
+    assert not await site.redis.keys("rmb:lease:*"), "the worker left a request unfinished"
+    await site.start_worker()
+    await site.expect("last-job")
+    await site.expect("following")
+
+
+async def sigterm_without_a_gateway(site):
+    async def is_waiting():
+        return any(one["user"] == "app-shop" and "b" in one["flags"] for one in await site.redis.client_list())
+
+    await site.until(is_waiting)
+    site.line.down = True
+    site.line.cut()
+    site.terminate_worker()
+    assert await site.workers[-1].end() is not None, "the idle worker did not end"
+    await site.kill_worker()
+
+
 async def gateway_restart(site):
     await site.send("restart", seconds=2)
     await site.begun("restart")
@@ -107,11 +163,15 @@ CHECKS = (
     lost_reply_to_the_response,
     large_json_value,
     failing_handler,
+    odd_payloads,
+    script_loaded_once,
     backlog_in_order,
     expired_request,
     job_longer_than_its_lease,
     response_after_the_lease_has_expired,
     kill_9,
+    sigterm_during_a_job,
+    sigterm_without_a_gateway,
     gateway_restart,
 )
 

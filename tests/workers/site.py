@@ -7,6 +7,7 @@ import re
 import shlex
 import signal
 import sys
+from collections import defaultdict
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from itertools import count
 
@@ -36,6 +37,7 @@ class FaultyLine(TcpProxy):
         lose_replies_with: for each item, the connection breaks instead of delivering one reply that has it.
         lose_reply_to: Redis runs the next command that has it, and the connection breaks instead of the reply.
         down_at: the line goes `down` instead of delivering the next command that has it.
+        sent: what each connection has sent since the last repair, in lower case.
     """
 
     def __init__(self, target):
@@ -45,8 +47,11 @@ class FaultyLine(TcpProxy):
     def repair(self):
         self.lose_replies_with, self.lose_reply_to, self.down_at, self.down = [], None, None, False
         self.lost, self._doomed = 0, None
+        self.sent = defaultdict(bytearray)
 
     async def to_server(self, data, connection):
+        if data:
+            self.sent[connection] += data.lower()
         if self.down_at and self.down_at in data.lower():
             self.down, self.down_at = True, None
         if self.down:
@@ -133,12 +138,16 @@ class Site:
     async def start(self, command):
         variables = environment(RMB_REDIS=self.url, LEASE_SECONDS=str(LEASE_S), LC_ALL="C.UTF-8")
         log = self.home / f"{next(_LOGS)}.log"
-        self._programs.append(terminal := await Terminal.start(OTHER_USER + command, self.directory, variables, log))
+        line = f"trap : TERM; {OTHER_USER}{command}"  # the shell ends only after the program
+        self._programs.append(terminal := await Terminal.start(line, self.directory, variables, log))
         return terminal
 
     async def start_worker(self):
         if not self.workers or not self.workers[-1].runs:
             self.workers.append(await self.start(self.worker_command))
+
+    def terminate_worker(self):
+        os.killpg(self.workers[-1].process.pid, signal.SIGTERM)
 
     async def kill_worker(self):
         await kill(self.workers[-1])

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import re
 import shlex
 import shutil
 from dataclasses import dataclass
@@ -17,7 +18,7 @@ from tests.support.processes import ROOT
 from tests.support.terminal import Terminal
 from tests.workers import checks
 from tests.workers.checks import CHECKS, failure_of
-from tests.workers.site import OTHER_USER, Site, relay
+from tests.workers.site import OTHER_USER, QUEUE, Site, relay
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -46,11 +47,23 @@ LANGUAGES = {
     ),
     "php": Language(f"{OTHER_USER}php --ri redis", "true", "php worker.php", "php client.php", renews=False),
 }
+BAD_RESULTS = {
+    "node": ("worker.mjs", 'if (job.text === "bad") return 1n;'),
+    "go": ("worker/main.go", 'if job.Text == "bad" { return handle, nil }'),
+    "java": (
+        "Worker.java",
+        'if (job.optString("text").equals("bad")) return job.put("loop", job);',
+    ),
+    "php": ("worker.php", "if ($job['text'] === 'bad') return NAN;"),
+}
+"""A line for each handler, with a result that its JSON library rejects."""
+
 NAIVE_FAILURES = {
     checks.lost_reply_with_the_request: "the handler ran 0 times instead of 1",
     checks.failing_handler: "ended",
     checks.backlog_in_order: "the handler ran ['backlog-19', 'backlog-18'",
     checks.job_longer_than_its_lease: "the lease was not renewed",
+    checks.odd_payloads: "ended",
     checks.kill_9: "the handler ran 1 times instead of 2",
 }
 
@@ -66,12 +79,13 @@ async def client_reconnects_and_prints_the_result(client, site):
 
     async def waiting():
         return {
-            one["id"] for one in await site.redis.client_list() if (one["user"], one["cmd"]) == ("app-shop", "brpop")
+            one["id"] for one in await site.redis.client_list() if one["user"] == "app-shop" and "b" in one["flags"]
         }
 
     async def waits_again():
         return (now := await waiting()) and not now & before
 
+    await terminal.until(lambda: site.redis.llen(QUEUE))
     await terminal.until(waiting)
     before = await waiting()
     site.line.cut()
@@ -97,7 +111,57 @@ async def client_reports_errors(client, site):
     assert await terminal.end() == 2 and "usage: " in terminal.output, str(terminal)
 
 
-CLIENT_CHECKS = (client_reconnects_and_prints_the_result, client_does_not_send_twice, client_reports_errors)
+async def client_sets_now_by_the_gateways_clock(client, site):
+    earliest_s, _ = await site.redis.time()
+    terminal = await call(client, site, "stamped")
+    assert await terminal.end() == 0, str(terminal)
+    latest_s, _ = await site.redis.time()
+    (sent,) = (sent for sent in site.line.sent.values() if b"msgbus.system.local" in sent)
+    now = re.search(rb'"now":(\d+)', sent)
+    assert (
+        now and earliest_s <= int(now[1]) <= latest_s + 2 and b"rmb:expiry-clock" in b"".join(site.line.sent.values())
+    )
+
+
+async def slow_calls_delay_no_other(client, site):
+    """The test is the service, and responds to the newest call while all others wait."""
+    await site.kill_worker()
+    site.line.repair()
+    terminal = await site.start(f"{client} {site.name} held {{1..100}}")
+
+    async def have_arrived():
+        return await site.redis.llen("msgbus.held") == 100
+
+    await terminal.until(have_arrived)
+    for index, request in enumerate(map(json.loads, await site.redis.lpop("msgbus.held", 100))):
+        response = {"ref": request["ref"], "dst": request["src"], "json": -request["json"]}
+        await site.redis.lpush("msgbus.system.reply", json.dumps(response))
+        if index == 0:
+            await terminal.until(f"{response['json']}\n")
+    assert await terminal.end() == 0, str(terminal)
+    assert sorted(map(int, re.findall(r"(?m)^-\d+$", terminal.output))) == list(range(-100, 0))
+    assert len(site.line.sent) <= 2, f"the client used {len(site.line.sent)} connections"
+
+
+async def result_that_is_not_json(site):
+    await site.send("bad")
+    await site.expect("bad", result=500)
+
+
+async def request_is_not_sent_back(site):
+    await site.send("padded", json={"id": "padded", "text": "padded", "padding": "x" * 60_000})
+    await site.expect("padded")
+    assert sum(map(len, site.line.sent.values())) < 60_000
+
+
+WORKER_CHECKS = (result_that_is_not_json, request_is_not_sent_back, *CHECKS)
+CLIENT_CHECKS = (
+    client_reconnects_and_prints_the_result,
+    client_does_not_send_twice,
+    client_reports_errors,
+    client_sets_now_by_the_gateways_clock,
+)
+CONCURRENT = ("node", "go", "java")
 
 
 async def examine(root, name, directory):
@@ -108,7 +172,12 @@ async def examine(root, name, directory):
     shell = partial(Terminal.start, directory=directory, variables=download_environment(), log=root / f"{name}.log")
     if await (await shell(language.probe)).end() != 0:
         return None
-    steps = {one: partial(one, language.client) for one in CLIENT_CHECKS} | {one: one for one in CHECKS}
+    steps = {one: partial(one, language.client) for one in CLIENT_CHECKS} | {one: one for one in WORKER_CHECKS}
+    if name in CONCURRENT:
+        steps[slow_calls_delay_no_other] = partial(slow_calls_delay_no_other, language.client)
+    path, line = BAD_RESULTS[source]
+    worker = directory / path
+    worker.write_text(worker.read_text().replace("real work\n", f"real work\n{line}\n"))
     if name == "naive":
         shutil.copy(Path(__file__).with_name("naive.mjs"), directory / "worker.mjs")
         steps = {one: one for one in NAIVE_FAILURES}
@@ -144,11 +213,16 @@ def failures(tmp_path_factory):
     return of
 
 
-@pytest.mark.parametrize("check", [*CHECKS, *CLIENT_CHECKS])
+@pytest.mark.parametrize("check", [*WORKER_CHECKS, *CLIENT_CHECKS])
 @pytest.mark.parametrize("language", LANGUAGES)
 def test_the_example_passes(failures, language, check):
     if failure := failures(language)[check]:
         pytest.fail(failure, pytrace=False)
+
+
+@pytest.mark.parametrize("language", CONCURRENT)
+def test_one_client_serves_concurrent_calls(failures, language):
+    assert failures(language)[slow_calls_delay_no_other] is None
 
 
 @pytest.mark.parametrize("check", NAIVE_FAILURES)

@@ -3,12 +3,16 @@ package main
 
 import (
 	"context"
+	"crypto/sha1"
 	"encoding/json"
 	"fmt"
 	"log"
 	"os"
+	"os/signal"
 	"strconv"
 	"strings"
+	"sync"
+	"syscall"
 	"time"
 
 	"github.com/google/uuid"
@@ -30,6 +34,28 @@ func handle(payload []byte) (any, error) {
 	return strings.ToUpper(job.Text), nil
 }
 
+func respond(entry string) (response []byte) {
+	var request struct{ Ref, Src, JSON json.RawMessage }
+	var result any
+	err := json.Unmarshal([]byte(entry), &request)
+	defer func() {
+		if reason := recover(); reason != nil {
+			err = fmt.Errorf("panic: %v", reason)
+		}
+		if err != nil {
+			failure := map[string]any{"code": 500, "message": err.Error()}
+			response, _ = json.Marshal(map[string]any{"ref": request.Ref, "dst": request.Src, "err": failure})
+		}
+	}()
+	if err == nil {
+		result, err = handle(request.JSON)
+	}
+	if err == nil {
+		response, err = json.Marshal(map[string]any{"ref": request.Ref, "dst": request.Src, "json": result})
+	}
+	return response
+}
+
 func main() {
 	options, err := redis.ParseURL(os.Getenv("RMB_REDIS"))
 	if err != nil {
@@ -41,47 +67,66 @@ func main() {
 	}
 	ctx, client := context.Background(), redis.NewClient(options)
 	lease := "rmb:lease:" + uuid.NewString() + ":1:" + command
+	running, _ := signal.NotifyContext(ctx, syscall.SIGTERM, os.Interrupt)
 
-	step := func(args ...any) (result any) {
+	var sha string // of the loaded script
+	var lock sync.Mutex
+	try := func(args []any) (result any, err error) {
+		lock.Lock()
+		defer lock.Unlock()
+		if sha == "" {
+			var script string
+			if script, err = client.Get(ctx, "rmb:worker-script").Result(); err == nil {
+				sha, err = client.ScriptLoad(ctx, script).Result()
+			}
+		}
+		if err == nil {
+			result, err = client.EvalSha(ctx, sha, []string{lease}, args...).Result()
+		}
+		if err != nil {
+			sha = ""
+		}
+		return result, err
+	}
+	step := func(while context.Context, args ...any) any {
 		for {
-			script, err := client.Get(ctx, "rmb:worker-script").Result()
+			result, err := try(args)
 			if err == nil {
-				if result, err = client.Eval(ctx, script, []string{lease}, args...).Result(); err == nil {
-					return result
-				}
+				return result
 			}
 			log.Print("waiting for the gateway: ", err)
+			if while.Err() != nil {
+				return ""
+			}
 			time.Sleep(time.Second)
 		}
 	}
 
 	go func() {
 		for range time.Tick(time.Duration(seconds) * time.Second / 3) {
-			step("renew", seconds)
+			step(ctx, "renew", seconds)
 		}
 	}()
-	for {
-		entry := step("take", seconds).(string)
+	entry := step(running, "next", seconds).(string)
+	for entry != "" || running.Err() == nil {
 		if entry == "" {
 			if err := client.BRPopLPush(ctx, "msgbus."+command, lease, 2*time.Second).Err(); err != nil && err != redis.Nil {
 				time.Sleep(time.Second)
 			}
-			continue
-		}
-		var request struct{ Ref, Src, JSON json.RawMessage }
-		if err := json.Unmarshal([]byte(entry), &request); err != nil {
-			log.Fatal(err)
-		}
-		response := map[string]any{"ref": request.Ref, "dst": request.Src}
-		if result, err := handle(request.JSON); err == nil {
-			response["json"] = result
 		} else {
-			response["err"] = map[string]any{"code": 500, "message": err.Error()}
+			response := respond(entry)
+			if running.Err() == nil {
+				digest := fmt.Sprintf("%x", sha1.Sum([]byte(entry)))
+				if next, isFinished := step(ctx, "next", seconds, digest, response).(string); isFinished {
+					entry = next
+					continue
+				}
+			}
+			step(ctx, "finish", entry, response)
+			if running.Err() != nil {
+				return
+			}
 		}
-		encoded, err := json.Marshal(response)
-		if err != nil {
-			log.Fatal(err)
-		}
-		step("finish", entry, encoded)
+		entry = step(running, "next", seconds).(string)
 	}
 }
