@@ -33,8 +33,8 @@ from tests.benchmarks.wan.profiles import CHOICES, parse_profile
 EXAMPLES = """examples:
   python -m tests.benchmarks
       the main rows, in about three minutes
-  python -m tests.benchmarks --baseline ../old/.venv/bin/python
-      the same, with ratios to that installation (0.4.0 or later)
+  python -m tests.benchmarks --baseline ../old/.venv/bin/python --baseline-examples ../old/examples
+      the same, with ratios to that installation (0.5.0 or later) with its own examples
   python -m tests.benchmarks --all --quick
       a first look at the other parts too; how long it takes is said at the beginning
   python -m tests.benchmarks --parts relay --json
@@ -48,6 +48,7 @@ EXAMPLES = """examples:
 
 The machine should have nothing else to do. Figures of different runs differ; ratios within a run say more."""
 
+README_PARTS = {"main", "python"}
 OWN_PARTS = [name for name in PARTS if name not in ("against", "wan")]
 QUICK_PARTS = [name for name in OWN_PARTS if name not in ("failover", "px-leader", "px-history")]
 EXIT_OK, EXIT_FAILED, EXIT_STOPPED = 0, 1, 130
@@ -71,9 +72,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser.error("the part `against` needs --against FOLDER")
     if (flags.scenarios or flags.links) and "wan" not in names:
         parser.error("--scenarios and --links need --parts wan")
-    if flags.baseline and "main" not in names:
-        parser.error("--baseline needs the part `main`")
-    if names == ["main"] and (flags.keys or flags.protocols or flags.in_flight or flags.payload_bytes):
+    if flags.baseline and README_PARTS.isdisjoint(names):
+        parser.error("--baseline needs the part `main` or `python`")
+    if "main" in names and bool(flags.baseline) != bool(flags.baseline_examples):
+        parser.error("the part `main` needs --baseline and --baseline-examples together")
+    if README_PARTS.issuperset(names) and (flags.keys or flags.protocols or flags.in_flight or flags.payload_bytes):
         parser.error("the main rows have fixed keys, protocols and loads: add --parts end-to-end")
     result = Result(
         command=shlex.join(["python", "-m", "tests.benchmarks", *_without_paths(words, flags)]),
@@ -105,7 +108,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _without_paths(words: Sequence[str], flags: argparse.Namespace) -> list[str]:
     """The arguments as the report shows them."""
-    shown = {flags.out: "run.json", flags.against: "FOLDER", flags.baseline: "PYTHON"}
+    shown = {flags.out: "run.json", flags.against: "FOLDER", flags.baseline: "PYTHON", flags.baseline_examples: "DIR"}
     return [shown.get(Path(word), word) for word in words]
 
 
@@ -122,6 +125,7 @@ def _parser() -> argparse.ArgumentParser:
     which.add_argument("--parts", nargs="+", choices=tuple(PARTS), metavar="PART", help="(default: main)")
     which.add_argument("--all", action="store_true", help="all parts but against and wan")
     parser.add_argument("--baseline", type=_python, metavar="PYTHON", help="compare the main rows with its rmb-peer")
+    parser.add_argument("--baseline-examples", type=_examples, metavar="DIR", help="`examples` in its source")
     parser.add_argument(
         "--against", type=_programs, metavar="FOLDER", help="compare with the programs rmb-peer and rmb-relay in it"
     )
@@ -174,6 +178,12 @@ def _python(text: str) -> Path:
     return Path(text).absolute()
 
 
+def _examples(text: str) -> Path:
+    if not Path(text, "node/worker.mjs").is_file():
+        raise argparse.ArgumentTypeError(f"there is no node/worker.mjs in {text}")
+    return Path(text).absolute()
+
+
 def _positive(text: str) -> int:
     if not text.isdecimal() or int(text) == 0:
         raise argparse.ArgumentTypeError("expected a number from 1")
@@ -193,7 +203,9 @@ def _seconds(text: str) -> float:
 def _settings(flags: argparse.Namespace) -> Settings:
     names = ("keys", "protocols", "in_flight", "payload_bytes", "rounds", "seconds", "against", "scenarios", "links")
     given: dict[str, Any] = {name: getattr(flags, name) for name in names if getattr(flags, name) is not None}
-    return replace(QUICK if flags.quick else FULL, baseline=flags.baseline, **given)
+    return replace(
+        QUICK if flags.quick else FULL, baseline=flags.baseline, baseline_examples=flags.baseline_examples, **given
+    )
 
 
 async def _measure(parts: Sequence[str], settings: Settings, result: Result, out: Path | None) -> None:

@@ -11,6 +11,8 @@ from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any
 
+from tests.support.processes import background
+
 LINE_BYTES_MAX = 2**26
 """Latencies of a whole run come on one line."""
 
@@ -62,6 +64,16 @@ class Helper:
         assert self._process.stdin is not None
         self._process.stdin.close()
         return await self._process.wait()
+
+
+async def output_of(name: str, *command: str, env: dict[str, str] | None = None) -> str:
+    """Run a command to its end. `name` stands for it in errors."""
+    process = await asyncio.create_subprocess_exec(*command, env=env, stdout=PIPE, stderr=PIPE)
+    async with background(process):
+        out, errors = await process.communicate()
+    if process.returncode:
+        raise BenchmarkFailed(f"{name} failed: {errors.decode()}")
+    return out.decode().strip()
 
 
 def helper(module: str, *words: str) -> AbstractAsyncContextManager[Helper]:

@@ -1,8 +1,6 @@
 """The README's setup: a named network with TLS, and two joined sites with the embedded Redis and a rule."""
 
-import asyncio
 import sys
-from asyncio.subprocess import PIPE
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
@@ -10,9 +8,10 @@ from pathlib import Path
 from redis.asyncio import Redis
 
 from rmb_peer.embedded.valkey import url_in
-from tests.benchmarks.helper import BenchmarkFailed
+from tests.benchmarks.helper import output_of
+from tests.benchmarks.machine import children
 from tests.support.ports import server_port
-from tests.support.processes import ROOT, background, environment
+from tests.support.processes import ROOT, environment
 from tests.support.programs import Program, running
 
 CALLER, RECEIVER = "porto", "lisbon"
@@ -28,8 +27,13 @@ class Machine:
     redis_pid: int
 
     @property
-    def pids(self) -> tuple[int, int]:
-        return self.program.pid, self.redis_pid
+    def program_pids(self) -> set[int]:
+        """The program and its children, except Redis."""
+        return {self.program.pid, *children(self.program.pid)} - {self.redis_pid}
+
+    @property
+    def pids(self) -> set[int]:
+        return self.program_pids | {self.redis_pid}
 
     async def stored_bytes(self) -> int:
         """Return the memory that Redis uses, without its buffers for clients and for the append-only file."""
@@ -59,6 +63,18 @@ class ReadmeNetwork:
             words += ("--http", f"127.0.0.1:{server_port()}")  # a test may take the port that `join` has chosen
             await self._add(name, await self.run("now connected", *words), site / "store")
 
+    async def add_logins(self) -> list[str]:
+        """Add an application at the caller and at the receiver, and return their URLs."""
+        sites = (self.folder / CALLER, self.folder / RECEIVER)
+        return [await self._output("rmb_peer", "app", "add", "bench", "--config", site) for site in sites]
+
+    async def open_ports(self) -> list[str]:
+        """Let the Redis of the caller and of the receiver listen on loopback, and return their URLs."""
+        ports = {name: server_port() for name in (CALLER, RECEIVER)}
+        for name, port in ports.items():
+            await self.machines[name].redis.config_set("bind", "127.0.0.1", "port", port)
+        return [f"redis://127.0.0.1:{port}" for port in ports.values()]
+
     async def start_relay(self, *flags: str) -> Machine:
         address, data = f"127.0.0.1:{server_port()}", self.folder / "relay"
         place = ("--domain", address, "--listen", address, "--data", data, "--drain-s", "0")
@@ -78,10 +94,4 @@ class ReadmeNetwork:
         return self.machines[name]
 
     async def _output(self, *words: object) -> str:
-        command = (self.python, "-m", *map(str, words))
-        process = await asyncio.create_subprocess_exec(*command, env=self.env, stdout=PIPE, stderr=PIPE)
-        async with background(process):
-            out, errors = await process.communicate()
-        if process.returncode:
-            raise BenchmarkFailed(f"{words[1]} failed: {errors.decode()}")
-        return out.decode().strip()
+        return await output_of(str(words[1]), self.python, "-m", *map(str, words), env=self.env)

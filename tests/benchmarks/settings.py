@@ -42,6 +42,7 @@ class Settings:
         large_bytes: a payload that small messages have to pass.
         against: the folder with the programs of another make.
         baseline: the Python of another installation, with which the main rows are compared.
+        baseline_examples: the directory `examples` of its source.
         idle_s: how long the main part watches an idle network.
         scenarios, links: the part `wan` runs each of these scenarios over each of these links.
     """
@@ -64,6 +65,7 @@ class Settings:
     large_bytes: int = 16 * 1024 * KIB
     against: Path | None = None
     baseline: Path | None = None
+    baseline_examples: Path | None = None
     idle_s: float = 40.0
     scenarios: Sequence[str] = tuple(WAN_SCENARIOS)
     links: Sequence[Profile] = tuple(PROFILES.values())

@@ -61,6 +61,21 @@ WAN = f"One run each; {UNFINISHED} did not finish in time."
 RAW = "Raw: the time that the uncompressed payload needs at the link's bandwidth."
 
 SHAPES = {
+    "node": Shape(
+        "The Node examples, through logins",
+        "calls",
+        (
+            *REQUESTS[:6],
+            ("programs µs", "programs_us"),
+            ("disk B", "disk_bytes"),
+            ("x port", "per_s_by_port"),
+            ("NATS per s", "nats_per_s"),
+            ("NATS p50 ms", "nats_p50_ms"),
+        ),
+        "One client and 16 workers that echo 100 B, unless a size is given. Processor time and disk writes are per "
+        "call. x port: the rate, relative to that of the same programs on Redis's own port. NATS: two leaf nodes and a "
+        "hub with TLS, which neither store messages nor encrypt them end to end.",
+    ),
     "main": Shape(
         "Requests in the README's setup",
         "requests",
@@ -79,7 +94,7 @@ SHAPES = {
         "An idle network",
         "with its Redis",
         (("MiB", "mib"), ("% of a core", "percent"), ("MB written a day", "mb_per_day")),
-        "Writes leave out the file system's own journal. They are 0 if TMPDIR is not on a disk.",
+        "The site has a login. Writes leave out the file system's own journal. They are 0 if TMPDIR is not on a disk.",
     ),
     "against": Shape(
         "Beside another make",

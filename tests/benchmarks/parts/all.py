@@ -22,7 +22,7 @@ from tests.benchmarks.parts import (
 PARTS = {
     part.name: part
     for part in (
-        main.PART,
+        *main.PARTS,
         against.PART,
         end_to_end.PART,
         relay.PART,

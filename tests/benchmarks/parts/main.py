@@ -1,4 +1,4 @@
-"""The main rows: requests in the README's setup, in the short form and with the SDK, and the cost of being idle."""
+"""Requests in the README's setup: with the Node examples, raw lists and the SDK. Also the cost of being idle."""
 
 import asyncio
 import time
@@ -11,38 +11,86 @@ from statistics import median
 from tests.benchmarks import sdk_programs
 from tests.benchmarks.helper import BenchmarkFailed, Helper, helper, helper_command
 from tests.benchmarks.machine import cpu_s, resident_bytes, written_bytes
+from tests.benchmarks.node_programs import NodePrograms
 from tests.benchmarks.parts.part import NETWORK_S, Part
 from tests.benchmarks.parts.requests import WARM_S
 from tests.benchmarks.readme_network import CALLER, RECEIVER, Machine, ReadmeNetwork
 from tests.benchmarks.rounds import Case, Figures, with_ratios
 from tests.benchmarks.settings import LONE, MANY, SOME, Settings
+from tests.support.processes import ROOT
 
 SMALL = "x" * 98
 ROWS = [{"id": 100_000 + number, "item": "washer", "price": 0.25, "shelves": [4, 17]} for number in range(1000)]
 LOADS = {"single": (LONE, SMALL), "256 in flight": (MANY, SMALL), "60 kB of JSON, 16 in flight": (SOME, ROWS)}
+NODE_LOADS = {"single": (LONE, SMALL), "64 at once": (64, SMALL), "60 kB of JSON, 16 at once": (SOME, ROWS)}
 
 SETTLE_S = 1.1
 """After the last response, so that postponed work counts too."""
 
 Measure = Callable[[], Awaitable[Figures]]
+Load = tuple[int, object]
+Route = tuple[ReadmeNetwork, Helper, Helper]
+"""A network, its service and its client."""
 
 
-async def start(stack: AsyncExitStack, folder: Path, settings: Settings) -> Sequence[Case]:
-    """Start a network, and another one for the baseline. They share the time of each run."""
+async def start_main(stack: AsyncExitStack, folder: Path, settings: Settings) -> Sequence[Case]:
+    networks = await _networks(stack, folder, settings)
+    logins = [await network.add_logins() for network in networks]
+    nodes = [NodePrograms(stack, network.folder / "node") for network in networks]
+    for node, examples in zip(nodes, (ROOT / "examples", settings.baseline_examples), strict=False):
+        await node.install(examples)
+    cases = await _idle_cases(networks, settings.idle_s)
+    routes = [
+        (network, *await node.start("bench.login", *urls))
+        for network, node, urls in zip(networks, nodes, logins, strict=True)
+    ]
+    _, port = await nodes[0].start("bench.port", *await networks[0].open_ports())
+    nats = await nodes[0].start_nats()
+    for name, load in NODE_LOADS.items():
+        for client in (port, nats):
+            await _run_load(client, *load, min(WARM_S, settings.seconds))
+        measure = await _warmed_up(routes, load, settings.seconds / 2)
+        cases.append(Case("node", name, partial(_beside_others, measure, port, nats, load, settings.seconds / 2)))
+    raw = [(network, *await _short_form(stack, network)) for network in networks]
+    return [*cases, Case("main", "raw lists, 16 in flight", await _warmed_up(raw, (SOME, SMALL), settings.seconds / 2))]
+
+
+async def start_python(stack: AsyncExitStack, folder: Path, settings: Settings) -> Sequence[Case]:
+    networks = await _networks(stack, folder, settings)
+    cases = []
+    for way, start_programs in (("raw lists", _short_form), ("SDK", _sdk)):
+        routes = [(network, *await start_programs(stack, network)) for network in networks]
+        for name, load in LOADS.items():
+            cases.append(Case("main", f"{way}, {name}", await _warmed_up(routes, load, settings.seconds / len(routes))))
+    return cases
+
+
+async def _networks(stack: AsyncExitStack, folder: Path, settings: Settings) -> list[ReadmeNetwork]:
+    """Start a network, and another one for the baseline."""
     networks = [ReadmeNetwork(stack, folder / "own")]
     if settings.baseline:
         networks.append(ReadmeNetwork(stack, folder / "baseline", settings.baseline))
     for network in networks:
         await network.start()
-    cases = await _idle_cases(networks, settings.idle_s)
-    for way, start_programs in (("short form", _short_form), ("SDK", _sdk)):
-        routes = [(network, *await start_programs(stack, network)) for network in networks]
-        for name, load in LOADS.items():
-            for _, _, client in routes:
-                await _run_load(client, *load, min(WARM_S, settings.seconds))
-            turns = [partial(_requests, *route, *load, settings.seconds / len(routes)) for route in routes]
-            cases.append(Case("main", f"{way}, {name}", partial(_in_turns, turns)))
-    return cases
+    return networks
+
+
+async def _warmed_up(routes: Sequence[Route], load: Load, seconds: float) -> Measure:
+    for _, _, client in routes:
+        await _run_load(client, *load, min(WARM_S, seconds))
+    return partial(_in_turns, [partial(_requests, *route, *load, seconds) for route in routes])
+
+
+async def _beside_others(measure: Measure, port: Helper, nats: Helper, load: Load, seconds: float) -> Figures:
+    on_port = _speed(*await _run_load(port, *load, seconds))
+    # Meanwhile, the gateways finish the work that they postponed in the run before.
+    with_nats = _speed(*await _run_load(nats, *load, SETTLE_S))
+    figures = await measure()
+    return {
+        **figures,
+        "per_s_by_port": figures["per_s"] / on_port["per_s"],
+        **{f"nats_{name}": value for name, value in with_nats.items()},
+    }
 
 
 async def _short_form(stack: AsyncExitStack, network: ReadmeNetwork) -> list[Helper]:
@@ -79,19 +127,22 @@ async def _requests(
     before = await _totals(network, service.pid, client.pid)
     took_s, latencies_s = await _run_load(client, in_flight, value, seconds)
     await asyncio.sleep(SETTLE_S)
-    after, count = await _totals(network, service.pid, client.pid), len(latencies_s)
+    after = await _totals(network, service.pid, client.pid)
+    return {**_speed(took_s, latencies_s), **{name: (after[name] - before[name]) / len(latencies_s) for name in after}}
+
+
+def _speed(took_s: float, latencies_s: Sequence[float]) -> Figures:
     return {
-        "per_s": count / took_s,
+        "per_s": len(latencies_s) / took_s,
         "p50_ms": 1000 * median(latencies_s),
-        "p99_ms": 1000 * latencies_s[int(count * 0.99)],
-        **{name: (after[name] - before[name]) / count for name in after},
+        "p99_ms": 1000 * latencies_s[int(len(latencies_s) * 0.99)],
     }
 
 
 async def _totals(network: ReadmeNetwork, *programs: int) -> Figures:
     relay, caller, receiver = machines = [network.machines[name] for name in ("relay", CALLER, RECEIVER)]
     roles = {
-        "gateways_us": (caller.program.pid, receiver.program.pid),
+        "gateways_us": caller.program_pids | receiver.program_pids,
         "relay_us": (relay.program.pid,),
         "valkeys_us": [one.redis_pid for one in machines],
         "programs_us": programs,
@@ -132,11 +183,18 @@ async def _idle(machine: Machine, seconds: float) -> Figures:
     }
 
 
-def estimate_s(settings: Settings) -> float:
-    """Starting, being idle, and all runs."""
+def _main_estimate_s(settings: Settings) -> float:
     networks = 2 if settings.baseline else 1
-    runs_s = settings.rounds * 2 * len(LOADS) * (settings.seconds + networks * SETTLE_S)
-    return networks * 2 * NETWORK_S + 1.25 * settings.idle_s + runs_s
+    runs = settings.rounds * (len(NODE_LOADS) * (networks + 1) + networks)
+    return networks * 2 * NETWORK_S + 1.25 * settings.idle_s + runs * (settings.seconds / 2 + SETTLE_S)
 
 
-PART = Part("main", "the README's setup: requests in the short form and with the SDK; idle cost", [start], estimate_s)
+def _python_estimate_s(settings: Settings) -> float:
+    networks = 2 if settings.baseline else 1
+    return networks * 2 * NETWORK_S + settings.rounds * 2 * len(LOADS) * (settings.seconds + networks * SETTLE_S)
+
+
+PARTS = (
+    Part("main", "the README's setup: Node examples beside NATS; raw lists; idle cost", [start_main], _main_estimate_s),
+    Part("python", "the same setup: raw lists and the SDK", [start_python], _python_estimate_s),
+)
