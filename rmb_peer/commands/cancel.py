@@ -59,7 +59,7 @@ exit codes (the highest, if there are several destinations):
 """
 
 _OUTCOMES = {
-    "removed": (EXIT_OK, "it was still waiting, and no service will get it"),
+    "removed": (EXIT_OK, "it was waiting for a first attempt or a retry, and no service will get it"),
     "stopped": (EXIT_OK, "its handler is being cancelled, and it will not be retried"),
     "finished": (EXIT_FAILED, "it had already ended"),
     "not-found": (EXIT_FAILED, "it has finished, has not arrived yet, or a service without leases has taken it"),

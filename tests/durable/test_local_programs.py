@@ -316,13 +316,18 @@ async def test_a_message_that_leaves_its_queue_while_it_is_stopped_keeps_its_rec
     assert (stopped.record.message.command, await site.queued()) == ("x", [])
 
 
-@pytest.mark.parametrize(("is_running", "result"), [(False, wire.STORED), (True, wire.KNOWN_KEY)])
-async def test_the_search_that_removes_a_waiting_request_frees_its_key(
-    site: Site, is_running: bool, result: int
-) -> None:
+@pytest.mark.parametrize("place", ["waiting", "running", "requeued", "delayed"])
+async def test_the_search_that_removes_a_waiting_request_frees_its_key(site: Site, place: str) -> None:
     """Nothing follows the search, as after a crash."""
     await site.receive_with_key(1)
-    if is_running:
+    result = wire.STORED if place == "waiting" else wire.KNOWN_KEY
+    if place == "requeued":
+        await site.redis.eval(
+            "redis.call('SET', 'rmb:tries:' .. redis.sha1hex(ARGV[1]), 1)", 0, await site.redis.lindex("msgbus.x", 0)
+        )
+    elif place == "delayed":
+        await site.redis.zadd("rmb:later", {b"1:1:x" + await site.redis.rpop("msgbus.x"): 1})
+    elif place == "running":
         await site.redis.sadd(LEASES, lease := lease_list("worker", "0", "x"))
         await site.redis.rpoplpush("msgbus.x", lease)
     search, found = CancelSearch(RetryingStore(site.client), lambda *_: None), []
