@@ -72,4 +72,15 @@ async def test_another_network_needs_the_flag_even_for_an_idle_database(redis, c
     with pytest.raises(OtherError, match=r"of another network\. Nothing.*--take-over"):
         await check(NEW, registry=STAGING)
     await check(NEW, registry=STAGING, take_over=True)
-    await check(NEW, STRANGER, registry=PRODUCTION)
+
+
+@pytest.mark.parametrize(
+    ("stored", "answer"),
+    [(PRODUCTION, STORED), (PRODUCTION, STRANGER), ("https://adopted.example.org", STORED)],
+    ids=["current", "unknown after a restore", "adopted"],
+)
+async def test_an_idle_database_stays_with_a_site_of_the_network(redis, check, stored, answer):
+    await redis.set(keys.OWN_RECORD, encode_twin(STORED, stored))
+    with pytest.raises(OtherError, match=r"belongs to twin 7.*--take-over"):
+        await check(NEW, None, STRANGER, answer, registry=PRODUCTION)
+    await check(NEW, STRANGER, registry=PRODUCTION, take_over=True)

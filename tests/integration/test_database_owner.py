@@ -12,6 +12,7 @@ from tests.support.cluster import cluster
 from tests.support.gateways import request_json
 from tests.support.named_network import named_relay
 from tests.support.ports import CLOSED
+from tests.support.processes import run_peer
 from tests.support.programs import GatewayProgram, Program, RelayProgram
 from tests.support.services import snapshot, valkey
 from tests.support.waiting import until
@@ -111,3 +112,16 @@ async def test_doctor_reports_the_database_of_another_site(store, tmp_path):
             code, out = await command("doctor", "--config", tmp_path / "faro")
             assert (code, "belongs to twin" in out) == (1, True), out
             assert "belongs to" not in (await command("doctor", "--config", tmp_path / "porto"))[1]
+
+
+async def test_a_database_passes_on_only_when_its_site_is_removed(store, tmp_path):
+    async with named_relay(tmp_path / "relay") as relay:
+        for name in ("porto", "faro"):
+            await join(await relay.invite("--for", name), tmp_path / name, "-r", store[0])
+        async with gateway(tmp_path / "porto"):
+            pass
+        ended = await run_peer("--config", str(tmp_path / "faro"))
+        assert (ended.code, "--take-over" in ended.err) == (1, True), ended.err
+        await relay.command("remove", "porto", "--yes")
+        async with gateway(tmp_path / "faro"):
+            pass

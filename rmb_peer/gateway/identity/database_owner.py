@@ -9,17 +9,17 @@ import json
 import logging
 import random
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from rmb_peer.durable import keys as durable_keys
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import OtherError
-from rmb_peer.protocol.ss58 import encode_account
+from rmb_peer.protocol.ss58 import decode_account, encode_account
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues import keys
-from rmb_peer.registry.errors import NotAdmitted, RegistryUnavailable
+from rmb_peer.registry.errors import AccountDeleted, NotAdmitted, RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.persistent_cache import decode_twin
 from rmb_peer.registry.urls import network_key_of
 from rmb_peer.runtime.logs import event, get_logger
@@ -82,6 +82,24 @@ class Owner:
             return self.label
         return self.label if twin is None or self.accounts.isdisjoint(_accounts_of(twin)) else None
 
+    async def is_current(self, config: "GatewayConfig", open_registry: "OpenRegistry") -> bool:
+        """Return whether this owner is still in the registry of `config`. In its own network, only a removal ends that.
+
+        Raises:
+            RegistryUnavailable: the registry cannot say.
+        """
+        is_listed = False
+        with suppress(NotAdmitted, ValueError):  # ValueError: the stored account is damaged
+            async with open_registry() as registry:
+                for account in map(decode_account, self.accounts):
+                    try:
+                        is_listed |= await registry.get_by_account(account) is not None
+                    except AccountDeleted:
+                        return False
+                    except RegistryRefused:  # the site has replaced this key
+                        is_listed = True
+        return is_listed or (self.network is not None and self.network == network_key_of(config.registry))
+
 
 def owner_in(record: bytes | None) -> Owner | None:
     """Return the owner that a value of `keys.OWN_RECORD` names; `None` if it is missing or invalid."""
@@ -104,7 +122,7 @@ async def check_owner(config: "GatewayConfig", account: bytes, open_at: OpenAtRe
     """Return once the gateway with the key `account` may use the database at `url`. Nothing is written.
 
     Raises:
-        OtherError: messages of another site wait in it, it belongs to another network, or the registry rejects the key.
+        OtherError: another site has messages in it or is in a named network, or the registry rejects the key.
         RedisError: Redis is unavailable.
     """
     from rmb_peer.endpoint.stored_relays import relay_finder
@@ -122,14 +140,20 @@ async def check_owner(config: "GatewayConfig", account: bytes, open_at: OpenAtRe
 
     if (owner := await read_owner(call)) is None:
         return
+    is_guarded = not config.take_over and bool(owner.network or network_key_of(config.registry))
     backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
     with waiting_for_registry():
         while True:
             try:
                 other = await owner.unless_own(config, account, open_registry)
+                is_kept = (
+                    is_guarded
+                    and other is not None
+                    and (owner.is_of_another_network(config.registry) or await owner.is_current(config, open_registry))
+                )
                 break
             except RegistryUnavailable as error:
-                if not await is_protected():
+                if not is_guarded and not await is_protected():
                     event(_LOG, logging.WARNING, "another key has used this Redis database", owner=owner.label)
                     return
                 text = "waiting for the registry of twins to confirm that this Redis database is ours"
@@ -142,7 +166,7 @@ async def check_owner(config: "GatewayConfig", account: bytes, open_at: OpenAtRe
             f"this Redis database belongs to {other}, whose messages wait in it. Nothing was changed. {OWN_DATABASE}. "
             "To send those messages as this site, start once with --take-over"
         )
-    if owner.is_of_another_network(config.registry) and not config.take_over:
+    if is_kept:
         raise OtherError(
             f"this Redis database belongs to {other}. Nothing was changed. {OWN_DATABASE}. "
             "If that site is no longer used, start once with --take-over"
