@@ -22,6 +22,7 @@ COMMANDS = {
     "replace-key": "replace a network's signing key and this relay's keys after a leak",
     "twins": "list, add, suspend and delete the twins of this relay's registry",
     "check-config": "validate the configuration and print the effective settings",
+    "reload": "apply changed settings to the running relay",
 }
 """One line of help for each subcommand, by name."""
 

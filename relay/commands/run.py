@@ -4,19 +4,23 @@ import asyncio
 import logging
 import sys
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import AsyncExitStack
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from relay.commands import COMMANDS, FOR_SITES
 from relay.processes.control import Control, WorkerInfo
 from relay.settings import flags
 from relay.settings.config import RelayConfig
-from relay.settings.parser import SettingsParser
+from relay.settings.parser import SettingsParser, named_config
 from rmb_peer.embedded.valkey import FSYNC_NOT_APPLIED
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.arguments import SuggestingParser
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.logs import event, get_logger, setup_logging
 from rmb_peer.runtime.malloc_tuning import reuse_memory
+from rmb_peer.runtime.reload_socket import serving_reloads
+from rmb_peer.runtime.reloads import ReloadResult
 from rmb_peer.runtime.server import collect_seldom, event_loop_factory, release_memory_later
 from rmb_peer.runtime.service_manager import READY, kept_alive, tell
 from rmb_peer.runtime.signals import stop_or_give_up, watch_signals
@@ -93,9 +97,10 @@ async def _run(config: RelayConfig, words: Sequence[str]) -> None:
     stop = asyncio.Event()
     started = asyncio.Event()
     relay = RelayApp(config)
-    _watch(relay, stop_or_give_up(stop, started), lambda: parse_arguments(words, raises=True))
-    async with relay:
+    reload = _watch(relay, stop_or_give_up(stop, started), lambda: parse_arguments(words, raises=True))
+    async with relay, AsyncExitStack() as stack:
         started.set()
+        await stack.enter_async_context(serving_reloads("relay", _paths(config, words), reload))
         tell(READY)
         collect_seldom()
         reuse_memory()
@@ -110,10 +115,13 @@ async def _run_worker(config: RelayConfig, words: Sequence[str], worker: WorkerI
     stop = asyncio.Event()
     started = asyncio.Event()
     relay = RelayApp(worker.configure(config), probe_seed=worker.probe_seed)
-    _watch(relay, stop_or_give_up(stop, started), lambda: worker.configure(parse_arguments(words, raises=True)))
+    reload = _watch(
+        relay, stop_or_give_up(stop, started), lambda: worker.configure(parse_arguments(words, raises=True))
+    )
     async with relay:
         started.set()
         control = await Control.open(worker, relay.metrics.text, stop.set)
+        control.reload = reload
         relay.scrape_with(control.scrape)
         control.ready(relay.address)
         collect_seldom()
@@ -125,19 +133,26 @@ async def _run_worker(config: RelayConfig, words: Sequence[str], worker: WorkerI
     control.close()
 
 
-def _watch(relay: "RelayApp", stop: Callable[[], None], read: Callable[[], RelayConfig]) -> None:
-    """Install the signal handlers that stop the relay or reload its configuration."""
+def _watch(relay: "RelayApp", stop: Callable[[], None], read: Callable[[], RelayConfig]) -> Callable[[], ReloadResult]:
+    """Install the signal handlers that stop the relay or reload its configuration. Return the function that reloads."""
     reloads = relay.reloads
     reloads.on_change("debug", lambda debug: setup_logging(debug, reloads.config.log_format))
     reloads.on_change("log_format", lambda log_format: setup_logging(reloads.config.debug, log_format))
 
-    def reload() -> None:
-        reloads.reload(read)
+    def reload() -> ReloadResult:
+        return reloads.reload(read) or reloads.rejection()
 
     watch_signals("relay", stop, reload)
+    return reload
+
+
+def _paths(config: RelayConfig, words: Sequence[str]) -> list[Path]:
+    """Return the paths by which `rmb-relay reload` finds this relay."""
+    file = build_parser().parse_args(words).config or named_config()
+    return [config.data_folder, *filter(None, [file])]
 
 
 async def _supervise(config: RelayConfig, words: Sequence[str]) -> None:
     from relay.processes.supervisor import Supervisor
 
-    await Supervisor(config, words, lambda: parse_arguments(words, raises=True)).run()
+    await Supervisor(config, words, lambda: parse_arguments(words, raises=True)).run(_paths(config, words))

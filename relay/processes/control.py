@@ -5,11 +5,13 @@
 | `ready` | the worker is serving clients |
 | `sample` | the worker's metrics, in response to `sample` |
 | `scrape` | requests the metrics of all workers |
+| `reloaded` | the result of a `reload` |
 
 | To the worker | Meaning |
 |---|---|
 | `sample` | requests the worker's metrics |
 | `scraped` | the metrics of all workers, in response to `scrape` |
+| `reload` | makes the worker read its settings again |
 
 If the supervisor exits, the worker shuts down gracefully: it would not be restarted, and the embedded Redis may stop.
 """
@@ -20,12 +22,13 @@ import logging
 import os
 import socket
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 from relay.settings.config import RelayConfig
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.reloads import ReloadResult
 
 keep_former_names(__name__)
 
@@ -99,6 +102,9 @@ class Control:
     """A worker process's connection to the relay's parent process (the supervisor).
 
     It carries readiness reports and metrics. Create it with `open`, and run `run` as a task.
+
+    Attributes:
+        reload: reloads the worker's settings.
     """
 
     def __init__(
@@ -108,6 +114,7 @@ class Control:
         own_metrics: Callable[[], bytes],
         stop: Callable[[], None],
     ) -> None:
+        self.reload: Callable[[], ReloadResult] = ReloadResult
         self._reader = reader
         self._writer = writer
         self._own_metrics = own_metrics
@@ -137,6 +144,8 @@ class Control:
         while (message := await read_line(self._reader)) is not None:
             if message.get("say") == "sample":
                 write_line(self._writer, {"say": "sample", "text": self._own_metrics().decode()})
+            elif message.get("say") == "reload":
+                write_line(self._writer, {"say": "reloaded", **asdict(self.reload())})
             elif message.get("say") == "scraped":
                 waiting, self._waiting = self._waiting, []
                 for future in waiting:

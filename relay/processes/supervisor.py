@@ -18,6 +18,8 @@ import socket
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
+from operator import attrgetter
+from pathlib import Path
 
 from relay.app import STORE_TIMEOUT_S, StartFailed
 from relay.network_start import settled
@@ -34,6 +36,8 @@ from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.interpreter import PYTHON, with_own_packages
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.program import end_with_parent
+from rmb_peer.runtime.reload_socket import serving_reloads
+from rmb_peer.runtime.reloads import ReloadResult
 from rmb_peer.runtime.service_manager import READY, kept_alive, tell
 from rmb_peer.runtime.signals import stop_or_give_up, watch_signals
 from rmb_peer.runtime.tasks import Stopped, TaskSet, end_tasks, is_set_within, unless_stopped
@@ -67,6 +71,9 @@ STOP_S_MAX = 30.0
 This is longer than the sum of their own shutdown timeouts.
 """
 
+_OWN_SETTINGS = ("listen_port", "operating.admin_port", "redis_url")
+"""The settings that the supervisor overrides for its workers, which therefore cannot notice a change."""
+
 _LOG = get_logger("relay.processes")
 
 
@@ -80,6 +87,7 @@ class _Child:
         self.ready = asyncio.Event()
         self.sampled = asyncio.Event()
         self.heard_s = 0.0
+        self.reloads: list[asyncio.Future[ReloadResult]] = []
 
     def send_signal(self, number: signal.Signals) -> None:
         if self.process is not None and self.process.returncode is None:
@@ -103,25 +111,30 @@ class Supervisor:
             read: rereads the configuration, or raises `LocalError`.
         """
         self._config = config
+        self._first_config = config
         self._read = read
         self._argv = list(argv)  # a worker ignores --processes
         self._children = [_Child(number) for number in range(config.processes)]
         self._sum = MetricsSum()
-        self._scrapes: TaskSet[asyncio.Task[None]] = TaskSet()
+        self._requests: TaskSet[asyncio.Task[object]] = TaskSet()
         self._stopping = asyncio.Event()
         self._port = self._admin_port = 0
         self._probe_seed = secrets.token_bytes(SEED_BYTES)
         self._failed: str | None = None
         self._now_s = asyncio.get_running_loop().time
 
-    async def run(self) -> None:
-        """Start the workers and supervise them until a stop signal arrives.
+    async def run(self, paths: Sequence[Path] = ()) -> None:
+        """Start the workers and supervise them until a stop signal arrives. `rmb-relay reload` finds them by `paths`.
 
         Raises:
             StartFailed: startup failed; the message or a worker's log gives the reason.
         """
         started = asyncio.Event()
-        watch_signals("relay", stop_or_give_up(self._stopping, started), self._reload)
+        watch_signals(
+            "relay",
+            stop_or_give_up(self._stopping, started),
+            lambda: self._requests.keep(asyncio.create_task(self._reload())),
+        )
         operating = self._config.operating
         async with AsyncExitStack() as stack:
             asked = self._config
@@ -141,6 +154,7 @@ class Supervisor:
             stack.push_async_callback(end_tasks, [polling, *supervising])
             stack.push_async_callback(self._stop, supervising)
             await self._started()
+            await stack.enter_async_context(serving_reloads("relay", paths, self._reload))
             tell(READY)
             async with kept_alive():
                 await self._stopping.wait()
@@ -193,14 +207,28 @@ class Supervisor:
                 await unless_stopped(child.ready.wait(), self._stopping)
             event(_LOG, logging.INFO, "all processes serve", processes=len(self._children), port=self._port)
 
-    def _reload(self) -> None:
-        """Forward SIGHUP to the worker processes, so that they reload their settings.
+    async def _reload(self) -> ReloadResult:
+        """Make the workers reload their settings, and combine their results. A dead one reads them when it starts.
 
         The supervisor also rereads the shutdown delays, which tell it how long the workers may take to stop.
         """
-        self._signal_workers(signal.SIGHUP)
+        pending: list[asyncio.Future[ReloadResult]] = []
+        for child in self._children:
+            if child.writer is not None:
+                pending.append(asyncio.Future())
+                child.reloads.append(pending[-1])
+                write_line(child.writer, {"say": "reload"})
+        result = ReloadResult(unconfirmed=not pending)
         with suppress(LocalError):  # the workers report the error
-            self._config = replace(self._config, operating=self._read().operating)
+            new = self._read()
+            self._config = replace(self._config, operating=new.operating)
+            old = self._first_config
+            result.restart = [name for name in _OWN_SETTINGS if attrgetter(name)(old) != attrgetter(name)(new)]
+        if result.restart:
+            event(_LOG, logging.WARNING, "settings changed that need a restart", settings=result.restart)
+        for future in pending:
+            result.add(await asyncio.shield(future))
+        return result
 
     def _signal_workers(self, number: signal.Signals) -> None:
         for child in self._children:
@@ -274,6 +302,8 @@ class Supervisor:
         finally:
             child.writer = None
             writer.close()
+            while child.reloads:
+                child.reloads.pop().set_result(ReloadResult(unconfirmed=True))
             self._sum.end(child.number)
             child.sampled.set()
 
@@ -284,8 +314,10 @@ class Supervisor:
         elif message.get("say") == "sample":
             self._sum.update(child.number, str(message["text"]))
             child.sampled.set()
+        elif message.get("say") == "reloaded":
+            child.reloads.pop(0).set_result(ReloadResult.from_fields(message))
         elif message.get("say") == "scrape":
-            self._scrapes.keep(asyncio.create_task(self._scrape(child)))
+            self._requests.keep(asyncio.create_task(self._scrape(child)))
 
     # --- metrics ------------------------------------------------------------------------------------------------------
 

@@ -82,7 +82,7 @@ examples:
       without a web server in front; renewed certificates are loaded automatically
 
 SIGTERM and Ctrl-C shut down gracefully: clients are told to reconnect elsewhere and queued messages are kept; a second
-one stops it at once. SIGHUP reads the configuration file again."""
+one stops it at once. `rmb-relay reload` or SIGHUP reads the configuration file again."""
 
 
 def settings_of(parser: SettingsParser, argv: Sequence[str] | None) -> Settings:

@@ -13,6 +13,7 @@ GROUPS = {
         "dev": "start a whole network on this machine and send a message through it",
         "service": "run a gateway, relay or other program as a systemd service",
         "check-config": "validate the configuration and print the effective settings",
+        "reload": "apply changed settings to the running gateway",
         "completion": "print a shell completion script",
     },
     "send and receive messages": {

@@ -3,6 +3,7 @@
 import argparse
 import os
 import sys
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -118,6 +119,8 @@ def main(argv: list[str]) -> int:
     setup_logging(config.debug, config.log_format)
 
     from rmb_peer.gateway.app import Gateway
+    from rmb_peer.runtime.reload_socket import serving_reloads
+    from rmb_peer.runtime.reloads import ReloadResult
     from rmb_peer.runtime.server import run_until_signalled
 
     def make() -> Gateway:
@@ -128,12 +131,19 @@ def main(argv: list[str]) -> int:
         gateway.tunnels.read = lambda: with_tables(config_of(layers_of(flags)), flags["config"])
         return gateway
 
-    def reload(gateway: Gateway) -> None:
-        if gateway.reloads.reload(gateway.tunnels.read):
+    def reload(gateway: Gateway) -> ReloadResult:
+        if result := gateway.reloads.reload(gateway.tunnels.read):
             gateway.tunnels.reloaded()
+        return result or gateway.reloads.rejection()
+
+    def reloadable(gateway: Gateway) -> AbstractAsyncContextManager[None]:
+        return serving_reloads(
+            "gateway", [config_file(flags["config"]) if flags["config"] else Path()], lambda: reload(gateway)
+        )
 
     try:
-        run_until_signalled(make, "gateway", reload if flags.get("config") or config.topic_ticket_file else None)
+        has_files = flags["config"] or config.topic_ticket_file
+        run_until_signalled(make, "gateway", reload if has_files else None, around=reloadable)
     except BadRequest as error:
         return _fail(str(error), 2)
     except LocalError as error:

@@ -39,11 +39,29 @@ class ReloadResult:
         applied: the names of the settings whose new value is now in effect.
         restart: the names of the changed settings that take effect only after a restart.
         refused: the reason for each setting whose new value was rejected; the old value stays in effect.
+        unconfirmed: whether a process has given no result.
     """
 
     applied: list[str] = field(default_factory=list)
     restart: list[str] = field(default_factory=list)
     refused: dict[str, str] = field(default_factory=dict)
+    unconfirmed: bool = False
+
+    @classmethod
+    def from_fields(cls, sent: Any) -> "ReloadResult":
+        """Return the result that another process has sent as JSON. A malformed one is unconfirmed."""
+        match sent:
+            case {"applied": list(applied), "restart": list(restart), "refused": dict(refused)}:
+                reasons = {name: str(reason) for name, reason in refused.items()}
+                return cls([*map(str, applied)], [*map(str, restart)], reasons, bool(sent.get("unconfirmed")))
+        return cls(unconfirmed=True)
+
+    def add(self, other: "ReloadResult") -> None:
+        """Include the result of another process of the same program."""
+        self.applied += [name for name in other.applied if name not in self.applied]
+        self.restart += [name for name in other.restart if name not in self.restart]
+        self.refused |= other.refused
+        self.unconfirmed |= other.unconfirmed
 
 
 class Reloads(Generic[Config]):
@@ -126,6 +144,10 @@ class Reloads(Generic[Config]):
             event(self._log, logging.WARNING, "settings changed that need a restart", settings=done.restart)
         event(self._log, logging.INFO, "configuration reloaded", settings=done.applied)
         return done
+
+    def rejection(self) -> ReloadResult:
+        """Return the result to report after `reload` has returned None."""
+        return ReloadResult(refused={"settings": self.failure})
 
     def _try_together(
         self, changes: dict[str, Any], apply: Callable[[Config], None], new: Config, done: ReloadResult

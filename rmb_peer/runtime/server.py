@@ -4,6 +4,7 @@ import asyncio
 import gc
 import time
 from collections.abc import Callable, Coroutine
+from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import partial
 from typing import Protocol, TypeVar
 
@@ -37,10 +38,11 @@ S = TypeVar("S", bound=Stoppable)
 def run_until_signalled(
     make: Callable[[], S],
     log_name: str,
-    reload: Callable[[S], None] | None = None,
+    reload: Callable[[S], object] | None = None,
     *,
     ready: Callable[[S], asyncio.Event] | None = None,
     abort: Callable[[S], None] | None = None,
+    around: Callable[[S], AbstractAsyncContextManager[None]] = lambda _: nullcontext(),
 ) -> None:
     """Build a server inside an event loop and run it until SIGINT or SIGTERM; a second signal ends it at once.
 
@@ -52,6 +54,7 @@ def run_until_signalled(
         reload: reloads the server's settings on SIGHUP; if None, SIGHUP is ignored.
         ready: returns the event after which systemd is told that the server is ready, unless the server tells it.
         abort: called at a second signal instead of ending the process; the server must then return at once.
+        around: returns a context in which the server runs.
     """
 
     async def serve() -> None:
@@ -67,7 +70,7 @@ def run_until_signalled(
         )
         reporting = None if ready is None else asyncio.create_task(report_ready(ready(server)))
         try:
-            async with kept_alive():
+            async with kept_alive(), around(server):
                 await server.run()
         finally:
             if reporting is not None:

@@ -34,7 +34,7 @@ def stop_or_give_up(stop: asyncio.Event, started: asyncio.Event) -> Callable[[],
 def watch_signals(
     log_name: str,
     stop: Callable[[], None],
-    reload: Callable[[], None] | None = None,
+    reload: Callable[[], object] | None = None,
     *,
     hurry: Callable[[], None] | None = None,
     terminal: Terminal | None = None,

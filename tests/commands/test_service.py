@@ -76,7 +76,8 @@ def test_the_unit_runs_the_settings_that_were_checked(settings: Path) -> None:
     """As another user; homes are out of sight unless something lies there."""
     kind = KINDS["relay"]
     text = service.unit_for(kind, "rmb-relay", settings / "relay.toml", ME, is_root=True).text()
-    assert f"rmb-relay --config {settings}/relay.toml\nExecReload=/bin/kill -HUP" in text
+    assert f"rmb-relay --config {settings}/relay.toml\nExecReload=" in text
+    assert "/rmb-relay reload --pid $MAINPID\n" in text
     assert f"User={ME}\n" in text
     kind = KINDS["gateway"]
     text = (settings / "gateway.toml").read_text()

@@ -65,6 +65,7 @@ class Unit:
         gateway: the name of the gateway's unit, after which it starts.
         search_path: if it runs the user's programs, their PATH. The sandbox then only protects the machine.
         reloads: whether SIGHUP reloads its settings. It shares them with `gateway`, so both reload together.
+        has_reload_command: whether its subcommand `reload` is used instead of that signal.
         check: a command that makes a reload fail if the settings are invalid.
         may_finish: whether it stays stopped after exit code 0.
         data: its data directory, for the user's information.
@@ -86,6 +87,7 @@ class Unit:
     gateway: str | None = None
     search_path: str | None = None
     reloads: bool = True
+    has_reload_command: bool = False
     check: Sequence[str] = ()
     may_finish: bool = False
     data: Path | None = None
@@ -101,7 +103,8 @@ class Unit:
         """
         after = "" if self.gateway is None else f"After={self.gateway}.service\n"
         mounts = "".join(f"RequiresMountsFor={_value(path)}\n" for path in self.mounts)
-        reload = "ExecReload=/bin/kill -HUP $MAINPID\n" if self.reloads else ""
+        command = f"{quoted(self.words[0])} reload --pid" if self.has_reload_command else "/bin/kill -HUP"
+        reload = f"ExecReload={command} $MAINPID\n" if self.reloads else ""
         network = f"Environment={_value(f'RMB_RELAY_NETWORK_KEY={self.network_key}')}\n" if self.network_key else ""
         if self.check:  # after the signal, so that the program's own status shows the failure too
             reload += f"ExecReload={' '.join(map(quoted, self.check))}\n"

@@ -107,6 +107,7 @@ def unit_for(
             gateway=next((unit.name for unit in gateways), GATEWAY.name) if kind in GATEWAY_CLIENTS else None,
             search_path=_search_path(running, is_root=is_root) if runs_programs else None,
             reloads=kind is TUNNELS or kind not in GATEWAY_CLIENTS,
+            has_reload_command=kind in (GATEWAY, RELAY),
             check=_tables_check(program, executable) if kind is TUNNELS else (),
             may_finish=kind is PX,  # a member that was removed from its cluster
             data=data,
