@@ -87,6 +87,7 @@ AT_THE_SITE = {
     "service show": ("bridge {user}", "bridge --config .*/rmb-gateway/gateway.toml"),
     "check-config": ("", 'name = "lisbon"'),
     "tunnels": ("--check", r"\A\Z"),
+    "reload": ("", "reloaded the gateway"),
 }
 
 STARTED = {"run", "bridge run", "join", "serve", "proxy", "forward"}

@@ -122,6 +122,6 @@ async def test_a_database_passes_on_only_when_its_site_is_removed(store, tmp_pat
             pass
         ended = await run_peer("--config", str(tmp_path / "faro"))
         assert (ended.code, "--take-over" in ended.err) == (1, True), ended.err
-        await relay.command("remove", "porto", "--yes")
+        assert (await relay.command("remove", "porto"))[0] == 0
         async with gateway(tmp_path / "faro"):
             pass
