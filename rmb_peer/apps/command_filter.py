@@ -29,7 +29,8 @@ class CommandFilter:
         self.holds_all = True
         self._data = b""
         self._at = 0
-        self._words_left = self._bytes_left = 0
+        self._words_left = 0
+        self._bytes_left = 0
 
     def feed(self, data: bytes) -> None:
         """Add received bytes."""
@@ -43,18 +44,17 @@ class CommandFilter:
             ValueError: the input is malformed.
         """
         data = self._data
-        at = self._at
-        while at < len(data):
-            if self._bytes_left:
-                step = min(self._bytes_left, len(data) - at)
-                at = at + step
-                self._bytes_left = self._bytes_left - step
-            elif self._words_left:
+        end = len(data)
+        if self._at == end:
+            return b""
+        at = self._at + self._bytes_left  # beyond the end while a word is incomplete
+        self._bytes_left = 0
+        while at < end:
+            if self._words_left:
                 if (size := _SIZE.match(data, at) or _wait(_SIZE_BEGUN, data, at)) is None:
                     break
-                at = size.end()
-                self._bytes_left = int(size[1]) + 2
-                self._words_left = self._words_left - 1
+                at = size.end() + int(size[1]) + 2
+                self._words_left -= 1
             elif data.startswith(b"\r\n", at):  # `redis-cli --pipe` sends an empty line
                 if at > self._at:
                     break
@@ -70,6 +70,9 @@ class CommandFilter:
                 break
             else:
                 return self._words(int(head[1]), head.start(2))
+        if at > end:
+            self._bytes_left = at - end
+            at = end
         passed = data[self._at : at]
         self._at = at
         return passed

@@ -5,9 +5,9 @@ Redis cannot listen there itself: it has one port and one socket, and admits its
 
 import asyncio
 import logging
+import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
@@ -15,12 +15,15 @@ from urllib.parse import unquote
 import orjson
 from redis.exceptions import ResponseError
 
+from rmb_peer.apps.forwarder import LAST_REPLIES_S_MAX
+from rmb_peer.apps.forwarder_process import ForwarderProcess, Report
 from rmb_peer.apps.listening import listen, remove_unused
 from rmb_peer.apps.logins import APPLIED, CHANGED, LOGINS, SEEN, Login, read_logins
-from rmb_peer.apps.session import Rejected, Session
+from rmb_peer.apps.passwords import Account
+from rmb_peer.apps.rights import acl_rules
 from rmb_peer.embedded.valkey import url_in
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import end_tasks, is_set_within
+from rmb_peer.runtime.tasks import TaskSet, end_tasks, is_set_within
 from rmb_peer.store.library import AWAY, open_redis
 
 STRANGERS_MAX = 512
@@ -32,8 +35,10 @@ CONNECTIONS_MAX = 8000
 RETRY_S = 5.0
 RECONNECT_S = 0.2
 START_S_MAX = 5.0
-LAST_REPLIES_S_MAX = 1.0
 WARN_EVERY_S = 60.0
+
+REFUSAL_SHOWN_S = 60.0
+"""How long a refused connection remains a problem."""
 
 _LOG = get_logger("apps")
 
@@ -42,7 +47,7 @@ class Entrance:
     """Admits applications to the embedded Redis in the directory `data`.
 
     Attributes:
-        problems: by address, why the gateway does not listen there. It is updated in place.
+        problems: by address, why applications cannot connect there. It is updated in place.
     """
 
     def __init__(self, data: Path) -> None:
@@ -51,9 +56,11 @@ class Entrance:
         self._url = url_in(data)
         self._logins: list[Login] = []
         self._stored: dict[bytes, bytes] = {}
-        self._servers: dict[tuple[str, int | None], asyncio.Server] = {}
-        self._sessions: dict[Session, asyncio.Task[None]] = {}
-        self._strangers: dict[Session, None] = {}
+        self._listeners: dict[tuple[str, int | None], socket.socket] = {}
+        self._forwarder: ForwarderProcess | None = None
+        self._tasks: TaskSet[asyncio.Task[None]] = TaskSet()
+        self._refusals: dict[str, tuple[float, str]] = {}
+        self._applying = asyncio.Lock()
         self._applied = asyncio.Event()
         self._rejected = 0
         self._warn_at_s = 0.0
@@ -61,16 +68,15 @@ class Entrance:
     @asynccontextmanager
     async def opened(self) -> AsyncIterator[None]:
         """Listen during the block. Stop Redis inside it, so that its last replies still reach the applications."""
-        following = asyncio.create_task(self._follow())
+        self._tasks.keep(asyncio.create_task(self._follow()))
         try:
             await is_set_within(self._applied, START_S_MAX)
             yield
         finally:
-            await end_tasks([following])
-            if tasks := [task for session, task in self._sessions.items() if session.login]:
-                await asyncio.wait(tasks, timeout=LAST_REPLIES_S_MAX)
-            await self._apply([])
-            await end_tasks(list(self._sessions.values()))
+            await end_tasks(self._tasks)
+            await self._stop_forwarder()
+            self._logins = []
+            await self._apply()
 
     async def keep_logins(self) -> None:
         """Write the logins back if Redis was flushed since the last check. Call it before Redis stops."""
@@ -89,67 +95,93 @@ class Entrance:
                     while True:
                         message = await changes.get_message(timeout=RETRY_S if self._logins else None)
                         self._stored = await _read_or_restore(redis, self._stored)
-                        await self._apply(read_logins(self._stored))
+                        self._logins = read_logins(self._stored)
+                        unserved = await self._apply()
                         if message and message["type"] == "message":
-                            await redis.publish(APPLIED.encode() + message["data"], orjson.dumps(self.problems))
+                            await redis.publish(APPLIED.encode() + message["data"], orjson.dumps(unserved))
             await asyncio.sleep(RECONNECT_S)
 
-    async def _apply(self, logins: list[Login]) -> None:
-        self._logins = logins
-        wanted = {(one.address, one.group) for one in logins}
-        problems = {}
-        for session in self._sessions:
-            if session.login is not None and session.login not in logins:
-                session.abort()
-        for address, group in self._servers.keys() - wanted:
-            self._servers.pop((address, group)).close()
-            remove_unused(address, self._data)
-        for address, group in wanted - self._servers.keys():
-            start: Any = asyncio.start_server if group is None else asyncio.start_unix_server
-            try:
-                self._servers[address, group] = await start(
-                    partial(self._accept, address), sock=listen(address, group, self._data), backlog=STRANGERS_MAX
-                )
-                event(_LOG, logging.INFO, "listening for applications", address=address)
-            except (OSError, ValueError, OverflowError) as error:
-                problems[address] = reason = getattr(error, "strerror", None) or str(error)
-                if address not in self.problems:
-                    event(_LOG, logging.ERROR, "cannot listen for applications", address=address, reason=reason)
-        self.problems.clear()
-        self.problems.update(problems)
-        self._applied.set()
+    async def _apply(self) -> dict[str, str]:
+        """Serve the current logins. Return, by address, why nothing is served there."""
+        async with self._applying:
+            wanted = {(one.address, one.group) for one in self._logins}
+            for address, group in self._listeners.keys() - wanted:
+                self._listeners.pop((address, group)).close()
+                await self._instruct()  # the forwarder has the listener too
+                remove_unused(address, self._data)
+            unserved = {}
+            for address, group in wanted - self._listeners.keys():
+                try:
+                    self._listeners[address, group] = listener = listen(address, group, self._data)
+                    listener.listen(STRANGERS_MAX)
+                    event(_LOG, logging.INFO, "listening for applications", address=address)
+                except (OSError, ValueError, OverflowError) as error:
+                    unserved[address] = getattr(error, "strerror", None) or str(error)
+            unserved |= await self._instruct()
+            if not self._listeners:
+                await self._stop_forwarder()
+            self._show(unserved)
+            self._applied.set()
+            return unserved
 
-    def _accept(self, address: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if len(self._strangers) >= STRANGERS_MAX:
-            del self._strangers[oldest := next(iter(self._strangers))]
-            oldest.abort()
-            self._note_rejected(address, "too many connections have not logged in")
-        session = Session(reader, writer)
-        self._strangers[session] = None
-        self._sessions[session] = asyncio.create_task(self._serve(address, session))
-
-    async def _serve(self, address: str, session: Session) -> None:
-        def logins() -> list[Login]:
-            return [one for one in self._logins if one.address == address]
-
-        def admit() -> None:
-            self._strangers.pop(session, None)
-            if len(self._sessions) - len(self._strangers) > CONNECTIONS_MAX:
-                raise Rejected("max number of clients reached")
-
+    async def _instruct(self) -> dict[str, str]:
+        """Give the forwarder the listeners and logins; start it if necessary. Return any failure, by address."""
+        addresses = [address for address, _ in self._listeners]
+        accounts = [Account(one.user, one.digest, one.address, " ".join(acl_rules(one.digest))) for one in self._logins]
+        settings = {
+            "addresses": addresses,
+            "accounts": [list(account) for account in accounts],
+            "strangers_max": STRANGERS_MAX,
+            "connections_max": CONNECTIONS_MAX,
+        }
         try:
-            if reason := await session.run(unquote(self._url.removeprefix("unix://")), logins, admit):
-                self._note_rejected(address, reason)
-        finally:
-            del self._sessions[session]
-            self._strangers.pop(session, None)
+            if self._forwarder is None and addresses:
+                self._forwarder = await ForwarderProcess.start(unquote(self._url.removeprefix("unix://")))
+                self._tasks.keep(asyncio.create_task(self._replace_at_end(self._forwarder)))
+            if self._forwarder is not None:
+                self._note(await self._forwarder.apply(list(self._listeners.values()), settings))
+        except (OSError, EOFError) as error:
+            await self._stop_forwarder()
+            reason = getattr(error, "strerror", None) or "no response"
+            return dict.fromkeys(addresses, f"the process that forwards their connections failed: {reason}")
+        return {}
 
-    def _note_rejected(self, address: str, reason: str) -> None:
-        self._rejected += 1
-        if (now_s := asyncio.get_running_loop().time()) >= self._warn_at_s:
-            self._warn_at_s = now_s + WARN_EVERY_S
-            text = "rejected an application's connection"
-            event(_LOG, logging.WARNING, text, address=address, reason=reason, since_start=self._rejected)
+    async def _replace_at_end(self, forwarder: ForwarderProcess) -> None:
+        code = await forwarder.process.wait()
+        async with self._applying:
+            if forwarder is not self._forwarder:
+                return
+            event(_LOG, logging.ERROR, "the forwarder for applications has ended; starting another", exit_code=code)
+            await self._stop_forwarder()
+        await asyncio.sleep(RECONNECT_S)
+        await self._apply()
+
+    async def _stop_forwarder(self) -> None:
+        if self._forwarder is not None:
+            await self._forwarder.stop()
+            self._forwarder = None
+
+    def _note(self, report: Report) -> None:
+        now_s = asyncio.get_running_loop().time()
+        for address, reason in report.refused.items():
+            self._refusals[address] = (now_s, reason)
+        for address, (count, reason) in report.rejected.items():
+            self._rejected += count
+            if now_s >= self._warn_at_s:
+                self._warn_at_s = now_s + WARN_EVERY_S
+                text = "rejected an application's connection"
+                event(_LOG, logging.WARNING, text, address=address, reason=reason, since_start=self._rejected)
+
+    def _show(self, unserved: dict[str, str]) -> None:
+        for address, reason in unserved.items() - self.problems.items():
+            event(_LOG, logging.ERROR, "cannot listen for applications", address=address, reason=reason)
+        since_s = asyncio.get_running_loop().time() - REFUSAL_SHOWN_S
+        addresses = {address for address, _ in self._listeners}
+        self.problems.clear()
+        for address, (at_s, reason) in self._refusals.items():
+            if at_s > since_s and address in addresses:
+                self.problems[address] = reason
+        self.problems.update(unserved)
 
 
 async def _read_or_restore(redis: Any, before: dict[bytes, bytes]) -> dict[bytes, bytes]:

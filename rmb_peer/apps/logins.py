@@ -1,6 +1,5 @@
 """The stored form of an application's login. No I/O."""
 
-import hashlib
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import NamedTuple
@@ -28,7 +27,7 @@ class Login(NamedTuple):
 
     Attributes:
         name: the application's name.
-        digest: see `digest_of`.
+        digest: see `rmb_peer.apps.passwords.digest_of`.
         address: the only place where it is admitted: `HOST:PORT`, or the absolute path of a socket.
         group: the id of the socket's Unix group; `None` for a port.
     """
@@ -46,11 +45,6 @@ class Login(NamedTuple):
     def encode(self) -> bytes:
         """Return the value to store."""
         return orjson.dumps({"sha256": self.digest, "address": self.address, "group": self.group})
-
-
-def digest_of(password: bytes) -> str:
-    """Return a password's hash, as Redis computes it. Passwords are random, so a fast hash is enough."""
-    return hashlib.sha256(password).hexdigest()
 
 
 def read_logins(stored: Mapping[bytes, bytes]) -> list[Login]:

@@ -17,7 +17,8 @@ import orjson
 from redis.connection import parse_url
 
 from rmb_peer.apps.listening import listen, remove_unused
-from rmb_peer.apps.logins import APPLIED, CHANGED, LOGINS, USER_PREFIX, Login, digest_of, read_logins
+from rmb_peer.apps.logins import APPLIED, CHANGED, LOGINS, USER_PREFIX, Login, read_logins
+from rmb_peer.apps.passwords import digest_of
 from rmb_peer.apps.rights import acl_rules
 from rmb_peer.commands.backup import add_place_flags, place_of
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, add_action, complain, make_parser, print_table

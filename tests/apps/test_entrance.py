@@ -32,8 +32,10 @@ pytestmark = pytest.mark.slow
 
 
 class Site:
-    def __init__(self, server, admin):
-        self.server, self.admin = server, admin
+    def __init__(self, server, admin, entrance):
+        self.server = server
+        self.admin = admin
+        self.entrance = entrance
 
     async def app(self, *words):
         return await run_here(main, "app", *words, "--data", str(self.server.folder))
@@ -46,8 +48,10 @@ class Site:
 
 @pytest.fixture
 async def site(tmp_path):
-    async with valkey(tmp_path, port=0) as (server, admin), entrance.Entrance(server.folder).opened():
-        yield Site(server, admin)
+    async with valkey(tmp_path, port=0) as (server, admin):
+        made = Site(server, admin, entrance.Entrance(server.folder))
+        async with made.entrance.opened():
+            yield made
 
 
 @asynccontextmanager
@@ -80,7 +84,8 @@ async def test_nobody_becomes_the_default_user(site, logs_in):
     url = await site.add("shop")
     for attempt in ("AUTH default x", "auth x", "HELLO 2 AUTH default x", "RESET", "HELLO 2 AUTH\0 default x"):
         async with sent(url, attempt, f"GET {keys.PREKEYS}", logs_in=logs_in) as replies:
-            assert (await replies.readline()).startswith((b"-WRONGPASS", b"-NOAUTH"))
+            error = b"-ERR unknown command 'RESET is not available" if attempt == "RESET" else b"-WRONGPASS"
+            assert (await replies.readline()).startswith((error, b"-NOAUTH"))
             assert (await replies.readline()).startswith(b"-NOPERM" if logs_in else b"-NOAUTH")
 
 
@@ -161,8 +166,8 @@ async def test_logins_survive_a_crash_of_redis(site):
 
 
 async def test_idle_strangers_lock_nobody_out(site, monkeypatch):
-    url = await site.add("shop")
     monkeypatch.setattr(entrance, "STRANGERS_MAX", 1)
+    url = await site.add("shop")
     async with sent(url, "PING", logs_in=False) as idle:
         await idle.readline()
         async with sent(url), asyncio.timeout(20):

@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+import os
+import signal
 import socket
 from contextlib import AsyncExitStack
 from urllib.parse import urlsplit
@@ -12,6 +14,8 @@ from redis.asyncio import Redis
 from rmb_peer.cli import main
 from rmb_peer.embedded.valkey import url_in
 from rmb_peer.queues import keys
+from rmb_peer.runtime.ports import is_free
+from tests.apps.test_entrance import sent
 from tests.support.processes import background, run_here, run_peer, start_peer
 from tests.support.programs import GatewayProgram, RelayProgram, new_secret, running
 from tests.support.waiting import until_slowly
@@ -73,6 +77,19 @@ async def test_the_commands_need_no_more_rights(gateway, tmp_path):
             await admin.lpush(keys.LOCAL_REQUESTS, json.dumps(request))
         await until_slowly(lambda: admin.xlen(keys.DEAD), equals=before + 5)
         assert not await admin.exists("rmb:unused")
+
+
+async def test_a_login_does_not_wait_for_the_gateway_but_ends_with_it(gateway, tmp_path):
+    url = await add(tmp_path, "shop")
+    os.kill(gateway.pid, signal.SIGSTOP)
+    try:
+        async with asyncio.timeout(60), sent(url, "PING") as replies:
+            assert await replies.readline() == b"+PONG\r\n"
+    finally:
+        os.kill(gateway.pid, signal.SIGKILL)
+    await gateway.ended()
+    await until_slowly(lambda: is_free(urlsplit(url).port))
+    await gateway.start()
 
 
 async def test_logins_outlive_the_gateway_and_a_taken_port_is_reported(gateway, tmp_path):
