@@ -58,11 +58,12 @@ MODULES = {
     "rmb_peer/px/certs.py": "",
     "rmb_peer/remaphore/core/envelopes.py": "remaphore/test_rules.py remaphore/test_vectors.py",
     "rmb_peer/endpoint/large.py": "endpoint/test_large_queue.py",
-    "rmb_peer/apps/entrance.py": "apps/test_session.py",
+    "rmb_peer/apps/entrance.py": "apps/test_forwarder.py",
     "rmb_peer/apps/listening.py": "apps/test_entrance.py",
     "rmb_peer/apps/logins.py": "apps/test_entrance.py",
     "rmb_peer/apps/rights.py": "apps/test_entrance.py",
-    "rmb_peer/apps/session.py": "apps/test_entrance.py",
+    "rmb_peer/apps/passwords.py": "apps/test_session.py",
+    "rmb_peer/apps/session.py": "",
     "rmb_peer/gateway/configuration/live_rules.py": (
         "gateway/test_less_access.py gateway/test_network_groups.py gateway/test_tables.py "
         "gateway/test_cached_decisions.py gateway/test_partner_rules.py endpoint/test_gate_steps.py"

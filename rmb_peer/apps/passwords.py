@@ -5,14 +5,17 @@ from _operator import _compare_digest
 from typing import NamedTuple
 
 try:  # `hashlib` and `hmac` load OpenSSL, which adds a third to the forwarder's memory
-    _sha256 = __import__("_sha2" if sys.version_info >= (3, 12) else "_sha256").sha256
+    if sys.version_info >= (3, 12):
+        from _sha2 import sha256  # type: ignore[import-not-found, unused-ignore]
+    else:
+        from _sha256 import sha256  # type: ignore[import-not-found, unused-ignore]
 except ImportError:
-    _sha256 = __import__("hashlib").sha256
+    from hashlib import sha256
 
 
 def digest_of(password: bytes) -> str:
     """Return a password's hash, as Redis computes it. Passwords are random, so a fast hash is enough."""
-    return str(_sha256(password).hexdigest())
+    return str(sha256(password).hexdigest())
 
 
 class Account(NamedTuple):

@@ -118,7 +118,7 @@ class Session:
             with socket.socket(socket.AF_UNIX) as connection:
                 connection.connect(self._all.redis_socket)  # blocks only while Redis serves nobody
                 self._redis = End(self._all.selector, connection.dup(), self._confirm)
-        except OSError:  # the gateway reports that Redis is away
+        except OSError:  # the gateway reports a Redis outage
             self.close()
             return
         del self._all.strangers[self]

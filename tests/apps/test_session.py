@@ -1,106 +1,67 @@
-"""The right password alone does not reach Redis."""
+"""Which user a connection gets. The sessions run in this process, where their checks can be measured and weakened."""
 
-import os
-import resource
-import signal
-from contextlib import AsyncExitStack
-from urllib.parse import urlsplit
+import asyncio
+import selectors
+import socket
+from urllib.parse import unquote
 
 import pytest
-from redis.asyncio import Redis
+from hiredis import pack_command
 
-from rmb_peer.apps import entrance
-from rmb_peer.apps.logins import CHANGED, LOGINS
-from tests.apps.test_entrance import sent
-from tests.apps.test_entrance import site as site
-from tests.support.waiting import until
+from rmb_peer.apps.passwords import Account, digest_of
+from rmb_peer.apps.session import LOGIN_COMMANDS_MAX, Session, Sessions
+from rmb_peer.embedded.valkey import url_in
+from tests.support.services import valkey
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-async def url(site):
-    return await site.add("shop")
+async def sessions(tmp_path):
+    async with valkey(tmp_path, port=0) as (server, _):
+        with selectors.DefaultSelector() as selector:
+            made = Sessions(selector, unquote(url_in(server.folder).removeprefix("unix://")))
+            made.accounts = [Account("shop", digest_of(b"right"), "here", "on >right +acl|whoami")]
+            made.admitted_max = 1
+            yield made
 
 
-async def reply_to_login(url, user=""):
-    async with sent(url, f"AUTH {user} {urlsplit(url).password}", logs_in=False) as replies:
-        return await replies.readline()
+def converse(sessions, commands, address):
+    ours, theirs = socket.socketpair()
+    with ours:
+        Session(sessions, address, theirs)
+        ours.sendall(b"".join(pack_command(tuple(line.split())) for line in (*commands, "ACL WHOAMI", "QUIT")))
+        while sessions.strangers or sessions.admitted:
+            ready = sessions.selector.select(30)
+            assert ready
+            for key, events in ready:
+                key.data(events)
+            if sessions.strangers:  # otherwise QUIT ends it, after all replies
+                ours.shutdown(socket.SHUT_WR)
+        return ours.recv(65536)
 
 
-async def is_unused(site):
-    return all(client["user"] == "default" for client in await site.admin.client_list())
+async def user_after(sessions, *commands, address="here"):
+    lines = (await asyncio.to_thread(converse, sessions, commands, address)).splitlines()
+    return next((line for line in lines if line in (b"shop", b"default")), None)
 
 
-async def test_a_password_is_valid_only_for_its_user(site, url):
-    await site.add("till")
-    assert (await reply_to_login(url, "app-till")).startswith(b"-WRONGPASS")
+async def test_only_the_right_password_at_its_address_logs_in(sessions):
+    for greeting in ("AUTH shop right", "AUTH right", "AUTH default right", "HELLO 3 AUTH default right"):
+        assert await user_after(sessions, greeting) == b"shop"
+    for greeting in ("AUTH shop wrong", "AUTH till right", "AUTH default wrong", "HELLO 3", "RESET"):
+        assert await user_after(sessions, greeting) is None
+    assert await user_after(sessions, "AUTH right", address="there") is None
+    assert await user_after(sessions, *["AUTH wrong"] * LOGIN_COMMANDS_MAX, "AUTH right") is None
+    assert not sessions.refused
 
 
-@pytest.mark.parametrize("protocol", [2, 3])
-async def test_a_password_without_a_user_selects_its_login(url, protocol):
-    async with Redis.from_url(url.replace("app-shop", ""), protocol=protocol) as redis:
-        assert (await redis.client_info())["user"] == "app-shop"
-        assert await redis.auth(urlsplit(url).password, "default")
-        assert (await redis.client_info())["user"] == "app-shop"
+async def test_the_user_cannot_be_changed(sessions):
+    for attempt in ("RESET", "AUTH default right", "AUTH default x", "HELLO 3 AUTH default right", "HELLO 3 x"):
+        assert await user_after(sessions, "AUTH right", attempt) == b"shop"
 
 
-async def test_a_login_that_redis_rejects_does_not_continue_as_the_default_user(site, url, monkeypatch):
-    monkeypatch.setattr(entrance, "acl_rules", lambda digest: ["unknown-rule"])
-    await site.entrance._apply()
-    assert (await reply_to_login(url)).startswith(b"-ERR Redis did not accept the login")
-
-
-async def test_a_user_that_redis_has_forgotten_is_created_again(site, url):
-    for _ in range(2):
-        async with sent(url, f"HLEN {LOGINS}") as replies:
-            assert (await replies.readline()).startswith(b"-NOPERM")
-        assert await site.admin.acl_deluser("app-shop")
-
-
-async def test_a_refused_connection_is_a_problem_for_a_while(site, url, monkeypatch):
-    monkeypatch.setattr(entrance, "CONNECTIONS_MAX", 0)
-    await site.entrance._apply()
-    assert await reply_to_login(url) == b"-ERR max number of clients reached\r\n"
-    await site.entrance._apply()
-    assert "max number of clients" in str(site.entrance.problems)
-    monkeypatch.setattr(entrance, "REFUSAL_SHOWN_S", 0)
-    await site.entrance._apply()
-    assert not site.entrance.problems
-
-
-@pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="needs Linux")
-async def test_connections_are_refused_before_the_files_run_out(site, url):
-    resource.prlimit(site.entrance._forwarder.process.pid, resource.RLIMIT_NOFILE, (50, 50))
-    await site.entrance._apply()
-    await until(lambda: is_unused(site))
-    async with AsyncExitStack() as stack:
-        for logs_in in [True] * 10 + [False] * 50:
-            await stack.enter_async_context(sent(url, logs_in=logs_in))
-        assert await reply_to_login(url) == b"-ERR max number of clients reached\r\n"
-
-
-async def test_a_forwarder_that_has_died_is_replaced(site, url):
-    async with sent(url) as replies:
-        os.kill(site.entrance._forwarder.process.pid, signal.SIGKILL)
-        assert await replies.read() == b""
-    assert await reply_to_login(url) == b"+OK\r\n"
-
-
-async def test_a_slow_reader_gets_everything_and_delays_nobody(url):
-    value = os.urandom(500_000).hex()
-    async with sent(url, *[f"ECHO {value}"] * 12) as replies:
-        assert await reply_to_login(url) == b"+OK\r\n"
-        assert await replies.readexactly(1_000_012 * 12) == f"$1000000\r\n{value}\r\n".encode() * 12
-
-
-async def test_a_malformed_command_ends_the_connection(url):
-    async with sent(url, "not/a/command") as replies:
-        assert (await replies.read()).startswith(b"-ERR Protocol error")
-
-
-async def test_a_connection_ends_with_its_login_even_if_redis_keeps_the_user(site, url):
-    async with sent(url) as replies:
-        await site.admin.hdel(LOGINS, "shop")
-        await site.admin.publish(CHANGED, "")
-        await until(replies.at_eof)
+async def test_no_command_passes_unless_redis_has_confirmed_the_user(sessions):
+    sessions.accounts = [sessions.accounts[0]._replace(rules="off")]
+    assert await user_after(sessions, "AUTH right") is None
+    assert "WRONGPASS" in sessions.refused["here"]
