@@ -1,6 +1,7 @@
 """What only the gateway does for workers with leases: their script, stranded requests, and its own restarts."""
 
 import asyncio
+import hashlib
 import logging
 import re
 import time
@@ -43,7 +44,8 @@ _SEND_S_MAX = 1.0
 _STOPPING_S = 60
 _HELD = script_source("held.lua")
 _LOG = get_logger("leases")
-_SCRIPT = (FILE_STATE + script_source("expiry.lua") + script_source("worker.lua")).encode()
+_SOURCE = (FILE_STATE + script_source("expiry.lua") + script_source("worker.lua")).encode()
+_SCRIPT = f'local VERSION = "{hashlib.sha256(_SOURCE).hexdigest()[:16]}"'.encode() + _SOURCE
 
 
 async def publish_script(redis: Redis) -> None:

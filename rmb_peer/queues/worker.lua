@@ -83,6 +83,12 @@ local seconds = (#ARGV == 2 or has_response) and tonumber(ARGV[2]:match("^%d+$")
 if (step ~= "take" and step ~= "next" and step ~= "renew") or seconds < 1 or seconds > 86400 then
   return redis.error_reply("ERR use take SECONDS, renew SECONDS (1 to 86400), next SECONDS [SHA1 RESPONSE], or finish REQUEST RESPONSE")
 end
+if step == "next" then -- a worker that uses only "take" may be unable to load the script again
+  local published = redis.call("GETRANGE", "rmb:worker-script", 0, 63) -- `lease_upkeep.py` puts VERSION first
+  if published ~= "" and not published:find(VERSION, 1, true) then
+    return redis.error_reply("NOSCRIPT the gateway has replaced rmb:worker-script: load it again")
+  end
+end
 local alive = "rmb:alive:" .. worker
 local only_takes = step ~= "renew" and not has_response
 if only_takes and redis.call("EXISTS", lease, queue) == 0 and redis.call("SISMEMBER", LEASES, lease) == 1 then

@@ -130,3 +130,50 @@ async def test_a_response_without_an_address_becomes_an_error_for_the_caller(red
     for encoding in ("utf-8", "utf-16"):
         assert await finish('{"ref":"u-1","dst":"7:web"}'.encode(encoding)) == []
     assert await finish(rb'{"ref":"u\/1","dst":"7:web"}', "u/1") == []
+
+
+async def finish_and_take(redis, worker, request):
+    return await step(redis, worker, "next", 600, hashlib.sha1(request).hexdigest(), "done")
+
+
+async def test_a_repeated_next_does_not_finish_the_following_request(redis):
+    await redis.lpush("msgbus.x", first := entry(ref="u-1"), second := entry(ref="u-2"))
+    assert await step(redis, "w", "next", 600) == first
+    assert [await finish_and_take(redis, "w", one) for one in (first, first, second, second)] == [second, 0, b"", 0]
+    assert await redis.llen(keys.LOCAL_REPLIES) == 2
+
+
+async def test_next_finishes_but_takes_nothing_while_the_gateway_stops(redis):
+    await redis.lpush("msgbus.x", first := entry(ref="u-1"), entry(ref="u-2"))
+    await step(redis, "w", "next", 600)
+    await redis.set(keys.STOPPING, 1)
+    assert await finish_and_take(redis, "w", first) == b""
+    assert (await redis.llen(keys.LOCAL_REPLIES), await redis.llen("msgbus.x")) == (1, 1)
+
+
+async def test_next_notices_a_full_redis(redis):
+    await redis.lpush("msgbus.x", *(entry(ref=f"u-{number}") for number in range(20)))
+    await redis.config_set("maxmemory", 1)
+    request = await step(redis, "w", "next", 600)
+    while request:
+        request = await finish_and_take(redis, "w", request)
+    assert (await redis.llen(keys.LOCAL_REPLIES), await redis.llen("msgbus.x")) == (16, 4)
+
+
+async def test_finishing_in_time_writes_no_copy_of_the_request(redis):
+    await redis.lpush("msgbus.x", first := entry(ref="u-1"), second := entry(ref="u-2"))
+    await step(redis, "w", "take", 600)
+    assert await finish_and_take(redis, "w", first) == second
+    assert await step(redis, "w", "finish", second, "done") == 1
+    assert "cmdstat_lrem" not in await redis.info("commandstats")
+
+
+async def test_a_replaced_script_makes_its_worker_load_the_new_one(redis):
+    script = await redis.get(keys.WORKER_SCRIPT)
+    await redis.lpush("msgbus.x", request := entry())
+    await redis.set(keys.WORKER_SCRIPT, "-- another version")
+    with pytest.raises(ResponseError, match="load it again"):
+        await redis.eval(script, 1, "rmb:lease:w:1:x", "next", 600)
+    assert await redis.llen("msgbus.x") == 1
+    await redis.delete(keys.WORKER_SCRIPT)
+    assert await redis.eval(script, 1, "rmb:lease:w:1:x", "next", 600) == request

@@ -63,8 +63,8 @@ NAIVE_FAILURES = {
     checks.failing_handler: "ended",
     checks.backlog_in_order: "the handler ran ['backlog-19', 'backlog-18'",
     checks.job_longer_than_its_lease: "the lease was not renewed",
-    checks.odd_payloads: "ended",
     checks.kill_9: "the handler ran 1 times instead of 2",
+    checks.odd_payloads: "ended",  # last: it leaves such payloads in the list
 }
 
 
