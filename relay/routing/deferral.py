@@ -64,10 +64,11 @@ class Deferrals:
             twin = exchange.lookup.peek(destination.twin)
             if isinstance(twin, Twin) and is_foreign(twin, exchange.domains):
                 return self._defers_for_outbox(twin, destination, size_bytes + ENTRY_BYTES, number, source)
-        if (load := self._loads.of(None, destination, 1, now_s)) is None:
+        processes = exchange.presence.others + 1
+        if (load := self._loads.of_mailbox(destination, session is not None, processes, now_s)) is None:
             return False
         leftovers = (0, 0) if session is None or session.handover is None else self._uncounted(session.handover)
-        if not load.admit((id(self), destination), size_bytes, exchange.presence.others + 1, now_s, leftovers):
+        if not load.admit((id(self), destination), size_bytes, processes, now_s, leftovers):
             self._pause(destination, destination, load)
             return True
         if load.is_notable:

@@ -18,18 +18,27 @@ MEASURED_FRACTION = 1 / 64
 STALLED_S = 15.0
 """Seconds without progress after which a queue's senders no longer wait, so that they get errors once it is full."""
 
+RESTART_S = 60.0
+"""Seconds for which a burst waits for a receiver that has disconnected, instead of exceeding its sender's quota."""
+
 
 class QueueLoad:
     """One process's estimate of a queue: its last measured size, plus what was admitted since.
 
     Attributes:
         used_s: when an envelope was last offered, in monotonic seconds.
+        connected_s: the last time at which a mailbox's receiver may have been connected, in monotonic seconds.
+        has_reader: whether the queue is being read, as far as known.
         in_flight: the number of admitted envelopes without an outcome.
         parts: above 1, this is one receiver's share of an outbox: so many times smaller.
         source: if not 0, the share holds only this twin's envelopes.
     """
 
-    def __init__(self, count_max: int, bytes_max: int, parts: int = 1, source: int = 0) -> None:
+    def __init__(
+        self, count_max: int, bytes_max: int, parts: int = 1, source: int = 0, sender_share: int = 100
+    ) -> None:
+        self.connected_s = -math.inf
+        self._quota = sender_share / 100
         self.source = source
         self.parts = parts
         self.used_s = 0.0
@@ -42,7 +51,7 @@ class QueueLoad:
         self._count = self._bytes = 0
         self._added = self._added_bytes = 0
         self._in_flight_bytes = 0
-        self._has_reader = True
+        self.has_reader = True
         self._stalled_at_s = math.inf
         self._light: set[Hashable] = set()
         self._light_second = 0
@@ -89,7 +98,12 @@ class QueueLoad:
         used_bytes = self._bytes + self._added_bytes * processes + leftovers[1]
         used_count = self._count + self._added * processes + leftovers[0]
         fits = used_bytes + size_bytes <= self._bytes_max or self.parts > 1
-        if (fits and used_count < self._burst_count and used_bytes < self._burst_bytes) or not self._has_reader:
+        if not self.has_reader:
+            self._stalled_at_s = math.inf
+            is_expected = now_s < self.connected_s + RESTART_S
+            if is_expected and self._waits_for_restart(flow, used_count, used_bytes, size_bytes, now_s):
+                return False
+        elif fits and used_count < self._burst_count and used_bytes < self._burst_bytes:
             self._stalled_at_s = math.inf
         elif size_bytes <= self._bytes_max * self.parts:
             used = self._used(used_count, used_bytes) if fits else math.inf
@@ -100,6 +114,15 @@ class QueueLoad:
         self._added += 1
         self._added_bytes += size_bytes
         return True
+
+    def _waits_for_restart(self, flow: Hashable, count: int, used_bytes: int, size_bytes: int, now_s: float) -> bool:
+        """Decide about an envelope for a receiver that has just disconnected, so that the senders' quotas apply."""
+        used = self._used(count, used_bytes + size_bytes)
+        if not count or used < min(self._quota * LIGHT_FRACTION, BURST_FRACTION):
+            return False
+        # One light envelope per second must fit into the rest of the quota.
+        is_light = size_bytes * RESTART_S <= self._bytes_max * self._quota * (1 - LIGHT_FRACTION)
+        return not is_light or self._must_wait(flow, used, now_s)
 
     def _must_wait(self, flow: Hashable, used: float, now_s: float) -> bool:
         """Decide about an envelope for a queue whose part for bursts is full."""
@@ -128,6 +151,6 @@ class QueueLoad:
             self._stalled_at_s = math.inf
         self._count = count
         self._bytes = size_bytes
-        self._has_reader = has_reader
+        self.has_reader = has_reader
         self._added -= stored[0]
         self._added_bytes -= stored[1]

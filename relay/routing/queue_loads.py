@@ -1,6 +1,7 @@
 """Keeps and measures the estimates of mailboxes and outboxes that `deferral` decides by."""
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
 
 from relay.delivery.delivery import Delivery
@@ -11,6 +12,7 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.protocol.link.outcomes import Window
 from rmb_peer.protocol.twin import Twin
+from rmb_peer.runtime.lru import Lru
 
 MEASURE_EVERY_S = 0.05
 """Minimum seconds between two measurements of one queue."""
@@ -43,6 +45,23 @@ class QueueLoads:
         self._mailbox_size = mailbox_size
         self._loads: dict[int, QueueLoad] = {}  # by hash, because senders choose the length of a session id
         self._forget_at_s = 0.0
+        self._left_s: Lru[int, float] = Lru(QUEUES_MAX)
+
+    def left(self, owner: Address) -> None:
+        """Record that a session has disconnected from this process."""
+        self._left_s.put(hash(owner), time.monotonic())
+
+    def of_mailbox(self, owner: Address, is_here: bool, processes: int, now_s: float) -> QueueLoad | None:
+        """Like `of`, for a mailbox. `is_here` says whether its owner is connected to this process."""
+        if (load := self.of(None, owner, 1, now_s)) is None:
+            return None
+        if is_here or processes == 1:
+            load.has_reader = is_here
+        elif load.has_reader:  # also before the first measurement: the owner may just have left another process
+            load.connected_s = now_s
+        if not is_here and (left_s := self._left_s.get(hash(owner))) is not None:
+            load.connected_s = max(load.connected_s, left_s)
+        return load
 
     def of(
         self, federation: Federation | None, target: Address | Twin, parts: int, now_s: float, source: int = 0
@@ -58,7 +77,8 @@ class QueueLoads:
                 assert federation is not None
                 load = self._loads[key] = QueueLoad(*federation.outbox_limits, parts, source if parts > 1 else 0)
             elif self._retention.when_full != "drop-oldest":
-                load = self._loads[key] = QueueLoad(self._retention.count, self._retention.bytes)
+                limits = self._retention
+                load = self._loads[key] = QueueLoad(limits.count, limits.bytes, sender_share=limits.sender_share)
         return load
 
     async def measure(

@@ -296,3 +296,39 @@ async def test_an_offline_receiver_at_a_working_relay_gives_errors_to_its_sender
             assert errors
             assert all("too much of yours waits" in error for error in errors)
             assert one.send(OTHER, 20) == await other.receive_uids(20)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("comes_back", [True, False])
+async def test_a_burst_waits_while_its_receiver_restarts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, comes_back: bool
+) -> None:
+    async with (
+        relay(tmp_path, Directory(1, OFFICE), retention=Retention(count=800)) as bed,
+        shop(bed.app.url, 1) as one,
+    ):
+        async with link_client(bed, OFFICE) as office:
+            await office.warm()
+            await until(lambda: one.pool.status()[0].let_in)
+            sessions = bed.app.metrics.sessions()
+        await until(lambda: bed.app.metrics.sessions() < sessions)
+        uids = one.send(OFFICE, 300)
+        await until(lambda: one.pool.deferred.counts() or one.pool.idle)
+        assert not one.pool.idle
+        if comes_back:
+            async with link_client(bed, OFFICE) as office:
+                assert await one.errors() == []
+                assert await office.receive_uids(300) == uids
+        else:
+            monkeypatch.setattr(queue_load, "RESTART_S", 0)
+            assert ["sender quota exceeded" in error for error in await one.errors()] == [True] * 100
+
+
+def test_a_restart_is_no_stall_and_lets_light_senders_pass() -> None:
+    load = QueueLoad(100, 10**6, sender_share=25)
+    load.connected_s = 0.0
+    load.measured(30, 30, False, (0, 0))
+    for now_s in (1.0, 2 + STALLED_S):
+        assert [load.admit(flow, 1, 2, now_s) for flow in "aab"] == [True, False, True]
+        assert not load.admit("large", 10**4, 2, now_s)
+    assert load.admit("large", 10**4, 2, queue_load.RESTART_S)
