@@ -150,6 +150,10 @@ class Sending(ABC):
     def postponed(self, error: RmbError) -> None:
         """Report that a relay makes the message wait. Success or failure follows."""
 
+    def refused(self, why: LinkOutcome) -> None:
+        """Report that a relay has rejected the message."""
+        self.failed(RefusedByRelay(why.code, why.reason, why.retry_after_ms))
+
     def deferred(self, why: LinkOutcome) -> None:
         """Report that the message waits for a slow receiver."""
         self.postponed(RefusedByRelay(why.code, why.reason, why.retry_after_ms))

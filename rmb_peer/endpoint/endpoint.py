@@ -192,7 +192,7 @@ class Endpoint:
         if who.most_format > 1:
             negotiation = Negotiation(self._keyring, self._exchange, self.pool.anyone_connected, tasks, guests.share)
         self._sender = Sender(
-            who, registry, self.pool, self._crypto, tasks, relays.message_bytes_max, journal, negotiation, guests.share
+            who, registry, self.pool, self._crypto, tasks, relays.message_bytes_max, journal, negotiation
         )
         to = ReceiverCallbacks(self._handle, partial(self.refuse, verified=False), self._unverified, self._denied)
         senders = None if names is None else SenderLookup(registry, names, tasks.create_task, metered=relays.metered)
@@ -228,12 +228,12 @@ class Endpoint:
     @property
     def idle(self) -> bool:
         """Whether every send has succeeded or failed, and every received message is acknowledged."""
-        return self.pool.idle and self._receiver.idle and self._crypto.idle
+        return self.pool.only_responses_wait and self._receiver.idle and self._crypto.idle
 
     @property
     def postponed(self) -> int:
-        """The number of responses that a relay rejected temporarily and that are being retried; `idle` ignores them."""
-        return self._sender.retries.count
+        """The number of responses that a relay has made wait; `idle` ignores them."""
+        return self.pool.deferred.responses
 
     async def run(self) -> None:
         """Maintain the relay connections and receive messages until cancelled."""

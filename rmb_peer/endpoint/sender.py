@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import random
 import time
 from dataclasses import dataclass, replace
 from functools import partial
@@ -16,7 +15,6 @@ from rmb_peer.endpoint.drafts import DraftSending, Sending
 from rmb_peer.endpoint.drafts import SendBarrier as SendBarrier
 from rmb_peer.endpoint.drafts import SharedPayload as SharedPayload
 from rmb_peer.endpoint.large import DecodedPayload, LargePayload, LargeQueue
-from rmb_peer.endpoint.retries import Retries
 from rmb_peer.endpoint.sealing.keyring import Contact, Keyring
 from rmb_peer.endpoint.sealing.negotiation import QUESTION_UID_PREFIX, Negotiation
 from rmb_peer.endpoint.workers.jobs import Result
@@ -29,7 +27,6 @@ from rmb_peer.protocol.errors import (
     MessageExpired,
     MessageTooLarge,
     OtherError,
-    RefusedByRelay,
     RmbError,
     UnknownDestination,
     UnsafeResponse,
@@ -38,12 +35,10 @@ from rmb_peer.protocol.forgery import continues_twin_id, is_safe_to_repeat, make
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.large_envelope import LARGE_BYTES
 from rmb_peer.protocol.lifetime import stamp, ttl_s
-from rmb_peer.protocol.link.outcomes import LinkOutcome
 from rmb_peer.protocol.names import DURABLE_COMMAND, STREAM_UID_PREFIX, TOPIC_COMMAND
 from rmb_peer.protocol.sealed.messages import BOXED_BYTES_MAX, Body, seal_body, seal_message
 from rmb_peer.protocol.sealed.prekeys import KEY_BYTES
 from rmb_peer.protocol.sealed.proofs import payload_digest, proof_text
-from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.journal import Journal
 from rmb_peer.registry.errors import AnotherAccount
@@ -137,11 +132,7 @@ _UNJOURNALED = frozenset((TOPIC_COMMAND, DURABLE_COMMAND))
 
 
 class Sender:
-    """The pipeline that encrypts, signs and sends the outgoing messages of one twin.
-
-    Attributes:
-        retries: resends the responses that a relay has rejected temporarily.
-    """
+    """The pipeline that encrypts, signs and sends the outgoing messages of one twin."""
 
     def __init__(
         self,
@@ -153,7 +144,6 @@ class Sender:
         message_bytes_max: int,
         journal: Journal,
         negotiation: Negotiation | None = None,
-        share: ShareOf = share_of,
     ) -> None:
         """Create the pipeline that encrypts, signs and sends outgoing messages.
 
@@ -166,7 +156,6 @@ class Sender:
             message_bytes_max: size limit of a serialised envelope.
             journal: the gateway's event log, which gets an event for each message that is prepared for sending.
             negotiation: obtains the receivers' keys for format 2; without it everything is sent in format 1.
-            share: returns the key of a twin in quotas.
         """
         self._who = who
         self._source = who.address
@@ -175,7 +164,6 @@ class Sender:
         self._message_bytes_max = message_bytes_max
         self._journal = journal
         self._negotiation = negotiation
-        self.retries = Retries(pool.send, random.random, share)
         self._lookups: LookupQueue[Sending] = LookupQueue(
             registry, self._looked_up, tasks.create_task, items_max=LOOKUP_ITEMS_MAX, bytes_max=LOOKUP_BYTES_MAX
         )
@@ -358,21 +346,16 @@ class Sender:
 
     def _outgoing(self, item: Sending, receiver: Twin, data: bytes) -> OutgoingEnvelope:
         message = item.message
-        refused = partial(self._refused, item, receiver, data)
         ends_s = message.timestamp + message.expiration
         to = str(message.destination)
-        outgoing = OutgoingEnvelope(data, ends_s, item.arrived, refused, item.expired, message.uid, to, receiver.relays)
+        outgoing = OutgoingEnvelope(
+            data, ends_s, item.arrived, item.refused, item.expired, message.uid, to, receiver.relays
+        )
         outgoing.postponed = item.deferred
         outgoing.is_request = message.kind == "request"
         if message.tags:
             outgoing.is_fail_fast = has_fail_fast(message.tags)
         return outgoing
-
-    def _refused(self, item: Sending, receiver: Twin, data: bytes, why: LinkOutcome) -> None:
-        # A request's caller can retry by itself. A response exists only here.
-        again = item.message.kind != "request" and self.retries.take(self._outgoing(item, receiver, data), why)
-        notify = item.postponed if again else item.failed
-        notify(RefusedByRelay(why.code, why.reason, why.retry_after_ms))
 
 
 def _needs_format_2(item: Sending, contact: Contact) -> bool:

@@ -230,6 +230,14 @@ class LocalQueues(Protocol):
         """
         ...
 
+    async def reread(self, entries: Sequence[str]) -> list[TakenItem]:
+        """Return the items of outbox entries that `take` has returned before, except those that are gone."""
+        ...
+
+    def is_full(self) -> bool:
+        """Return whether Redis currently rejects writes for lack of memory."""
+        ...
+
     async def settle(self, entries: Sequence[str]) -> None:
         """Delete outbox entries whose messages have been acknowledged."""
         ...

@@ -71,6 +71,12 @@ local function answer(uid, twin, kept)
   return redis.call("EXISTS", keys.BACKLOG_PREFIX .. uid) == 1 or find_packed(uid)
 end
 
+-- Returns whether a destination has neither a response nor an error yet.
+local function is_open(uid, twin)
+  if twin == "" then return redis.call("ZSCORE", keys.DEADLINES, uid) end
+  return redis.call("HEXISTS", keys.OPEN_PREFIX .. uid, twin) == 1
+end
+
 local lists = {} -- by name and in order. Their values are collected, and pushed with one command.
 local failed_errors = {} -- the arguments of `bury`
 
@@ -86,12 +92,14 @@ local function push(name, value, mode, life_s, how, uid, twin, kept)
     list = { name = name, values = {}, length = length, had_entries = length ~= 0, problem = problem }
     lists[name], lists[#lists + 1] = list, list
   end
+  -- The caller's own requests bound the number of errors and first responses.
+  local is_limited = mode ~= "l" and mode ~= "1" and how ~= "e"
   local problem = list.problem
-    or (list.length >= keys.LIST_ENTRIES_MAX and mode ~= "l" and 2)
+    or (is_limited and list.length >= keys.LIST_ENTRIES_MAX and not (how == "a" and is_open(uid, twin)) and 2)
     or (how == "a" and not answer(uid, twin, kept) and 3)
   if problem then
     if mode == "1" and problem ~= 4 then
-      local why = "the error could not be pushed to the list '" .. name .. "': " .. (problem == 2 and "full" or problem)
+      local why = "the error could not be pushed to the list '" .. name .. "': " .. problem
       failed_errors[#failed_errors + 1] = { value, "response", why, uid, name }
     end
     return problem

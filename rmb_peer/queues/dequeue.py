@@ -25,7 +25,7 @@ A full Redis rejects BLMOVE, so the lists are polled. Takes go on in small steps
 import asyncio
 import logging
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from operator import attrgetter
 from typing import Any
 
@@ -191,6 +191,20 @@ class Dequeuer:
                 await self._wait(count_max)
             else:
                 await self._take(count_max)
+
+    async def reread(self, entries: Sequence[str]) -> list[TakenItem]:
+        """See `LocalQueues.reread`. It may run beside `take`."""
+        items = []
+        replies = await self._store.call_many([("XRANGE", keys.OUTBOX, entry, entry) for entry in entries])
+        for entry, rows in zip(entries, replies, strict=True):
+            kind, raw = rows[0][1][:2] if rows else (b"", None)
+            if kind in _LARGE_KINDS:
+                raw = await self._large_values.fetch(keys.OUTBOX_LARGE_PREFIX + entry)
+            if raw is not None:
+                items.append(self._item(entry.encode(), kind, raw))
+            elif entry in self.in_flight:
+                await self._bury_damaged(entry, b"", "has lost its content")
+        return items
 
     async def close(self) -> None:
         """Close the connections that wait with BLMOVE for local programs' messages.

@@ -52,7 +52,7 @@ Such a list expires when its newest request does.
 LIST_ENTRIES_MAX = 10_000
 """Maximum length of a service's request list or a caller's reply list (`ret`).
 
-The Rust gateway trims lists to this length (spec rmb 5.1).
+Errors and first responses are exempt. The Rust gateway trims lists to this length (spec rmb 5.1).
 """
 
 OUTBOX = "rmb:outbox"

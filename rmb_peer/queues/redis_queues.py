@@ -138,6 +138,12 @@ class RedisQueues(LocalQueues):
     async def take(self, count_max: int) -> list[TakenItem]:
         return await self._retrying.until_done(partial(self._taker.take, count_max))
 
+    async def reread(self, entries: Sequence[str]) -> list[TakenItem]:
+        return await self._retrying.until_done(partial(self._taker.reread, entries))
+
+    def is_full(self) -> bool:
+        return self._taker.reserve.trouble is not None
+
     async def settle(self, entries: Sequence[str]) -> None:
         await self.conclude((), (), entries)
 

@@ -161,6 +161,11 @@ class RelayPool:
         """Whether no envelope is queued or in flight."""
         return self._open == 0
 
+    @property
+    def only_responses_wait(self) -> bool:
+        """Whether no envelope is queued or in flight, apart from the responses that a relay has made wait."""
+        return self._open == self.deferred.responses
+
     def status(self) -> list[LinkStatus]:
         """Return a snapshot of the connection to each relay, starting with the one preferred for sending."""
         return [lane.link.status() for lane in self._lanes]
@@ -302,7 +307,7 @@ class RelayPool:
         """Report a relay's rejection of an envelope by calling the envelope's `refused` callback with `outcome`.
 
         Skip the callback if a copy of the envelope is still queued or in flight on another relay, or if the relay
-        has only deferred it.
+        has only deferred it. A response that is rejected temporarily waits too.
         """
         lane = self._lane_of[link]
         destination = parcel.destination
@@ -313,7 +318,12 @@ class RelayPool:
             if not parcel.ended and (not parcel.places or self._conversations[destination].lane is lane):
                 self.deferred.defer(parcel, outcome, lane.in_flight_to(destination), now_s)
         elif not parcel.ended and not parcel.places:
-            self._fail(parcel, outcome)
+            if parcel.is_request or not 0 < outcome.retry_after_ms / 1000 < parcel.expires_at_s - self._wall_clock():
+                self._fail(parcel, outcome)
+            else:
+                if len(parcel.data) > LARGE_BYTES:  # it may never fit, so the others go first
+                    parcel.number = next(self._numbers)
+                self.deferred.defer(parcel, outcome, lane.in_flight_to(destination), now_s)
         self.deferred.advance(destination, now_s)
 
     def give_back(self, link: RelayLink, parcels: list[OutgoingEnvelope]) -> None:

@@ -337,15 +337,19 @@ async def test_what_is_still_open(setup: Setup) -> None:
     assert await queues.still_open([]) == []
 
 
-async def test_an_error_that_nobody_can_be_told_still_ends(setup: Setup) -> None:
-    """A full list: the error becomes a dead letter, the destination has ended, and the entry is forgotten with it."""
+@pytest.mark.parametrize("twins", [(7,), (7, 8)])
+async def test_a_long_reply_list_takes_errors_and_first_responses(setup: Setup, twins: tuple[int, ...]) -> None:
     queues, programs = setup
     await programs.lpush(keys.LOCAL_REQUESTS, b"1")
     (item,) = await queues.take(1)
-    await queues.remember([ONE])
+    answered = ONE._replace(uid="answered", destinations=twins)
+    await queues.remember([ONE, answered])
     await programs.lpush("ret", *(b"x" for _ in range(keys.LIST_ENTRIES_MAX)))
-    assert await queues.conclude([error_of(ONE, 7)], [], [item.entry]) == [DeliveryResult.FULL]
-    assert await programs.dead() == [("ret", b"error")]
+    assert await queues.conclude([error_of(ONE, 7)], [], [item.entry]) == [DeliveryResult.DELIVERED]
+    for twin in twins:
+        responses = [answer_of(answered, twin, b"%d-%d" % (twin, number)) for number in range(2)]
+        assert await queues.deliver(responses) == [DeliveryResult.DELIVERED, DeliveryResult.FULL]
+    assert await programs.dead() == []
     assert await queues.overdue(DUE, 10) == []
 
 
@@ -726,3 +730,13 @@ async def test_an_outbox_of_the_wrong_type_costs_no_item(tmp_path: Path) -> None
             await redis.delete(keys.OUTBOX)
             assert [item.raw for item in await taking] == [b"1", b"2"]
         await queues.close()
+
+
+async def test_outbox_entries_can_be_read_again(setup: Setup) -> None:
+    queues, programs = setup
+    items = []
+    for raw in (b"sent", b"small", bytes(2**21)):
+        await programs.lpush(keys.LOCAL_REPLIES, raw)
+        items += await queues.take(1)
+    await queues.settle([items[0].entry])
+    assert await queues.reread([item.entry for item in items]) == items[1:]

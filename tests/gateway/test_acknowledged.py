@@ -7,12 +7,13 @@ from typing import Any
 
 import pytest
 
-from rmb_peer.endpoint import retries
+from rmb_peer.gateway.sending import envelopes
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.link.outcomes import IS_SAFE, OutcomeCode
 from rmb_peer.protocol.link.outcomes import LinkOutcome as LinkOutcome
 from rmb_peer.queues.base import Delivery, DeliveryResult
 from rmb_peer.registry.memory import MemoryRegistry
+from rmb_peer.transport import deferred, relay_pool
 from tests.support.databases import new_database
 from tests.support.gateways import Node, new_identity, running_node, two_nodes
 from tests.support.linked_relay import LinkedRelay, linked_relay
@@ -105,7 +106,7 @@ async def test_a_refused_response_becomes_a_dead_letter() -> None:
 
 async def test_an_answer_that_is_refused_for_the_moment_goes_out_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """It stays in the outbox meanwhile, and takes no room from others."""
-    monkeypatch.setattr(retries, "PAUSE_S_FIRST", 0.001)
+    monkeypatch.setattr(relay_pool, "SWEEP_S", 0.01)
     later = LinkOutcome(OutcomeCode.REFUSED, 0, "try again in 1 s", retry_after_ms=1)
     async with linked_relay() as relay, two_nodes(relay.url) as (a, b):
         refused: list[str] = []
@@ -128,6 +129,36 @@ async def test_an_answer_that_is_refused_for_the_moment_goes_out_again(monkeypat
         await b.until_idle()
         assert not b.outbound.in_flight and not b.database.outbox and not b.database.dead
         assert b.journal.counts["postponed"] == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("then", ["accepted", "expired", "Redis is full"])
+async def test_responses_beyond_the_memory_limit_wait_in_the_outbox(monkeypatch: pytest.MonkeyPatch, then: str) -> None:
+    monkeypatch.setattr(deferred, "POSTPONED_MAX", 2)
+    if then == "expired":
+        monkeypatch.setattr(envelopes, "_RESPONSE_S", 3)
+    later = LinkOutcome(OutcomeCode.REFUSED, 0, "mailbox is full", retry_after_ms=1)
+    async with linked_relay() as relay, two_nodes(relay.url) as (a, b):
+        for _ in range(10):
+            a.request(b.twin.id)
+        requests = [await b.popped("msgbus.test.echo") for _ in range(10)]
+        relay.ends = lambda envelope: later
+        for request in requests:
+            b.respond(request, now=0)
+        if then == "expired":
+            await b.until(lambda: len(b.database.dead) == 10 and not b.database.outbox)
+            return
+        await b.until(lambda: b.journal.counts["postponed"] >= 10)
+        assert (b.outbound.in_flight, len(b.database.outbox), len(b.database.dead)) == (0, 10, 0)
+        assert b.outbound.waiting_for_receivers() == {str(a.twin.id): 10}
+        lost = 8 if then == "Redis is full" else 0
+        monkeypatch.setattr(b.queues, "is_full", lambda: bool(lost))
+        await b.until(lambda: len(b.database.dead) == lost)
+        relay.ends = lambda envelope: IS_SAFE
+        for _ in range(10 - lost):
+            assert not (await a.popped("my-ret"))["err"]
+        await b.until(lambda: not b.database.outbox)
+        assert (b.outbound.in_flight, len(b.database.dead)) == (0, lost)
 
 
 async def test_a_refused_answer_of_our_own_ends_too() -> None:

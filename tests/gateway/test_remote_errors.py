@@ -377,14 +377,16 @@ async def test_a_twin_that_has_its_share_is_refused() -> None:
         await s.node.popped("msgbus.test.echo")
 
 
-async def test_a_full_ret_list_keeps_the_answer_as_a_dead_letter() -> None:
+async def test_a_full_ret_list_keeps_a_further_answer_as_a_dead_letter() -> None:
     """An answer that its client's list cannot take is kept with the reason."""
     async with scene() as s:
         s.node.request(s.peer.twin.id)
         request = await s.peer.receive()
         s.node.database.push("my-ret", *[b"x"] * keys.LIST_ENTRIES_MAX)
         await s.peer.send(s.peer.response(request, b"1"))
+        await s.peer.send(s.peer.response(request, b"2"))
         await s.node.until(lambda: s.node.database.dead)
+        assert len(s.node.database.entries("my-ret")) == keys.LIST_ENTRIES_MAX + 1
         assert s.node.database.dead[0].reason == "the list 'my-ret' could not accept the response: full"
 
 

@@ -74,6 +74,12 @@ class MemoryQueues(LocalQueues):
             await self._pushed.wait()
         return items
 
+    async def reread(self, entries: Sequence[str]) -> list[TakenItem]:
+        return [self.outbox[entry] for entry in entries if entry in self.outbox]
+
+    def is_full(self) -> bool:
+        return False
+
     async def settle(self, entries: Sequence[str]) -> None:
         for entry in entries:
             self.outbox.pop(entry, None)
@@ -179,7 +185,8 @@ class MemoryQueues(LocalQueues):
             return DeliveryResult.GONE
         if delivery.sender and (refusal := self._refusal(delivery)):
             return refusal
-        if len(self.lists.get(delivery.list_name, ())) >= keys.LIST_ENTRIES_MAX:
+        is_awaited = ending and (ending.ours or ending.twin in self._open.get(ending.uid, ()))
+        if len(self.lists.get(delivery.list_name, ())) >= keys.LIST_ENTRIES_MAX and not is_awaited:
             return DeliveryResult.FULL
         if ending and not ending.ours and not self._answer(ending):
             return DeliveryResult.LATE

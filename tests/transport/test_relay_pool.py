@@ -571,3 +571,62 @@ def test_beyond_the_memory_limit_only_a_request_to_a_fast_enough_receiver_waits(
     bed.pool.sweep()
     assert bed.pool.deferred.counts() == {"2": 2 if taken else 1}
     assert ("already wait at this gateway" in str(dict(bed.endings.all).get("request"))) == (not taken)
+
+
+FULL = LinkOutcome(OutcomeCode.REFUSED, 0, "full", 5000)
+
+
+def respond(bed: Bed, *uids: str, size_bytes: int = 1) -> None:
+    for uid in uids:
+        parcel = bed.endings.parcel(uid)
+        parcel.is_request = False
+        parcel.data = bytes(size_bytes)
+        bed.pool.send(parcel)
+
+
+def test_rejected_responses_wait_in_order_and_hold_up_no_request(bed: Bed) -> None:
+    bed.connect_both()
+    respond(bed, "large", size_bytes=10**5)
+    respond(bed, "a", "b")
+    bed.send("rejected request")
+    bed.first.end(*bed.first.carry(), how=FULL)
+    respond(bed, "c")
+    bed.send("request")
+    assert bed.first.carry() == ["request"]
+    bed.first.end("request")
+    bed.pass_s(4)
+    assert bed.first.carry() == []
+    bed.pass_s(2)
+    assert bed.first.carry() == ["a", "b", "large", "c"]
+    assert list(dict(bed.endings.all)) == ["rejected request", "request"]
+
+
+def test_a_deferred_request_among_rejected_responses_is_not_overtaken(bed: Bed) -> None:
+    bed.connect_both()
+    respond(bed, "response")
+    bed.first.end(*bed.first.carry(), how=FULL)
+    bed.send("a", "b")
+    bed.first.carry()
+    bed.first.end("a", how=DEFERRED)
+    bed.send("c")
+    bed.pass_s(6)
+    assert bed.first.carry() == []
+    bed.first.end("b", how=DEFERRED)
+    assert bed.first.carry() == ["response", "a", "b", "c"]
+
+
+@pytest.mark.parametrize("first", [FULL, DEFERRED])
+def test_an_absent_caller_leaves_memory_for_others(
+    bed: Bed, monkeypatch: pytest.MonkeyPatch, first: LinkOutcome
+) -> None:
+    monkeypatch.setattr(deferred, "POSTPONED_MAX", 20)
+    monkeypatch.setattr(deferred, "BATCH_FIRST", 2)
+    bed.connect_both()
+    respond(bed, *map(str, range(20)))
+    bed.first.end(*bed.first.carry(), how=first)
+    assert bed.pool.deferred.responses == (10 if first is FULL else 20)
+    bed.pass_s(6)
+    bed.first.end(*bed.first.carry(), how=FULL)
+    bed.clock.now_s += deferred.RATE_PERIOD_S
+    bed.pool.sweep()
+    assert bed.pool.deferred.responses == 9

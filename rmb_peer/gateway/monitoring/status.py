@@ -336,7 +336,7 @@ class StatusCollector:
                 fields |= feature.status()
             fields["in_flight"] = self.parts.outbound.in_flight
             fields["waiting_for_relay"] = pool.pending
-            fields["waiting_for_receivers"] = pool.deferred.counts()
+            fields["waiting_for_receivers"] = self.parts.outbound.waiting_for_receivers()
             fields["waiting_limit_reached"] = pool.deferred.limit_reached
             if self.parts.topics is not None:
                 fields["topics"] = self.parts.topics.status()

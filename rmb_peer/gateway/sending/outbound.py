@@ -8,6 +8,7 @@ A message that cannot be sent becomes a dead letter, and its caller gets an erro
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
@@ -46,6 +47,7 @@ from rmb_peer.queues.messages import (
 from rmb_peer.registry.group_members import GroupMembers
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import TaskGroup
 from rmb_peer.streaming.streams import Streams
 
 TAKE_COUNT = 256
@@ -72,6 +74,13 @@ YIELD_BYTES = 512 * 1024
 They travel together. Each such group wakes the relay, the receiver and its Redis, which costs as much as several
 messages. Half of `TAKE_COUNT` still lets those work while the gateway seals the other half.
 """
+
+UNPARK_EVERY_S = 0.05
+"""Seconds between two batches of parked responses for one destination."""
+
+UNPARK_COUNT = 1024
+UNPARK_COUNT_CROWDED = 64
+"""Responses in such a batch. The lower number applies while no further message can wait in memory."""
 
 _LOG = get_logger("gateway")
 
@@ -135,8 +144,50 @@ class Outbound:
         """The number of messages taken from Redis whose sending has not yet succeeded or failed."""
         return self._outcomes.in_flight
 
+    def waiting_for_receivers(self) -> dict[str, int]:
+        """Return the number of messages that relays make wait, for each destination."""
+        counts = self._endpoint.pool.deferred.counts()
+        return counts | {to: counts.get(to, 0) + len(heap) for to, heap in self._outcomes.parked.heaps.items()}
+
     async def run(self) -> None:
         """Dequeue and send messages until cancelled."""
+        async with TaskGroup() as tasks:
+            tasks.create_task(self._unpark_for_ever())
+            await self._dequeue_for_ever()
+
+    async def _unpark_for_ever(self) -> None:
+        parked = self._outcomes.parked
+        deferred = self._endpoint.pool.deferred
+        while True:
+            if not parked.heaps:
+                parked.added.clear()
+                await parked.added.wait()
+            await asyncio.sleep(UNPARK_EVERY_S)
+            for destination in tuple(parked.heaps):
+                if deferred.has_room(destination):
+                    count = UNPARK_COUNT_CROWDED if deferred.limit_reached else UNPARK_COUNT
+                    await self._unpark(parked.pop(destination, count))
+                elif self._queues.is_full():  # a caller that takes no responses must not stop the site
+                    error = OtherError("Redis is full, so the response could not wait for its caller any longer")
+                    for taken in await self._queues.reread(list(parked.pop(destination, UNPARK_COUNT_CROWDED))):
+                        self._outcomes.reject(taken, error, None, None)
+
+    async def _unpark(self, expiries_s: dict[str, int]) -> None:
+        """Read parked responses from the outbox, and send them with the rest of their lifetime."""
+        items = await self._queues.reread(list(expiries_s))
+        large = await large_payloads(items)
+        now_s = int(time.time())
+        plans = []
+        for taken in items:
+            if expiries_s[taken.entry] <= now_s:
+                self._outcomes.reject(taken, RequestExpired("response has expired while it waited"), None, None)
+            elif plan := self._read(taken._replace(found_since_s=now_s), large.get(taken.entry), again=True):
+                plan.envelope.timestamp = now_s
+                plan.envelope.expiration = expiries_s[taken.entry] - now_s
+                plans.append(plan)
+        await self._submit(plans, {})
+
+    async def _dequeue_for_ever(self) -> None:
         while True:
             if self._outcomes.is_full:
                 await self._outcomes.room()
@@ -173,7 +224,21 @@ class Outbound:
         if requests := [plan.waiting for plan in plans if plan.waiting is not None and not plan.taken.remembered]:
             await self._queues.remember(requests)
             self._pending.keep(requests)
+        if self._outcomes.parked.heaps:
+            plans = self._park_behind_others(plans)
         await self._submit(plans, {} if names is None else names.shared_trackers(plans))
+
+    def _park_behind_others(self, plans: list[Outgoing]) -> list[Outgoing]:
+        """Park the responses that would overtake parked ones, and return the other messages."""
+        parked = self._outcomes.parked
+        others = []
+        for plan in plans:
+            if plan.waiting is None and not plan.explains and str(plan.envelope.destination) in parked.heaps:
+                self._journal.note(plan.uid, "postponed", twin=plan.twin(0), why="earlier responses wait")
+                parked.add(plan)
+            else:
+                others.append(plan)
+        return others
 
     async def _submit(self, plans: Sequence[Outgoing], trackers: dict[str, OutboxEntryTracker]) -> None:
         outcomes = self._outcomes

@@ -9,6 +9,7 @@ from rmb_peer.endpoint.drafts import Sending
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.gateway.sending.outbox_writer import OutboxEntryTracker, OutboxWriter
 from rmb_peer.gateway.sending.outgoing import Outgoing
+from rmb_peer.gateway.sending.parked_responses import ParkedResponses
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.errors import BadRequest, MessageTooLarge, OtherError, RefusedByRelay, RmbError
 from rmb_peer.protocol.ids import once_id, request_uid
@@ -80,6 +81,7 @@ class SendOutcomes:
     Attributes:
         in_flight: the number of copies without an outcome, except those that a relay makes wait.
         is_full: whether their number or their bytes have reached the limit.
+        parked: the responses that wait only in the outbox.
     """
 
     def __init__(
@@ -88,6 +90,7 @@ class SendOutcomes:
         """`count_max` and `bytes_max` limit the copies in flight. The other arguments are those of `Outbound`."""
         self.in_flight = self._bytes = 0
         self.is_full = False
+        self.parked = ParkedResponses()
         self._count_max = count_max
         self._bytes_max = bytes_max
         self._has_room = asyncio.Event()
@@ -131,9 +134,14 @@ class SendOutcomes:
         plan.postponed.add(copy.index)
 
     def failed(self, copy: Copy, error: RmbError) -> None:
-        """Finish a copy that could not be sent, and tell the local or remote caller."""
+        """Finish a copy that could not be sent, and tell its caller. Park a response that can be sent later."""
         plan = copy.plan
         to = copy.message.destination
+        left_s = copy.message.timestamp + copy.message.expiration - time.time()
+        if plan.waiting is None and isinstance(error, RefusedByRelay) and 0 < error.retry_after_ms / 1000 < left_s:
+            self.postponed(copy, error)
+            self.parked.add(plan)
+            return
         self._journal.note(plan.uid, "not-sent", twin=to.twin, code=error.code, why=str(error))
         if plan.waiting is None or isinstance(error, BadRequest):  # a request's large payload is validated late
             self.add_dead_letter(plan.taken, error, plan.uid)

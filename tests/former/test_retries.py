@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from rmb_peer.endpoint import retries as module
-from rmb_peer.endpoint.retries import Retries
+from rmb_peer.former import retries as module
+from rmb_peer.former.retries import Retries
 from rmb_peer.protocol.link.outcomes import LinkOutcome, OutcomeCode
 from rmb_peer.transport.outgoing_envelope import DeliveryState, OutgoingEnvelope
 

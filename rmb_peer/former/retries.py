@@ -1,7 +1,6 @@
 """Retries of responses that a relay has rejected temporarily ("try again in 2 s").
 
-A rejected request is reported to its caller, which can retry. A response must be retried here, because its service has
-finished and the caller is still waiting.
+`runtime/former_names.txt` redirects its import path here. Endpoints use `transport/deferred.py` instead.
 """
 
 import asyncio
