@@ -10,8 +10,8 @@ from rmb_peer.runtime.reload_command import RELOAD_HELP, add_reload_flags, reloa
 _EPILOG = f"""\
 examples:
   rmb-relay reload
-  rmb-relay reload --config /etc/rmb-relay.toml
-  docker exec relay rmb-relay reload --json
+  rmb-relay reload --data rmb-relay-data
+  rmb-relay reload --json
 
 Limits, admission lists, certificates, drain times and log settings change without a restart. With --processes, the
 command waits for all of them. Without a flag, it uses RMB_RELAY_CONFIG, or else the data directory here.

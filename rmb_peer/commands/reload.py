@@ -14,8 +14,8 @@ PROG = "rmb-peer reload"
 _EPILOG = f"""\
 examples:
   rmb-peer reload
-  rmb-peer reload --config /etc/rmb/gateway.toml
-  docker exec gateway rmb-peer reload --json
+  rmb-peer reload --config rmb-gateway
+  rmb-peer reload --json
 
 Access rules, closed topics, tunnels and log settings change without a restart. Every gateway on this machine that uses
 the file reloads it, including a standby. A gateway without a file is found by its working directory.
