@@ -61,3 +61,24 @@ async def test_a_held_draft_is_sent_when_its_barrier_is_released(node):
     assert node.pool.idle
     hold.release()
     assert not node.pool.idle
+
+
+async def test_only_a_batch_that_would_travel_alone_is_halved(node, monkeypatch):
+    sizes = []
+    remember = node.queues.remember
+    monkeypatch.setattr(node.queues, "remember", lambda batch: sizes.append(len(batch)) or remember(batch))
+
+    async def send_batch():
+        requests = [request_json(node.twin.id, tag=str(number)) for number in range(16)]
+        node.database.redis.lpush("msgbus.system.local", *requests)
+        arrived = [await node.popped("msgbus.test.echo") for _ in requests]
+        assert [int(one["tag"]) for one in arrived] == list(range(16))
+        return arrived[-1]
+
+    await send_batch()
+    newest = await send_batch()
+    assert sizes == [8, 8, 16]
+    node.respond(newest)
+    await node.popped("my-ret")
+    await send_batch()
+    assert sizes[3:] == [8, 8]

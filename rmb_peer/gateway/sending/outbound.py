@@ -55,6 +55,9 @@ TAKE_COUNT = 256
 to keep latency low.
 """
 
+SPLIT_COUNT_MIN = 12
+"""The smallest batch that is worth halving: on the whole path, a further batch costs as much as about six requests."""
+
 IN_FLIGHT_ENTRIES_MAX = 4096
 """Maximum number of messages taken from Redis whose sending has not yet succeeded or failed.
 
@@ -192,9 +195,25 @@ class Outbound:
             if self._outcomes.is_full:
                 await self._outcomes.room()
             items = await self._queues.take(TAKE_COUNT)
-            await self.handle(items)
-            self.last_handled = items[-1].entry
-            await asyncio.sleep(0)  # let them be sent before the next dequeue
+            for batch in self._batches(items):
+                await self.handle(batch)
+                self.last_handled = batch[-1].entry
+                await asyncio.sleep(0)  # let them be sent before the next ones are read
+
+    def _batches(self, items: Sequence[TakenItem]) -> Sequence[Sequence[TakenItem]]:
+        """Halve a batch of requests that would travel alone.
+
+        A caller that sends a request for each response would otherwise keep them all in one batch for good. Only one
+        process on the path would then work at a time. `_submit` divides batches above `YIELD_EVERY` anyway.
+        """
+        if (
+            not SPLIT_COUNT_MIN <= len(items) <= YIELD_EVERY
+            or items[0].kind != "request"
+            or self._pending.awaits_newest
+        ):
+            return (items,)
+        middle = len(items) // 2
+        return items[:middle], items[middle:]
 
     async def handle(self, items: Sequence[TakenItem]) -> None:
         """Parse requests and responses that local programs pushed to Redis, and send the valid ones to relays."""

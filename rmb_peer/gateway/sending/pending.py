@@ -48,12 +48,19 @@ class PendingRequests:
         self._waiting: OrderedDict[str, PendingRequest] = OrderedDict()
         self._requests_max = requests_max
         self._sweeper = Sweeper.when_idle(self._waiting.clear)
+        self._newest: str | None = None
+
+    @property
+    def awaits_newest(self) -> bool:
+        """Whether no response has arrived yet for the request that was sent last."""
+        return self._newest is not None
 
     def keep(self, requests: Iterable[PendingRequest]) -> None:
         """Cache requests that have just been written to Redis, skipping oversized ones."""
         cached = self._waiting
         self._sweeper.touch()
         for waiting in requests:
+            self._newest = waiting.uid
             text_chars = len(waiting.reply_to) + len(waiting.reference or "")
             if len(waiting.destinations) <= DESTINATIONS_MAX and text_chars <= TEXT_CHARS_MAX:
                 cached[waiting.uid] = waiting
@@ -62,6 +69,8 @@ class PendingRequests:
 
     async def recall(self, uids: Sequence[str]) -> list[PendingRequest | DamagedRecord | None]:
         """Return the pending request for each uid, from the cache or Redis; `None` if there is none."""
+        if self._newest in uids:
+            self._newest = None
         found: list[PendingRequest | DamagedRecord | None] = list(map(self._waiting.get, uids))
         if not all(found):
             missing = [index for index, waiting in enumerate(found) if waiting is None]
