@@ -101,6 +101,8 @@ def _address(name: str) -> str:
 
 def _user_of(connection: socket.socket) -> int:
     """Return the user id of the process at the other end."""
+    if sys.platform != "linux":
+        raise NotImplementedError
     return int(_CREDENTIALS.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size))[1])
 
 
