@@ -17,10 +17,13 @@ from redis import Redis
 from rmb_peer.commands import status
 from rmb_peer.commands.diagnostics.store import examine_store
 from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.connections.listener import Listener
 from rmb_peer.durable import keys as durable_keys
 from rmb_peer.gateway.app import Gateway
 from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.features.feature import Feature
 from rmb_peer.gateway.monitoring import status_gauge, status_source
+from rmb_peer.gateway.receiving.waiting_requests import WaitingRequests
 from rmb_peer.inspection.health import LISTED_MAX, site_problems
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.monitoring.status_page import routes
@@ -115,7 +118,16 @@ def network(**fields):
 
 
 def order(**fields):
-    return sets("collector.ordered", SimpleNamespace(status=lambda: fields, metrics=list))
+    def cause(site):
+        parts = site.collector.parts
+        feature = Feature(status=lambda: {"order": fields})
+        site.patch(site.collector, "parts", replace(parts, features=[*parts.features, feature]))
+
+    return cause
+
+
+def method_returns(owner, name, value):
+    return lambda site: site.patch(owner, name, lambda _: value)
 
 
 def stores(key, fields):
@@ -170,8 +182,8 @@ CAUSES = {
     "access_held_closed": sets("rules._closed._closed", frozenset({"*"})),
     "applications_cannot_connect": sets("collector._app_problems", {"127.0.0.1:1": "in use"}),
     "clock_wrong": returns("collector._clock_problem", "an hour behind"),
-    "connections_dropping": returns("collector.parts.listener.status", {"is_dropping": True}),
-    "connections_without_socket": returns("collector.parts.listener.status", {"socket_problem": "denied"}),
+    "connections_dropping": method_returns(Listener, "status", {"is_dropping": True}),
+    "connections_without_socket": method_returns(Listener, "status", {"socket_problem": "denied"}),
     "data_rolled_back": returns("collector._rollbacks", 1),
     "dead_letters_dropped": stores(keys.DEAD_TOTALS, {"dropped:age": 1}),
     "dead_letters_near_limit": stores(keys.DEAD_TOTALS, {"entries:o": 9, "limit:count": 10}),
@@ -200,7 +212,7 @@ CAUSES = {
     "relays_not_followed": returns("collector.relays_problem", "the record is fixed"),
     "reload_rejected": sets("gateway.reloads.failure", "no such setting"),
     "service_stuck": old_requests,
-    "service_too_slow": returns("collector.parts.waiting.unserved", ["audit"]),
+    "service_too_slow": method_returns(WaitingRequests, "unserved", ["audit"]),
     "session_unsafe": returns("endpoint.gate.session_problems", TEXTS),
     "standby_unreliable": failing_standby,
     "store_failing": returns("collector._trouble", "timeout"),
