@@ -26,7 +26,7 @@ LEASE, ALIVE = "rmb:lease:w:1:x", "rmb:alive:w"
 
 async def start(stack, path):
     store = await stack.enter_async_context(
-        open_store(GatewayConfig(redis="embedded", data=path), asyncio.Event(), None)
+        open_store(GatewayConfig(redis="embedded:0", data=path), asyncio.Event(), None)
     )
     return store.open()
 

@@ -88,7 +88,7 @@ async def test_each_step_begins_at_the_workers_end_of_a_backlog(site):
 @pytest.mark.slow
 @pytest.mark.parametrize(("keep_overdue", "search_s", "removed"), [(False, 60, 1), (True, 60, 0), (False, 0, 0)])
 async def test_a_search_precedes_the_applications(tmp_path, monkeypatch, keep_overdue, search_s, removed):
-    config, journal, counts = GatewayConfig(redis="embedded", data=tmp_path, keep_overdue=keep_overdue), Journal(), []
+    config, journal, counts = GatewayConfig(redis="embedded:0", data=tmp_path, keep_overdue=keep_overdue), Journal(), []
     async with site_store.open_store(config, asyncio.Event(), None) as store:
         await store.queues.call("LPUSH", LIST, entry("old", 5), entry("new", 600, timestamp_s=int(time.time())))
         await store.queues.call("EXPIRE", LIST, 600)
@@ -186,7 +186,7 @@ async def test_an_expired_durable_message_is_kept_for_its_report_or_else_deliver
 async def test_the_search_runs_while_a_stop_waits_for_workers(tmp_path, monkeypatch):
     journal = Journal()
     monkeypatch.setattr(site_store, "let_workers_finish", lambda _: until(lambda: journal.counts.get("overdue")))
-    config = GatewayConfig(redis="embedded", data=tmp_path)
+    config = GatewayConfig(redis="embedded:0", data=tmp_path)
     async with site_store.open_store(config, asyncio.Event(), None, journal=journal) as store:
         store.searching[0].cancel()
         await store.queues.call("LPUSH", LIST, entry("a", 5))
