@@ -12,7 +12,7 @@ import secrets
 import socket
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self
@@ -82,6 +82,8 @@ from relay.settings.sockets import address_of, local_address_of
 from relay.signin.invitations import Invitations
 from relay.signin_setup import SignIn, SignInSetup, Startup
 from relay.start_failed import StartFailed
+from relay.store.client import STORE_ERRORS
+from relay.store.keys import ABOUT
 from relay.store.lease import Lease
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.names import normalize_relay
@@ -155,6 +157,7 @@ class RelayApp:
         self.process = secrets.token_hex(8)
         self._scrape: Callable[[], Awaitable[bytes]] | None = None
         self._redis = RedisSetup(config)
+        self._is_restart = False
         self.mailboxes: RedisMailboxes
         self.error_replies: ErrorReplies
         self._dropping: DropHandler | None = None
@@ -196,6 +199,8 @@ class RelayApp:
         config = self._config
         port = listener.getsockname()[1]
         self.url = f"ws://{local_address_of(listener)}"
+        with suppress(*STORE_ERRORS):  # the steps that need Redis report its failure
+            self._is_restart = bool(await up.client.exists(ABOUT))
         keys = await open_own_keys(config, up.client, up.domains, port, up.run, self._now_s)
         self.identity = keys.identity
         self.tls_pin = keys.about.tls_pin
@@ -354,7 +359,7 @@ class RelayApp:
             passing=self.passing,
             border=sign_in.border,
             tell=self.error_replies.tell_soon,
-            loads=QueueLoads(config.retention, self.mailboxes.size),
+            loads=QueueLoads(config.retention, self.mailboxes.size, is_restart=self._is_restart),
         )
         session_log = SessionLog(lambda: len(sessions))
         up.stack.callback(session_log.end)

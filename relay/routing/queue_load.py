@@ -52,6 +52,7 @@ class QueueLoad:
         self._added = self._added_bytes = 0
         self._in_flight_bytes = 0
         self.has_reader = True
+        self._is_measured = False
         self._stalled_at_s = math.inf
         self._light: set[Hashable] = set()
         self._light_second = 0
@@ -117,6 +118,8 @@ class QueueLoad:
 
     def _waits_for_restart(self, flow: Hashable, count: int, used_bytes: int, size_bytes: int, now_s: float) -> bool:
         """Decide about an envelope for a receiver that has just disconnected, so that the senders' quotas apply."""
+        if self.is_notable and not self._is_measured:  # earlier envelopes may have used most of the quota
+            return True
         used = self._used(count, used_bytes + size_bytes)
         if not count or used < min(self._quota * LIGHT_FRACTION, BURST_FRACTION):
             return False
@@ -152,5 +155,6 @@ class QueueLoad:
         self._count = count
         self._bytes = size_bytes
         self.has_reader = has_reader
+        self._is_measured = True
         self._added -= stored[0]
         self._added_bytes -= stored[1]

@@ -1,6 +1,7 @@
 """Keeps and measures the estimates of mailboxes and outboxes that `deferral` decides by."""
 
 import asyncio
+import math
 import time
 from collections.abc import Awaitable, Callable
 
@@ -38,7 +39,14 @@ class QueueLoads:
         uncounted: the backlog up to which a connected receiver gets envelopes from memory without an estimate.
     """
 
-    def __init__(self, retention: Retention, mailbox_size: Callable[[Address], Awaitable[tuple[int, int]]]) -> None:
+    def __init__(
+        self,
+        retention: Retention,
+        mailbox_size: Callable[[Address], Awaitable[tuple[int, int]]],
+        *,
+        is_restart: bool = False,
+    ) -> None:
+        self._all_left_s = time.monotonic() if is_restart else -math.inf  # a restart disconnects every receiver
         self.measuring: set[QueueLoad] = set()
         self.uncounted = Window(retention.count // UNCOUNTED_PARTS, retention.bytes // UNCOUNTED_PARTS)
         self._retention = retention
@@ -79,6 +87,7 @@ class QueueLoads:
             elif self._retention.when_full != "drop-oldest":
                 limits = self._retention
                 load = self._loads[key] = QueueLoad(limits.count, limits.bytes, sender_share=limits.sender_share)
+                load.connected_s = self._all_left_s
         return load
 
     async def measure(

@@ -324,6 +324,21 @@ async def test_a_burst_waits_while_its_receiver_restarts(
             assert ["sender quota exceeded" in error for error in await one.errors()] == [True] * 100
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("stored", [0, 170])
+async def test_a_burst_waits_for_its_receiver_after_the_relays_restart(tmp_path: Path, stored: int) -> None:
+    start = partial(relay, tmp_path, Directory(1, OFFICE), retention=Retention(count=800))
+    async with start() as bed, shop(bed.app.url, 1) as one:
+        one.send(OFFICE, stored)
+        assert await one.errors() == []
+    async with start() as bed, shop(bed.app.url, 1) as one:
+        assert (await bed.app.mailboxes.size(Address(OFFICE)))[0] == stored
+        one.send(OFFICE, 300)
+        await until(lambda: one.pool.deferred.counts() or one.pool.idle)
+        async with link_client(bed, OFFICE):
+            assert await one.errors() == []
+
+
 def test_a_restart_is_no_stall_and_lets_light_senders_pass() -> None:
     load = QueueLoad(100, 10**6, sender_share=25)
     load.connected_s = 0.0
