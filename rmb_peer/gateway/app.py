@@ -335,9 +335,9 @@ class Gateway:
                 _LOG, logging.INFO, "gateway runs", twin=twin.id, version=__version__, redis=public_url(self.redis_url)
             )
             await self._stop.wait()
+            collector.state = "stopping"
             if self._failure is None and not self._restart:  # otherwise its identity may no longer be valid
                 await store.finish_jobs()
-            collector.state = "stopping"
             self._rules.topics = None
             for task in sending:
                 task.cancel()

@@ -42,6 +42,9 @@ async def test_a_stopping_site_responds_and_keeps_its_backlog_for_the_next_start
             await gateway.start()
             return await stack.enter_async_context(open_redis((await gateway.event("gateway runs"))["redis"]))
 
+        async def reports_stop():
+            return json.loads(await redis.get(keys.STATUS_LIVE) or "{}").get("state") == "stopping"
+
         async def finish(worker, request):
             assert await step(redis, worker, "finish", request, response_json(json.loads(request))) == 1
 
@@ -59,6 +62,7 @@ async def test_a_stopping_site_responds_and_keeps_its_backlog_for_the_next_start
         await until(lambda: redis.exists("my-ret"))
         assert json.loads(await redis.rpop("my-ret"))["err"] is None
         if is_killed:
+            await until(reports_stop)
             await gateway.kill()
             redis = await start()
             await finish("b", long)
