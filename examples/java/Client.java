@@ -5,6 +5,7 @@ import java.util.concurrent.locks.LockSupport;
 import org.json.*;
 import redis.clients.jedis.JedisPooled;
 import redis.clients.jedis.args.ListDirection;
+import redis.clients.jedis.exceptions.JedisDataException;
 
 public class Client implements AutoCloseable {
     private record Unsent(String request, CompletableFuture<String> response) {}
@@ -15,6 +16,7 @@ public class Client implements AutoCloseable {
     private final ExecutorService threads = Executors.newCachedThreadPool();
     private final JedisPooled redis;
     private long now, readAt;
+    private boolean hasBlmpop = true; // Redis 6.2 lacks it
 
     public Client(String url) {
         redis = new JedisPooled(url);
@@ -75,12 +77,24 @@ public class Client implements AutoCloseable {
         }
     }
 
+    private List<String> pop() {
+        if (hasBlmpop) {
+            try {
+                var popped = redis.blmpop(2, ListDirection.RIGHT, 64, ret);
+                return popped == null ? List.of() : popped.getValue();
+            } catch (JedisDataException error) {
+                if (!error.getMessage().startsWith("ERR unknown command")) throw error;
+                hasBlmpop = false;
+            }
+        }
+        var popped = redis.brpop(2, ret);
+        return popped == null ? List.of() : popped.stream().skip(1).toList(); // after the list's name
+    }
+
     private void receive() {
         while (!threads.isShutdown()) {
             try {
-                var popped = redis.blmpop(2, ListDirection.RIGHT, 64, ret);
-                if (popped == null) continue;
-                for (String entry : popped.getValue()) {
+                for (String entry : pop()) {
                     // Without `json`, the last key, so that a result that org.json rejects fails only its own call.
                     String ref = new JSONObject(entry.replaceFirst("(?s),\"json\":.*", "}")).optString("ref");
                     var response = calls.get(ref);

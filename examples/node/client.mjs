@@ -70,15 +70,20 @@ export class Client {
   }
 
   async #receive() {
+    let pop = () => this.#pops.blmpop(2, 1, this.#ret, "RIGHT", "COUNT", 64);
     while (!this.#closed) {
       try {
-        const popped = await this.#pops.blmpop(2, 1, this.#ret, "RIGHT", "COUNT", 64);
+        const popped = await pop();
         for (const entry of popped?.[1] ?? []) {
           const response = JSON.parse(entry);
           this.#calls.get(response.ref)?.resolve(response);
         }
       } catch (error) {
         if (this.#closed) return;
+        if (/unknown command .blmpop/.test(error.message)) { // Redis 6.2
+          pop = () => this.#pops.brpop(this.#ret, 2).then((one) => one && [one[0], [one[1]]]);
+          continue;
+        }
         console.error(error.message);
         await sleep(1000); // the library reconnects
       }

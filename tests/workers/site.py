@@ -37,6 +37,7 @@ class FaultyLine(TcpProxy):
         lose_replies_with: for each item, the connection breaks instead of delivering one reply that has it.
         lose_reply_to: Redis runs the next command that has it, and the connection breaks instead of the reply.
         down_at: the line goes `down` instead of delivering the next command that has it.
+        unknown: a command that Redis does not know, because the line changes its name.
         sent: what each connection has sent since the last repair, in lower case.
     """
 
@@ -47,6 +48,7 @@ class FaultyLine(TcpProxy):
     def repair(self):
         self.lose_replies_with, self.lose_reply_to, self.down_at, self.down = [], None, None, False
         self.lost, self._doomed = 0, None
+        self.unknown = None
         self.sent = defaultdict(bytearray)
 
     async def to_server(self, data, connection):
@@ -59,6 +61,8 @@ class FaultyLine(TcpProxy):
             raise ConnectionError
         if self.lose_reply_to and self.lose_reply_to in data.lower():
             self._doomed, self.lose_reply_to = connection, None
+        if name := self.unknown:
+            return re.sub(rb"(?i)\$\d+\r\n(%b)\r\n" % name, rb"$%d\r\n\1_\r\n" % (len(name) + 1), data)
         return data
 
     async def to_client(self, data, connection):

@@ -111,6 +111,13 @@ async def client_reports_errors(client, site):
     assert await terminal.end() == 2 and "usage: " in terminal.output, str(terminal)
 
 
+async def client_needs_no_command_of_redis_7(client, site):
+    site.line.unknown = b"blmpop"
+    terminal = await call(client, site, "older")
+    assert await terminal.end() == 0, str(terminal)
+    assert json.loads(terminal.output.splitlines()[-1]) == "5 €"
+
+
 async def client_sets_now_by_the_gateways_clock(client, site):
     earliest_s, _ = await site.redis.time()
     terminal = await call(client, site, "stamped")
@@ -159,6 +166,7 @@ CLIENT_CHECKS = (
     client_reconnects_and_prints_the_result,
     client_does_not_send_twice,
     client_reports_errors,
+    client_needs_no_command_of_redis_7,
     client_sets_now_by_the_gateways_clock,
 )
 CONCURRENT = ("node", "go", "java")

@@ -135,8 +135,19 @@ func (c *Client) send(ctx context.Context) {
 
 func (c *Client) receive(ctx context.Context) {
 	defer c.redis.Close()
+	hasBLMPop := true // Redis 6.2 lacks it
 	for ctx.Err() == nil {
-		_, entries, err := c.redis.BLMPop(ctx, 2*time.Second, "right", 64, c.ret).Result()
+		var entries []string
+		var err error
+		if hasBLMPop {
+			_, entries, err = c.redis.BLMPop(ctx, 2*time.Second, "right", 64, c.ret).Result()
+			hasBLMPop = !redis.HasErrorPrefix(err, "unknown command")
+		}
+		if !hasBLMPop {
+			if entries, err = c.redis.BRPop(ctx, 2*time.Second, c.ret).Result(); err == nil {
+				entries = entries[1:] // after the list's name
+			}
+		}
 		if err != nil && err != redis.Nil {
 			log.Print(err)
 			time.Sleep(time.Second) // the library reconnects
