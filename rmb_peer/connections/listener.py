@@ -4,6 +4,7 @@ import asyncio
 import logging
 import math
 import os
+import resource
 import sys
 import time
 from collections.abc import Callable, Hashable, Iterator
@@ -59,6 +60,9 @@ class Listener:
         self._lists = ListChannel(redis, self._from_list, switch.counts)
         self._tokens = os.urandom(TOKEN_BYTES), os.urandom(TOKEN_BYTES)
         self._strangers: dict[SocketChannel, None] = {}
+        self._programs: set[SocketChannel] = set()
+        files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        self._programs_max = math.inf if files == resource.RLIM_INFINITY else files // 2
         self._socket_problem: str | None = None
         self._dropped = 0
         self._dropped_s = -math.inf
@@ -80,7 +84,12 @@ class Listener:
             "dropped": dropped,
             "is_dropping": now_s - self._dropped_s < DROPPING_S,
             "socket_problem": self._socket_problem,
+            "is_socket_full": self._is_full(),
         }
+
+    def _is_full(self) -> bool:
+        """Return whether programs hold all the files that the gateway can spare."""
+        return len(self._programs) >= self._programs_max
 
     async def run(self) -> None:
         """Serve until cancelled. That resets no connection: the programs continue with the next gateway."""
@@ -135,6 +144,7 @@ class Listener:
     def _accept(self, tasks: asyncio.TaskGroup) -> SocketChannel:
         def admit() -> Receiver:
             self._strangers.pop(channel, None)
+            self._programs.add(channel)
             channel.send(self._tokens[1], b"")
             return partial(self._from_program, channel, channel.send)
 
@@ -143,6 +153,9 @@ class Listener:
             del self._strangers[oldest]
             oldest.close()
         channel = SocketChannel(self._tokens[0], admit, self._switch.counts)
+        if self._is_full():
+            channel.close()  # the program then uses the lists
+            return channel
         self._strangers[channel] = None
         tasks.create_task(self._watch(channel))
         return channel
@@ -156,6 +169,7 @@ class Listener:
                 self._on_report(channel, b"")
         finally:
             self._strangers.pop(channel, None)
+            self._programs.discard(channel)
             channel.close()
 
 

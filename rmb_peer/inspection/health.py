@@ -256,6 +256,10 @@ def _connection_problems(connections: Mapping[str, Any]) -> Iterator[Problem]:
             text,
             "let the gateway listen on a Unix socket, and restart it",
         )
+    if connections.get("is_socket_full"):
+        text = "Local programs hold half of the gateway's open files, so further ones use the slower Redis lists"
+        advice = "raise the gateway's limit of open files (`ulimit -n`), and restart it"
+        yield Problem("connections_without_socket", Severity.ERROR, text, advice)
     if connections.get("is_dropping"):
         text = f"Frames of connections are being dropped ({connections.get('dropped')} since the start)"
         yield Problem(

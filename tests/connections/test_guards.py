@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import os
+import resource
 import socket
 import sys
 from collections import Counter
@@ -19,6 +20,7 @@ from rmb_peer.connections.core import limits
 from rmb_peer.connections.core.budget import PeerBudget, Usage
 from rmb_peer.connections.core.frames import End, Kind, Side, is_reset, message_head
 from rmb_peer.connections.forwarder import Forwarder, Target
+from rmb_peer.connections.gateway_link import GatewayLink
 from rmb_peer.connections.tcp_service import TcpService
 from rmb_peer.connections.turns import Turn
 from rmb_peer.inspection.health import gateway_problems
@@ -127,6 +129,27 @@ async def test_sockets_without_a_token_displace_each_other_and_no_program(stack,
     program.write(len(head).to_bytes(4) + head)
     await until(lambda: made.status()["open"], equals=1)
     assert not strangers[1][0].at_eof()
+
+
+async def test_programs_use_lists_before_they_use_up_the_gateways_files(stack, ends, redis_url, monkeypatch):
+    async def link():
+        program = GatewayLink(redis_url, print, lambda: None, Counter())
+        task = asyncio.create_task(program.run())
+        stack.push_async_callback(end_tasks, [task])
+        await until(lambda: program.is_linked)
+        return program, task
+
+    with monkeypatch.context() as patch:
+        patch.setattr(resource, "getrlimit", lambda _: (2, 2))
+        made = await listening(stack, ends[0], redis_url)
+    first, running = await link()
+    second, _ = await link()
+    assert first.takes_services and not second.takes_services
+    assert "open files" in str(problems(made))
+    await end_tasks([running])
+    await until(lambda: not problems(made))
+    third, _ = await link()
+    assert third.takes_services
 
 
 @pytest.mark.slow
