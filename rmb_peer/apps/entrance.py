@@ -26,11 +26,11 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskSet, end_tasks, is_set_within
 from rmb_peer.store.library import AWAY, open_redis
 
-STRANGERS_MAX = 512
-"""Maximum connections that have not logged in. A further one ends the oldest, so idle ones lock nobody out."""
-
 CONNECTIONS_MAX = 8000
-"""Maximum connections of all applications. Redis accepts 10,000, and the gateway needs some."""
+"""Maximum connections of all applications. Redis accepts 10,000, and the gateway needs some.
+
+As many may wait to log in, because pools open all theirs at once. A further one ends the oldest of those.
+"""
 
 RETRY_S = 5.0
 RECONNECT_S = 0.2
@@ -113,7 +113,7 @@ class Entrance:
             for address, group in wanted - self._listeners.keys():
                 try:
                     self._listeners[address, group] = listener = listen(address, group, self._data)
-                    listener.listen(STRANGERS_MAX)
+                    listener.listen(CONNECTIONS_MAX)
                     event(_LOG, logging.INFO, "listening for applications", address=address)
                 except (OSError, ValueError, OverflowError) as error:
                     unserved[address] = getattr(error, "strerror", None) or str(error)
@@ -131,7 +131,6 @@ class Entrance:
         settings = {
             "addresses": addresses,
             "accounts": [list(account) for account in accounts],
-            "strangers_max": STRANGERS_MAX,
             "connections_max": CONNECTIONS_MAX,
         }
         try:

@@ -95,7 +95,7 @@ class Forwarder:
             self._listeners.append(listener)
             self._selector.register(listener, selectors.EVENT_READ, partial(self._accept, address, listener))
         self._files = resource.getrlimit(resource.RLIMIT_NOFILE)[0] - OWN_FILES - 2 * len(self._listeners)
-        self._strangers_max = settings["strangers_max"]
+        self._strangers_max = settings["connections_max"]
         sessions.admitted_max = min(settings["connections_max"], (self._files - STRANGER_FILES) // 2)
 
     def _close_listeners(self) -> None:
@@ -116,7 +116,9 @@ class Forwarder:
             sessions.refused[address] = str(error.strerror)
             return
         if sessions.strangers and len(sessions.strangers) >= room:
-            next(iter(sessions.strangers)).close("too many connections have not logged in")
+            reason = f"too many connections ({len(sessions.admitted)}, and {room} that have not logged in)"
+            sessions.refused[address] = reason
+            next(iter(sessions.strangers)).close(reason)
         with suppress(OSError):  # a Unix socket has no such option
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         Session(sessions, address, connection)

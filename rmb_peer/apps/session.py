@@ -87,6 +87,7 @@ class Session:
             while self in self._all.strangers and (words := self._filter.take()):
                 assert isinstance(words, list)
                 self._attempt(words)
+            self._filter.feed(b"")  # frees the bytes that were taken, since thousands may wait to log in
         except ValueError as error:
             self._reject(f"Protocol error: {error}")
 

@@ -54,6 +54,10 @@ async def site(tmp_path):
             yield made
 
 
+async def is_unused(site):
+    return all(client["user"] == "default" for client in await site.admin.client_list())
+
+
 @asynccontextmanager
 async def sent(url, *commands, logs_in=True):
     """Yield the replies of a connection that has sent all the commands at once."""
@@ -166,12 +170,15 @@ async def test_logins_survive_a_crash_of_redis(site):
 
 
 async def test_idle_strangers_lock_nobody_out(site, monkeypatch):
-    monkeypatch.setattr(entrance, "STRANGERS_MAX", 1)
+    monkeypatch.setattr(entrance, "CONNECTIONS_MAX", 1)
     url = await site.add("shop")
+    await until(lambda: is_unused(site))
     async with sent(url, "PING", logs_in=False) as idle:
         await idle.readline()
         async with sent(url), asyncio.timeout(20):
             assert await idle.read() == b""
+    await site.entrance._apply()
+    assert "have not logged in" in str(site.entrance.problems)
 
 
 async def test_a_failed_add_changes_nothing(site):

@@ -1,5 +1,6 @@
 """The forwarder as a process: its logins, its limits and its replacement."""
 
+import asyncio
 import os
 import resource
 import signal
@@ -7,11 +8,13 @@ from contextlib import AsyncExitStack
 from urllib.parse import urlsplit
 
 import pytest
+from hiredis import pack_command
 from redis.asyncio import Redis
 
-from rmb_peer.apps import entrance
+from rmb_peer.apps import entrance, forwarder_process
 from rmb_peer.apps.logins import CHANGED, LOGINS
-from tests.apps.test_entrance import sent
+from rmb_peer.runtime.open_files import raise_open_files
+from tests.apps.test_entrance import is_unused, sent
 from tests.apps.test_entrance import site as site
 from tests.support.waiting import until
 
@@ -26,10 +29,6 @@ async def url(site):
 async def reply_to_login(url, user=""):
     async with sent(url, f"AUTH {user} {urlsplit(url).password}", logs_in=False) as replies:
         return await replies.readline()
-
-
-async def is_unused(site):
-    return all(client["user"] == "default" for client in await site.admin.client_list())
 
 
 async def test_a_password_is_valid_only_for_its_user(site, url):
@@ -85,6 +84,31 @@ async def test_a_forwarder_that_has_died_is_replaced(site, url):
         os.kill(site.entrance._forwarder.process.pid, signal.SIGKILL)
         assert await replies.read() == b""
     assert await reply_to_login(url) == b"+OK\r\n"
+
+
+async def test_a_forwarder_that_hangs_is_reported_and_replaced(site, url, monkeypatch):
+    hung = site.entrance._forwarder.process
+    with monkeypatch.context() as patch:
+        patch.setattr(forwarder_process, "REPORT_S_MAX", 0.1)
+        patch.setattr(forwarder_process, "LAST_REPLIES_S_MAX", 0)
+        hung.send_signal(signal.SIGSTOP)
+        await site.entrance._apply()
+    assert "no response" in str(site.entrance.problems)
+    assert hung.returncode == -signal.SIGKILL
+    await site.admin.publish(CHANGED, "")
+    assert await reply_to_login(url) == b"+OK\r\n"
+
+
+async def test_a_large_pool_may_open_all_its_connections_before_it_logs_in(url):
+    raise_open_files()
+    parts = urlsplit(url)
+    async with AsyncExitStack() as stack:
+        replies, first = await asyncio.open_connection(parts.hostname, parts.port)
+        stack.callback(first.close)
+        for logs_in in [False] * 600 + [True]:
+            await stack.enter_async_context(sent(url, logs_in=logs_in))
+        first.write(pack_command(("AUTH", parts.password)))
+        assert await replies.readline() == b"+OK\r\n"
 
 
 async def test_a_slow_reader_gets_everything_and_delays_nobody(url):
