@@ -97,9 +97,11 @@ async def client_reconnects_and_prints_the_result(client, site):
 
 
 async def client_does_not_send_twice(client, site):
+    await site.kill_worker()  # otherwise the response can overtake the error
     site.line.lose_reply_to = b"sent-once"
     terminal = await call(client, site, "sent-once")
     assert await terminal.end() == 1, str(terminal)
+    await site.start_worker()
     await site.settle()
     assert site.runs("sent-once") == ["sent-once"]
 
