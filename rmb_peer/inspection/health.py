@@ -109,6 +109,8 @@ def gateway_problems(
     """
     if live.get("state") == "starting":
         yield _STARTING
+    if live.get("state") == "stopping":
+        yield Problem("gateway_stopping", Severity.ERROR, "The gateway is stopping", "start it again once it has ended")
     members = [Member(**gateway) for gateway in live.get("gateways", ())]
     yield from (Problem("standby_unreliable", Severity.ERROR, *texts) for texts in member_problems(members, "gateway"))
     if live.get("persistence", {}).get("durable_at_risk"):

@@ -193,6 +193,7 @@ CAUSES = {
     "disk_not_persistent": not_persistent,
     "durable_stuck": old_durable_message,
     "gateway_starting": sets("collector.state", "starting"),
+    "gateway_stopping": sets("collector.state", "stopping"),
     "group_unusable": sets("rules.groups._warnings", TEXTS),
     "lease_stranded": returns("collector.doubtful_leases", {"list": "5f0c"}),
     "membership_ended": returns("collector.exclusion", "it was removed"),
