@@ -94,7 +94,7 @@ class OwnStream:
         self._verifier = b"", Verifier(b"")
         self.name = facts.name
         self.incarnation_ns = facts.incarnation_ns
-        self.first = facts.first
+        self.first = facts.first or (facts.last + 1 if facts.retention == "limits" else 0)
         self._key = key
         self._requested = signing
         self.signing = signing

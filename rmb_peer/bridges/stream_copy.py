@@ -9,9 +9,11 @@ from dataclasses import replace
 from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.records import Record, why_unstorable
+from rmb_peer.bridges.core.requests import NUMBER_MAX
 from rmb_peer.bridges.core.start import Start
+from rmb_peer.bridges.core.stores import is_kv_stream
 from rmb_peer.bridges.core.subjects import why_reserved
-from rmb_peer.bridges.nats.history import History
+from rmb_peer.bridges.nats.stamps import stamp_at
 from rmb_peer.bridges.nats.stream import StreamFacts, stream_facts, streams_with
 from rmb_peer.bridges.nats.target import NotStored, Placement, StreamPosition, Target
 from rmb_peer.bridges.positions import Positions
@@ -52,6 +54,7 @@ class StreamCopy:
         self._saved: str | None = None
         self.progress = Progress()
         self.confirmed = 0
+        self._gaps = 0
         self.blocked: tuple[Record, str] | None = None
         self.last_message_s = self.last_written_s = 0.0
 
@@ -108,11 +111,7 @@ class StreamCopy:
 
         If so, the saved record of which messages are copied must be loaded again.
         """
-        return any(self._differs(facts) for facts in await self._targets())
-
-    def _differs(self, facts: StreamFacts) -> bool:
-        created_ns = self.progress.created.get(facts.name, facts.incarnation_ns)
-        return facts.last < self.progress.local.get(facts.name, 0) or facts.incarnation_ns != created_ns
+        return any([await self._went_back(facts) for facts in await self._targets()])
 
     async def _check(self, facts: StreamFacts) -> bool:
         """Detect and handle the loss of copied messages from the local NATS stream that `facts` describes.
@@ -123,9 +122,10 @@ class StreamCopy:
         The messages before that beginning had expired, and do not count as lost.
         """
         progress = self.progress
-        if facts.last >= progress.local.get(facts.name, 0) and not await self._is_recreated(facts):
+        if not await self._went_back(facts):
             return False
         progress.local[facts.name] = 0
+        progress.written_ns.pop(facts.name, None)
         if progress.written.pop(facts.name, None) is None:
             return False
         # Copying again would repeat finished jobs, or messages that have expired in another target stream.
@@ -138,18 +138,22 @@ class StreamCopy:
             progress.lost = facts.name
         return refills and progress.created.get(facts.name) == facts.incarnation_ns and facts.first > 1
 
-    async def _is_recreated(self, facts: StreamFacts) -> bool:
-        """Return whether a local NATS stream that receives copies was deleted and recreated since the last check.
+    async def _went_back(self, facts: StreamFacts) -> bool:
+        """Return whether a target stream was restored or recreated since this copy last wrote to it.
 
-        A newer creation time is not proof, because NATS can change it for an existing stream. So also read the message
-        at the last sequence that this bridge wrote. Return true only if that message exists and does not predate the
-        new creation time.
+        Other writers may have filled it again, so the message at the last written sequence decides. A newer creation
+        time alone is not proof, because NATS can change it for an existing stream.
         """
-        written = self.progress.written.get(facts.name)
-        if written is None or facts.incarnation_ns <= self.progress.created.get(facts.name, facts.incarnation_ns):
+        progress = self.progress
+        name = facts.name
+        if facts.last < progress.local.get(name, 0):
+            return True
+        written = progress.written.get(name)
+        if not written or (stamp := await stamp_at(self._target.connection, name, written)) is None:
             return False
-        found = await History(self._target.connection, facts).first_from(written)
-        return found is not None and found.sequence == written and found.time_ns >= facts.incarnation_ns
+        if progress.created.get(name, facts.incarnation_ns) < facts.incarnation_ns <= stamp.stored_ns:
+            return True
+        return progress.written_ns.setdefault(name, stamp.published_ns) != stamp.published_ns
 
     async def save(self) -> None:
         """Save how far the source stream has been copied, unless that is unchanged or copying has not begun."""
@@ -190,6 +194,29 @@ class StreamCopy:
         self._counts["skipped"] += 1
         if self._counts["skipped"].bit_count() == 1:  # the 1st, 2nd, 4th, ...: an author must not flood the log
             self._warn("message skipped", sequence=record.sequence, reason=reason, count=self._counts["skipped"])
+
+    def pass_expired(self, made: Step) -> None:
+        """Move the position past the messages that the source had dropped before the publisher's response `made`."""
+        progress = self.progress
+        has_begun = progress.position != Position()
+        progress.enter(made.start.incarnation_ns)
+        first = made.start.sequence + made.missed + 1
+        after = progress.position.sequence
+        if not made.missed or not after + 1 < first <= NUMBER_MAX:
+            return
+        expired = first - 1 - after - progress.ahead.count_below(first)
+        self._counts["expired before they were read"] += expired
+        progress.advance(replace(made.start, sequence=first - 1))  # a retry must not count them again
+        if expired and has_begun and not is_kv_stream(self._stream):  # a bucket drops the values that were replaced
+            self.list_missed(after + 1, expired, "expired")
+
+    def list_missed(self, sequence: int, count: int, fate: str) -> None:
+        """Show in status and log that the source dropped `count` unread messages, which may have had other subjects."""
+        reason = f"up to {count} messages from here on {fate} at the source before they were read"
+        self.progress.list_skipped(sequence, reason, count)
+        self._gaps += 1
+        if self._gaps.bit_count() == 1:  # an author must not flood the log
+            self._warn("messages left the source before they were read", sequence=sequence, at_most=count)
 
     async def store(self, made: Step, signatures: Mapping[int, bytes], *, from_author: bool) -> None:
         """Publish the new messages of a verified response (`made`) to the local NATS server, and save the progress.
@@ -257,6 +284,7 @@ class StreamCopy:
                 ends = dict(place for _, place in confirmed)
                 progress.wrote(ends.items())
                 progress.written.update(ends)
+                progress.written_ns.update({place.stream: record.timestamp_ns for record, place in confirmed})
                 self._counts["stored"] += len(confirmed)
                 self.last_message_s = self._wall_clock()
                 self.last_written_s = last.timestamp_ns / 1e9

@@ -21,7 +21,7 @@ from typing import Any
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.reply_checks import action_for, checked_step
-from rmb_peer.bridges.core.requests import MESSAGES, NUMBER_MAX, WAIT_S_MAX, MessagesRequest, Reply
+from rmb_peer.bridges.core.requests import MESSAGES, WAIT_S_MAX, MessagesRequest, Reply
 from rmb_peer.bridges.core.start import ALL
 from rmb_peer.bridges.core.subjects import is_stream_name
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsUnavailable
@@ -350,13 +350,17 @@ class Follower:
         clock = asyncio.get_running_loop().time
         progress = copy.progress
         checked_s = clock()
+        connection = self._target.connection
+        client = await connection.client()
         async with aclosing(self._steps(self.subscription.twins[0], stream, progress.position)) as steps:
             async for made, signatures, pending in steps:
-                first = made.start.sequence + made.missed + 1
-                progress.enter(made.start.incarnation_ns)
-                if made.missed and first <= NUMBER_MAX and (expired := first - 1 - progress.position.sequence) > 0:
-                    self.counts["expired before they were read"] += expired - progress.ahead.count_below(first)
-                    progress.advance(replace(made.start, sequence=first - 1))  # a retry must not count them again
+                # Before writing, which replaces the evidence of a restore.
+                if clock() - checked_s >= CHECK_TARGET_EVERY_S or not connection.is_current(client):
+                    checked_s = clock()
+                    client = await connection.client()
+                    if await copy.is_target_changed():
+                        return
+                copy.pass_expired(made)
                 self.pending[stream] = pending + len(made.records)
                 try:
                     await copy.store(made, signatures, from_author=True)
@@ -367,10 +371,6 @@ class Follower:
                 self.pending[stream] = pending
                 self._report(stream, "")
                 backoff.reset()
-                if clock() - checked_s >= CHECK_TARGET_EVERY_S:
-                    checked_s = clock()
-                    if await copy.is_target_changed():
-                        return
 
     async def _read_during_outage(self, stream: str) -> None:
         """Read a stream from mirrors (other bridges with a copy of it) until the publishing bridge responds again."""
@@ -509,6 +509,7 @@ class Follower:
                 yield made, signatures, answer.pending
                 if is_author and reply.removed:
                     self.counts[REMOVED] += reply.removed
+                    copy.list_missed(made.start.sequence + 1, reply.removed, "were removed")
                 cursor = made.end
                 is_idle = not made.records
                 del reply, answer, signatures, made

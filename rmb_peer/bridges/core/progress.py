@@ -16,6 +16,7 @@ from typing import Self
 
 from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.records import Record
+from rmb_peer.bridges.core.requests import NUMBER_MAX
 from rmb_peer.bridges.core.start import ALL, Start
 
 RANGES_MAX = 10_000
@@ -91,6 +92,7 @@ class Progress:
         local: for each target stream, the sequence after which it may hold records that this state does not list. It is
             scanned from there when the state is loaded.
         written: for each target stream, the sequence of the last record written to it.
+        written_ns: for each target stream, when the message at that sequence was first published, if known.
         created: for each target stream, its creation time when it was last checked.
         generation: how often source sequences were reused; part of the message ids by which the target deduplicates.
         start: a requested start sequence or time that the author has yet to resolve to a position.
@@ -115,6 +117,7 @@ class Progress:
     floor_ns: int = 0
     lost: str = ""
     overflowed: bool = False
+    written_ns: dict[str, int] = field(default_factory=dict)
 
     def to_text(self) -> str:
         """Serialize, as JSON, how far the subscription has copied the source stream.
@@ -131,6 +134,7 @@ class Progress:
                 "confirmed": (self.position.incarnation_ns, self.position.sequence, self.position.time_ns),
                 "newest": (self.ahead_incarnation_ns, self.ahead_ns),
                 "written": self.written,
+                "written_ns": self.written_ns,
                 "created": self.created,
                 "generation": self.generation,
                 "start": self.start,
@@ -165,6 +169,7 @@ class Progress:
             Start(*saved.get("start", ())),
             saved.get("floor_ns", 0),
             saved.get("lost", ""),
+            written_ns=saved.get("written_ns", {}),
         )
 
     @property
@@ -308,8 +313,12 @@ class Progress:
     def skip(self, record: Record, reason: str) -> None:
         """Record that a message of the source stream will never be copied, and why."""
         self.add(record)
-        self.skipped = [*self.skipped, (record.sequence, reason)][-SKIPPED_MAX:]
-        self.skipped_total += 1
+        self.list_skipped(record.sequence, reason, 1)
+
+    def list_skipped(self, sequence: int, reason: str, count: int) -> None:
+        """Add one entry to the list of skipped messages, for `count` messages from `sequence` on."""
+        self.skipped = [*self.skipped, (sequence, reason)][-SKIPPED_MAX:]
+        self.skipped_total = min(self.skipped_total + count, NUMBER_MAX)
 
     def wrote(self, places: Iterable[tuple[str, int]]) -> None:
         """Remember the last sequence written to each target stream, so that crash recovery scans only later messages.

@@ -31,6 +31,11 @@ class ObjectInfo(NamedTuple):
     is_deleted: bool
 
 
+def is_kv_stream(name: str) -> bool:
+    """Return whether NATS clients treat the stream with this name as a KV bucket."""
+    return name.startswith("KV_")
+
+
 def is_object_info(subject: str) -> bool:
     """Return whether this is the metadata subject of an object in a NATS object store."""
     return subject.startswith("$O.") and _OBJECT_INFO.fullmatch(subject) is not None

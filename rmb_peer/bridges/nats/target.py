@@ -24,7 +24,7 @@ from rmb_peer.bridges.core.limits import Limits
 from rmb_peer.bridges.core.positions import WINDOW
 from rmb_peer.bridges.core.records import Record, block_at_target, from_stored, is_unchanged
 from rmb_peer.bridges.core.signatures import Verifier
-from rmb_peer.bridges.core.stores import control_headers, is_object_info
+from rmb_peer.bridges.core.stores import control_headers, is_kv_stream, is_object_info
 from rmb_peer.bridges.core.subjects import matches
 from rmb_peer.bridges.nats.connection import ANSWER_S_MAX, JetStreamRefused, NatsConnection, Raw
 from rmb_peer.bridges.nats.peeker import reader
@@ -254,6 +254,7 @@ class Target:
         await self._expire_routes(len(records))
         batch_bytes = 0
         streams = batch.streams
+        keys_in_flight = set[str]()
         for record, signature in records:
             subject = placement.subject_of(record.subject)
             stream = streams.get(subject)
@@ -276,8 +277,12 @@ class Target:
             message = _Message(record, subject, block, stream.name, may_fail)
             if failure := self._certain_rejection(message, size_bytes, stream.limits):
                 return failure
-            if batch.messages and is_object_info(subject):  # `free_replaced` needs all earlier records
+            # A key's value must not overtake the one before it, and `free_replaced` needs all earlier records.
+            if subject in keys_in_flight or (batch.messages and is_object_info(subject)):
                 batch.messages[-1].may_fail = True
+                keys_in_flight.clear()
+            if is_kv_stream(stream.name):
+                keys_in_flight.add(subject)
             batch.messages.append(message)
         return None
 

@@ -1,0 +1,33 @@
+"""Recognition of a message in a target stream, whose sequences are used again after a restore.
+
+JetStream's acknowledgement has no timestamp. A copied message is therefore recognised by its timestamp at the source,
+which the bridge knows without reading the message back.
+"""
+
+import base64
+from typing import NamedTuple
+
+from rmb_peer.bridges.core.headers import parse_stored
+from rmb_peer.bridges.core.records import from_stored
+from rmb_peer.bridges.nats.connection import NO_MESSAGE, JetStreamRefused, NatsConnection
+from rmb_peer.bridges.nats.stream import nanoseconds
+
+
+class Stamp(NamedTuple):
+    """When a message was first published, and when this stream stored it. The two differ only for a copy."""
+
+    published_ns: int
+    stored_ns: int
+
+
+async def stamp_at(connection: NatsConnection, stream: str, sequence: int) -> Stamp | None:
+    """Return the timestamps of the message at `sequence`, or `None` if the stream has none there."""
+    try:
+        message = (await connection.api(f"STREAM.MSG.GET.{stream}", {"seq": sequence}))["message"]
+    except JetStreamRefused as error:
+        if error.code == NO_MESSAGE:
+            return None
+        raise
+    stored_ns = nanoseconds(message["time"])
+    copied = from_stored("", parse_stored(base64.b64decode(message.get("hdrs", ""))), b"")
+    return Stamp(stored_ns if copied is None else copied[0].timestamp_ns, stored_ns)
