@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import asdict, replace
 from fnmatch import fnmatchcase
+from functools import partial
 from pathlib import Path
 
 from rich.console import Console
@@ -20,7 +21,7 @@ from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 
 from rmb_peer.commands.shared.command_line import print_table
 from tests.faults.bridges.campaign import Campaign, Plan, Report
-from tests.faults.bridges.faults import NAMES
+from tests.faults.bridges.catalog import NAMES, TRACKS
 from tests.faults.bridges.processes import SetupFailed
 from tests.faults.route import add_link_flag, route_over
 
@@ -51,12 +52,16 @@ def _programs(text: str) -> Path:
     return Path(text).absolute()
 
 
-def _faults(text: str) -> tuple[str, ...]:
+def _selected(kind: str, names: tuple[str, ...], text: str) -> tuple[str, ...]:
     patterns = text.split(",")
     for pattern in patterns:
-        if not any(fnmatchcase(name, pattern) for name in NAMES):
-            raise argparse.ArgumentTypeError(f"no fault matches {pattern!r}: --help lists them")
-    return tuple(name for name in NAMES if any(fnmatchcase(name, pattern) for pattern in patterns))
+        if not any(fnmatchcase(name, pattern) for name in names):
+            raise argparse.ArgumentTypeError(f"no {kind} matches {pattern!r}: --help lists them")
+    return tuple(name for name in names if any(fnmatchcase(name, pattern) for pattern in patterns))
+
+
+_faults = partial(_selected, "fault", NAMES)
+_flows = partial(_selected, "flow", tuple(TRACKS))
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -73,6 +78,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--settle", type=float, default=90, metavar="SECONDS", help="to catch up afterwards (default: %(default)s)")
     add("--faults", type=_faults, default=NAMES, metavar="NAME,...", help="names or patterns with * (default: all)")
     add("--without", type=_faults, default=(), metavar="NAME,...", help="faults to leave out")
+    add("--flows", type=_flows, default="*", metavar="NAME,...", help=f"of {', '.join(TRACKS)} (default: all)")
     add("--programs", type=_programs, default=str(SCRIPTS), metavar="DIRECTORY", help="with rmb-peer and rmb-relay")
     add("--nats-server", type=_program, default="nats-server", metavar="PROGRAM", help="(default: %(default)s)")
     add("--minio", type=_program, metavar="PROGRAM", help="use this MinIO instead of SeaweedFS")
@@ -103,6 +109,7 @@ def main(words: list[str] | None = None) -> int:
         arguments.minio is not None,
         tuple(name for name in arguments.faults if name not in arguments.without),
         arguments.settle,
+        arguments.flows,
     )
     try:
         with (
@@ -128,7 +135,7 @@ def main(words: list[str] | None = None) -> int:
 
 @contextmanager
 def _progress(plan: Plan) -> Iterator[Callable[[Campaign], None]]:
-    """A bar on a terminal; elsewhere a line for each phase and each minute."""
+    """A bar on a terminal; elsewhere a line for each phase and each minute. Violations are printed at once."""
     columns = (BarColumn(), TimeElapsedColumn(), TextColumn("{task.description}"))
     bar = Progress(*columns, console=Console(stderr=True), auto_refresh=False, disable=not sys.stderr.isatty())
     task, printed = bar.add_task("", total=plan.duration_s), set()
@@ -140,6 +147,9 @@ def _progress(plan: Plan) -> Iterator[Callable[[Campaign], None]]:
             f"{sum(len(flow.checker.missing) for flow in campaign.flows)} missing, "
             f"{sum(len(flow.checker.violations) for flow in campaign.flows)} violations"
         )
+        for one in [one for flow in campaign.flows for one in flow.checker.violations if one not in printed]:
+            printed.add(one)
+            print(f"{one.at_s:5.0f} s  VIOLATION in {one.flow}, {one.kind}: {one.detail}", file=sys.stderr)
         bar.update(task, completed=elapsed_s, description=text, refresh=True)
         if bar.disable and (campaign.phase, elapsed_s // 60) not in printed:
             printed.add((campaign.phase, elapsed_s // 60))

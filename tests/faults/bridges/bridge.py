@@ -2,69 +2,79 @@
 
 import http.client
 import json
-import secrets
 import subprocess
 import threading
+import tomllib
 from pathlib import Path
 from typing import Any
 
 from tests.faults.bridges.checker import Status
 from tests.faults.bridges.nats_server import PASSWORD, NatsServer
-from tests.faults.bridges.processes import Host, Process, Unavailable
+from tests.faults.bridges.processes import Host, Process, retry
 from tests.faults.bridges.s3_server import ACCESS_KEY, SECRET_KEY, S3Server
 from tests.support.ports import server_port
-from tests.support.waiting import PATIENCE_S
+
+Entry = tuple[str, dict[str, object]]
+"""A publication or subscription: the name of its table, and its settings."""
 
 
 class Bridge:
-    """One organisation: its bridge and the servers that the bridge uses."""
+    """One site: its bridge and the servers that the bridge uses.
+
+    Attributes:
+        folder: the site directory.
+        settings: the top level of its configuration file, as `join` wrote it.
+        entries: the publications or subscriptions of each flow.
+    """
 
     process: Process
 
-    def __init__(self, host: Host, name: str, programs: Path, nats: NatsServer, s3: S3Server) -> None:
+    def __init__(self, host: Host, name: str, programs: Path, nats: NatsServer, s3: S3Server | None) -> None:
         self.name, self.nats, self.s3 = name, nats, s3
         self.twin = 0
         self.nats_password, self.s3_secret = PASSWORD, SECRET_KEY
+        self.folder = host.directory / name
+        self.settings: dict[str, Any] = {}
+        self.entries: dict[str, list[Entry]] = {}
         self._configuring = threading.Lock()
         self._host = host
         self._program = programs / "rmb-peer"
         self._port = server_port()
-        self._file, self._key, self._data = (host.directory / f"{name}{end}" for end in (".toml", ".key", "-data"))
-        self._key.touch(mode=0o600)
-        self._key.write_text("0x" + secrets.token_hex(32))
+        self._file = self.folder / "gateway.toml"
 
-    def register(self, relay: str) -> None:
-        """Create its twin at the relay with this host and port."""
-        self._relay = f"ws://{relay}"
-        flags = ("--registry", f"http://{relay}", "--relay", self._relay, "--mnemonic-file", self._key)
-        done = self._run("twin", "create", *flags, "--json")
-        if done.returncode:
-            raise Unavailable(f"cannot create a twin: {done.stderr.strip()}")
-        self.twin = json.loads(done.stdout)["id"]
+    @property
+    def data(self) -> Path:
+        return self.folder / self.settings["data"]
 
-    def start(self, entries: list[tuple[str, dict[str, object]]]) -> None:
-        """Start it with these publications or subscriptions, each a table's name and its settings."""
-        self._entries = entries
+    def join(self, invitation: str) -> None:
+        self.twin = json.loads(self.must("join", invitation, "--folder", self.folder, "--json"))["twin"]
+        self.settings = tomllib.loads(self._file.read_text())
+
+    def start(self) -> None:
         self.configure()
         self.process = self._host.start(self.name, self._program, "bridge", "--config", self._file)
+
+    def set_entries(self, flow: str, *entries: Entry) -> None:
+        """Replace the publications or subscriptions of one flow."""
+        self.entries[flow] = list(entries)
+        self.configure()
 
     def configure(self) -> None:
         """Write the configuration file, which a running bridge reloads."""
         with self._configuring:
             draft = self._file.with_suffix(".new")
+            draft.touch(mode=0o600)
             draft.write_text(self._configuration())
             draft.replace(self._file)
 
     def _configuration(self) -> str:
         nats = {"server": f"nats://127.0.0.1:{self.nats.port}", "user": "bridge", "password": self.nats_password}
-        s3 = {"endpoint": self.s3.url, "access-key": ACCESS_KEY, "secret-key": self.s3_secret, "poll-s": 3}
-        tables = [
-            ("", {"relay": self._relay, "redis": "embedded", "data": str(self._data), "mnemonic-file": str(self._key)}),
-            ("[bridge]", {"http": f"127.0.0.1:{self._port}"}),
-            ("[bridge.nats]", nats),
-            ("[bridge.s3]", s3),
-            *((f"[[bridge.{name}]]", settings) for name, settings in self._entries),
-        ]
+        tables = [("", self.settings), ("[bridge]", {"http": f"127.0.0.1:{self._port}"}), ("[bridge.nats]", nats)]
+        if self.s3 is not None:
+            s3 = {"endpoint": self.s3.url, "access-key": ACCESS_KEY, "secret-key": self.s3_secret, "poll-s": 3}
+            tables.append(("[bridge.s3]", s3))
+        for entries in list(self.entries.values()):
+            tables += [(f"[[bridge.{name}]]", settings) for name, settings in entries]
         lines = []
         for head, settings in tables:
             lines += [head, *(f"{name} = {json.dumps(value)}" for name, value in settings.items())]
@@ -72,13 +82,15 @@ class Bridge:
 
     def command(self, *words: str) -> subprocess.CompletedProcess[str]:
         """Run `rmb-peer bridge WORDS`."""
-        return self._run("bridge", *words, "--config", self._file)
+        return self.run("bridge", *words, "--config", self._file)
 
-    def _run(self, *words: object) -> subprocess.CompletedProcess[str]:
-        return subprocess.run(
-            [self._program, *words], stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False,
-            cwd=self._host.directory, env=self._host.variables, timeout=PATIENCE_S,
-        )  # fmt: skip
+    def run(self, *words: object) -> subprocess.CompletedProcess[str]:
+        """Run `rmb-peer WORDS`."""
+        return self._host.run(self._program, *words)
+
+    def must(self, *words: object) -> str:
+        """Run `rmb-peer WORDS` until it succeeds, and return its output."""
+        return retry(lambda: self._host.output(self._program, *words))
 
     def stream_status(self, stream: str) -> Status:
         error = self._error("streams", "stream", stream)
@@ -111,7 +123,7 @@ class Bridge:
     def _saved_status(self) -> dict[str, Any]:
         """What `bridge status --json` prints, without starting a process."""
         try:
-            return json.loads(json.loads((self._data / "bridge.json").read_text())["status"])
+            return json.loads(json.loads((self.data / "bridge.json").read_text())["status"])
         except (OSError, ValueError, KeyError):
             return {}
 

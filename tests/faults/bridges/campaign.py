@@ -11,20 +11,21 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import count
 from pathlib import Path
 from random import Random
 
-from tests.faults.bridges import faults
+from tests.faults.bridges import catalog, faults
 from tests.faults.bridges.bridge import Bridge
 from tests.faults.bridges.checker import Violation
-from tests.faults.bridges.flows import BucketFlow, Flow, StreamFlow
+from tests.faults.bridges.flows import Flow
 from tests.faults.bridges.nats_server import NatsServer
-from tests.faults.bridges.processes import Host, SetupFailed, retry
-from tests.faults.bridges.s3_server import Minio, SeaweedFs
+from tests.faults.bridges.processes import Host, SetupFailed
+from tests.faults.bridges.relay import Relay
+from tests.faults.bridges.s3_server import Minio, S3Server, SeaweedFs
 from tests.faults.bridges.traffic import MAX_PAYLOAD
 from tests.faults.route import LOOPBACK, Route
-from tests.support.ports import server_port
 from tests.support.waiting import PATIENCE_S
 
 SAMPLE_EVERY_S = 1.5
@@ -54,8 +55,9 @@ class Plan:
     nats_server: Path
     s3_server: Path
     is_minio: bool = False
-    faults: tuple[str, ...] = faults.NAMES
+    faults: tuple[str, ...] = catalog.NAMES
     settle_s: float = 90.0
+    flows: tuple[str, ...] = tuple(catalog.TRACKS)
     route: Route = LOOPBACK
 
 
@@ -102,7 +104,7 @@ class Campaign:
             self._host = Host(self._directory, cleanup)
             self._show(self)
             self._start()
-            threads = cleanup.enter_context(ThreadPoolExecutor(16))
+            threads = cleanup.enter_context(ThreadPoolExecutor(4 * len(self.flows) + 2))
             cleanup.callback(self._end.set)
             cleanup.callback(self._faults_end.set)
             self._watchers = [threads.submit(self._supervise)]
@@ -125,33 +127,29 @@ class Campaign:
 
     def _start(self) -> None:
         plan, host = self.plan, self._host
-        port = server_port()
-        domain, address = f"{plan.route.connect}:{port}", f"{plan.route.listen}:{port}"
-        flags = ("--domain", domain, "--listen", address, "--data", host.directory / "relay", "--no-federation")
-        self._relay = host.start("relay", plan.programs / "rmb-relay", *flags)
-        sides = []
-        for name, place, max_payload in (
-            ("publisher", "origin", MAX_PAYLOAD),
-            ("subscriber", "target", MAX_PAYLOAD + HEADER_BYTES),
-        ):
-            nats = NatsServer(host, f"{place}-nats", plan.nats_server, max_payload)
-            s3 = (Minio if plan.is_minio else SeaweedFs)(host, f"{place}-s3", plan.s3_server)
-            sides.append(Bridge(host, name, plan.programs, nats, s3))
-        for side in sides:
-            retry(lambda side=side: side.register(domain))
-        self._origin, self._target = sides
-        common = (*sides, plan.seed, faults.ODD_TRAFFIC in plan.faults)
-        # With a window of one second, the target's server does not hide a message that is sent twice.
-        self.flows = [
-            StreamFlow("ORDERS", *common, dedupe_s=1),
-            StreamFlow("EVENTS", *common, dedupe_s=120),
-            BucketFlow("reports", *common),
-        ]
-        for flow in self.flows:
-            for side in sides:
-                flow.create(side)
-        self._origin.start([flow.publication for flow in self.flows])
-        self._target.start([flow.subscription for flow in self.flows])
+        tracks = {name: catalog.TRACKS[name] for name in plan.flows}
+        self._relay = Relay(host, plan.programs, plan.route)
+        origin = self._start_servers("origin", MAX_PAYLOAD)
+        target = self._start_servers("target", MAX_PAYLOAD + HEADER_BYTES)
+        servers = {"publisher": origin, "subscriber": target} | {track.publisher: origin for track in tracks.values()}
+        self._sites = {name: Bridge(host, name, plan.programs, *used) for name, used in servers.items()}
+        for name, site in self._sites.items():
+            site.join(self._relay.command("invite", "--for", name, "--once"))
+        self._target = self._sites["subscriber"]
+        is_odd = faults.ODD_TRAFFIC in plan.faults
+        for name, track in tracks.items():
+            flow = track.flow(name, self._sites[track.publisher], self._target, plan.seed, is_odd)
+            flow.install()
+            self.flows.append(flow)
+        for site in self._sites.values():
+            site.start()
+
+    def _start_servers(self, place: str, max_payload: int) -> tuple[NatsServer, S3Server | None]:
+        plan = self.plan
+        nats = NatsServer(self._host, f"{place}-nats", plan.nats_server, max_payload)
+        if not any(catalog.TRACKS[name].needs_s3 for name in plan.flows):
+            return nats, None
+        return nats, (Minio if plan.is_minio else SeaweedFs)(self._host, f"{place}-s3", plan.s3_server)
 
     def _wait_until(self, is_done: Callable[[], bool], timeout_s: float) -> bool:
         deadline_s = time.monotonic() + timeout_s
@@ -165,9 +163,9 @@ class Campaign:
             time.sleep(0.5)
         return True
 
-    def _log(self, text: str) -> None:
+    def _log(self, *texts: str) -> None:
         with (self._directory / "timeline.log").open("a", errors="backslashreplace") as log:
-            log.write(f"{time.strftime('%H:%M:%S')} {self.now_s():7.1f} {text}\n")
+            log.write(f"{time.strftime('%H:%M:%S')} {self.now_s():7.1f} {' '.join(texts)}\n")
 
     def _supervise(self) -> None:
         while not self._end.wait(0.3):
@@ -204,7 +202,9 @@ class Campaign:
 
         The faults are numbered, and a number that is divisible by 3 gives a long one.
         """
-        table = faults.SHARED if flow is None else faults.STREAM if isinstance(flow, StreamFlow) else faults.BUCKET
+        table = catalog.SHARED if flow is None else catalog.TRACKS[flow.name].faults
+        origin = self._sites["publisher"] if flow is None else flow.origin
+        scene = (origin, self._target, self._relay, flow, {one.name: one for one in self.flows})
         names = [name for name in table if name in self.plan.faults]
         label, pause_s = ("all", (10, 50)) if flow is None else (flow.name, (3, 8))
         random, deck, sleep = Random(f"{self.plan.seed} faults {label}"), [], self._faults_end.wait
@@ -216,8 +216,8 @@ class Campaign:
             seconds = random.uniform(*(LONG_FAULT_S if is_long else SHORT_FAULT_S))
             self._log(f"{label}: {name} begins")
             began_s = self.now_s()
-            sides = (self._origin, self._target, self._relay)
-            table[name](faults.Turn(Random(random.random()), seconds, sleep, self._operate, *sides, flow))
+            log = partial(self._log, f"{label}: {name}:")
+            table[name](faults.Turn(Random(random.random()), seconds, sleep, self._operate, *scene, log))
             self._log(f"{label}: {name} ends")
             self.report.faults[name] += 1
             self.report.long_faults[name] += self.now_s() - began_s > LONG_FAULT_S[0]
@@ -251,12 +251,12 @@ class Campaign:
             self.report.violations += flow.checker.violations
             self.report.flows[flow.name] = {
                 "written": flow.written,
-                "at_origin": len(flow.contents[self._origin]),
+                "at_origin": len(flow.contents[flow.origin]),
                 "at_target": len(flow.contents[self._target]),
                 "skipped": len(flow.checker.skipped),
                 "overdue_samples": flow.checker.overdue_samples,
             }
-        for process in (self._origin.process, self._target.process, self._relay):
+        for process in (one.process for one in (*self._sites.values(), self._relay)):
             tracebacks = process.log.read_bytes().count(b"Traceback (most recent call last)")
             if process.exits or tracebacks:
                 detail = f"exit codes {process.exits[:10]}, {tracebacks} tracebacks in {process.log.name}"

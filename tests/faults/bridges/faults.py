@@ -2,15 +2,16 @@
 
 import shutil
 import signal
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, ExitStack
 from dataclasses import dataclass
 from functools import partial
 from random import Random
 
 from tests.faults.bridges.bridge import Bridge
-from tests.faults.bridges.flows import BucketFlow, Flow, StreamFlow
+from tests.faults.bridges.flows import Flow
 from tests.faults.bridges.processes import Process, retry
+from tests.faults.bridges.relay import Relay
 
 BURST = 300
 """More messages than a bridge sends ahead of the target's acknowledgements."""
@@ -24,6 +25,8 @@ class Turn:
         wait: sleeps, but not beyond the end of the campaign.
         operate: runs an `rmb-peer bridge` command at the subscriber.
         flow: the stream or bucket that is hit; `None` for faults that hit all of them.
+        flows: all that run, by name.
+        log: adds a line to the timeline.
     """
 
     random: Random
@@ -32,8 +35,22 @@ class Turn:
     operate: Callable[..., None]
     origin: Bridge
     target: Bridge
-    relay: Process
-    flow: StreamFlow | BucketFlow | None
+    relay: Relay
+    flow: Flow | None
+    flows: Mapping[str, Flow]
+    log: Callable[[str], None]
+
+    def maybe_offline(self) -> AbstractContextManager[object]:
+        """Keep the publisher or the subscriber offline during a block, or, more often, neither."""
+        side = self.random.choices((self.origin, self.target, None), (1, 1, 4))[0]
+        if side is None:
+            return ExitStack()
+        self.log(f"{side.name} is stopped")
+        return side.process.offline(signal.SIGTERM)
+
+    def sites_beside(self, side: Bridge) -> set[Bridge]:
+        """The sites that use the same servers as this one, including itself."""
+        return {side} | {flow.origin for flow in self.flows.values() if flow.origin.nats is side.nats}
 
     def hold(self) -> None:
         self.wait(self.seconds)
@@ -65,8 +82,9 @@ def _rotate_nats_password(turn: Turn) -> None:
     side, password = turn.random.choice((turn.origin, turn.target)), turn.random.randbytes(8).hex()
     side.nats.change_bridge_user({"password": password})
     turn.hold()
-    side.nats_password = password
-    side.configure()
+    for site in turn.sites_beside(side):
+        site.nats_password = password
+        site.configure()
 
 
 def _recreate(turn: Turn, side: Bridge) -> None:
@@ -167,8 +185,9 @@ def _rotate_s3_key(turn: Turn) -> None:
     side, secret = turn.random.choice((turn.origin, turn.target)), turn.random.randbytes(8).hex()
     side.s3.set_secret(secret)
     turn.hold()
-    side.s3_secret = secret
-    side.configure()
+    for site in turn.sites_beside(side):
+        site.s3_secret = secret
+        site.configure()
 
 
 Fault = Callable[[Turn], None]
@@ -176,7 +195,7 @@ Fault = Callable[[Turn], None]
 SHARED: dict[str, Fault] = {
     "kill-publisher": lambda turn: _kill(turn, turn.origin.process),
     "kill-subscriber": lambda turn: _kill(turn, turn.target.process),
-    "kill-relay": lambda turn: _kill(turn, turn.relay),
+    "kill-relay": lambda turn: _kill(turn, turn.relay.process),
     "kill-origin-nats": lambda turn: _kill(turn, turn.origin.nats.process),
     "kill-target-nats": lambda turn: _kill(turn, turn.target.nats.process),
     "pause-publisher": _pause_publisher,
@@ -209,5 +228,3 @@ BUCKET: dict[str, Fault] = {
 }
 ODD_TRAFFIC = "odd-traffic"
 """Odd subjects, headers, keys and metadata; this fault lasts for the whole campaign."""
-
-NAMES = (*SHARED, *STREAM, *BUCKET, ODD_TRAFFIC)

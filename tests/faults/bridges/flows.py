@@ -42,6 +42,13 @@ class Flow:
         """Whether the target was complete and healthy in the last sample."""
         return self.is_current and not self.checker.missing and not self.status.error
 
+    def install(self) -> None:
+        """Create it on both sides, and add it to the settings of both bridges."""
+        self.create(self.origin)
+        self.create(self.target)
+        self.origin.set_entries(self.name, self.publication)
+        self.target.set_entries(self.name, self.subscription)
+
     def sample(self, clock: Callable[[], float], *, use_cache: bool = True) -> None:
         with self.lock:
             now_s, status, is_current = clock(), self._status(), True

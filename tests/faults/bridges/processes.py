@@ -114,6 +114,23 @@ class Host:
         self.processes.append(process)
         return process
 
+    def run(self, *words: object) -> subprocess.CompletedProcess[str]:
+        """Run a command to its end."""
+        try:
+            return subprocess.run(
+                [str(word) for word in words], stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False,
+                cwd=self.directory, env=self.variables, timeout=PATIENCE_S,
+            )  # fmt: skip
+        except subprocess.TimeoutExpired as error:
+            raise SetupFailed(str(error)) from None
+
+    def output(self, *words: object) -> str:
+        """The output of a command, which raises `Unavailable` if it fails."""
+        done = self.run(*words)
+        if done.returncode:
+            raise Unavailable(f"{' '.join(done.args[:3])}: {(done.stdout + done.stderr).strip()[-500:]}")
+        return done.stdout.strip()
+
     def supervise(self) -> None:
         for process in self.processes:
             process.supervise()

@@ -1,0 +1,37 @@
+"""The flows of a campaign and the faults of each. A new flow or fault is registered here."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
+
+from tests.faults.bridges import faults
+from tests.faults.bridges.faults import Fault
+from tests.faults.bridges.flows import BucketFlow, Flow, StreamFlow
+
+
+@dataclass(frozen=True, slots=True)
+class Track:
+    """A flow with its own sequence of faults.
+
+    Attributes:
+        flow: is called with the name, the publisher, the subscriber, the seed, and whether the traffic is odd.
+        publisher: the site that publishes it. All publishers use the origin's servers.
+    """
+
+    flow: Callable[..., Flow]
+    faults: Mapping[str, Fault]
+    publisher: str = "publisher"
+    needs_s3: bool = False
+
+
+TRACKS = {
+    # With a window of one second, the target's server does not hide a message that is sent twice.
+    "ORDERS": Track(partial(StreamFlow, dedupe_s=1), faults.STREAM),
+    "EVENTS": Track(partial(StreamFlow, dedupe_s=120), faults.STREAM),
+    "reports": Track(BucketFlow, faults.BUCKET, needs_s3=True),
+}
+SHARED = faults.SHARED
+"""Faults that hit all flows. They occur one at a time."""
+
+_OF_FLOWS = dict.fromkeys(name for track in TRACKS.values() for name in track.faults)
+NAMES = (*SHARED, *_OF_FLOWS, faults.ODD_TRAFFIC)
