@@ -36,6 +36,7 @@ class Bridge:
         self.folder = host.directory / name
         self.settings: dict[str, Any] = {}
         self.entries: dict[str, list[Entry]] = {}
+        self.failed_commands: list[str] = []
         self._configuring = threading.Lock()
         self._host = host
         self._program = programs / "rmb-peer"

@@ -256,6 +256,9 @@ class Campaign:
                 "skipped": len(flow.checker.skipped),
                 "overdue_samples": flow.checker.overdue_samples,
             }
+        for site in self._sites.values():
+            for detail in site.failed_commands:
+                self.report.violations.append(Violation("command failed", site.name, round(self.now_s(), 1), detail))
         for process in (one.process for one in (*self._sites.values(), self._relay)):
             tracebacks = process.log.read_bytes().count(b"Traceback (most recent call last)")
             if process.exits or tracebacks:

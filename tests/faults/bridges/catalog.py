@@ -4,9 +4,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 
-from tests.faults.bridges import faults
+from tests.faults.bridges import bucket_faults, faults, site_faults
+from tests.faults.bridges.bucket_flow import BucketFlow
 from tests.faults.bridges.faults import Fault
-from tests.faults.bridges.flows import BucketFlow, Flow, StreamFlow
+from tests.faults.bridges.flows import Flow, StreamFlow
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,9 +29,11 @@ TRACKS = {
     # With a window of one second, the target's server does not hide a message that is sent twice.
     "ORDERS": Track(partial(StreamFlow, dedupe_s=1), faults.STREAM),
     "EVENTS": Track(partial(StreamFlow, dedupe_s=120), faults.STREAM),
-    "reports": Track(BucketFlow, faults.BUCKET, needs_s3=True),
+    "reports": Track(BucketFlow, faults.BUCKET | bucket_faults.SERVERS, needs_s3=True),
+    "scans": Track(partial(BucketFlow, into="archive", overwrite=False), bucket_faults.SETTINGS, needs_s3=True),
+    "photos": Track(partial(BucketFlow, into="archive"), {}, "branch", needs_s3=True),
 }
-SHARED = faults.SHARED
+SHARED = faults.SHARED | site_faults.SITES
 """Faults that hit all flows. They occur one at a time."""
 
 _OF_FLOWS = dict.fromkeys(name for track in TRACKS.values() for name in track.faults)

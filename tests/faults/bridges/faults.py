@@ -153,22 +153,6 @@ def _add_responder(turn: Turn) -> None:
             _remove_subject(turn)  # now only the responder replies
 
 
-def _restore_bucket(turn: Turn) -> None:
-    flow, server = turn.flow, turn.origin.s3
-
-    def keys() -> list[str]:
-        return [key for key in retry(lambda: server.etags(flow.name)) if not key.startswith(".rhio/")]
-
-    with flow.writing:
-        backup = {key: retry(partial(server.get, flow.name, key)) for key in keys()}
-    turn.wait(min(turn.seconds, 10) + 5)
-    with flow.writing:
-        for key in set(keys()) - backup.keys():
-            retry(partial(server.delete, flow.name, key))
-        for key, content in backup.items():
-            retry(partial(server.put, flow.name, key, content))
-
-
 def _fill_bucket(turn: Turn) -> None:
     turn.target.s3.set_writable(turn.flow.name, False)
     turn.hold()
@@ -218,7 +202,6 @@ STREAM: dict[str, Fault] = {
 BUCKET: dict[str, Fault] = {
     "kill-origin-s3": lambda turn: _kill(turn, turn.origin.s3.process),
     "kill-target-s3": lambda turn: _kill(turn, turn.target.s3.process),
-    "restore-origin-bucket": _restore_bucket,
     "recreate-origin-bucket": lambda turn: _recreate(turn, turn.origin),
     "recreate-target-bucket": lambda turn: _recreate(turn, turn.target),
     "fill-target-bucket": _fill_bucket,

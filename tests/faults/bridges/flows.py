@@ -8,10 +8,9 @@ from random import Random
 
 from tests.faults.bridges import traffic
 from tests.faults.bridges.bridge import Bridge
-from tests.faults.bridges.checker import BucketChecker, Status, StreamChecker
+from tests.faults.bridges.checker import Status, StreamChecker
 from tests.faults.bridges.nats_server import message_of
 from tests.faults.bridges.processes import Unavailable, retry
-from tests.faults.bridges.s3_server import NotFound
 
 
 class Flow:
@@ -115,45 +114,3 @@ class StreamFlow(Flow):
 
     def _read(self, side: Bridge, use_cache: bool):
         return side.nats.read(self.name, self.contents[side] if use_cache else [])
-
-
-class BucketFlow(Flow):
-    """A bucket whose objects are created, overwritten and deleted."""
-
-    write_every_s = 2.0
-
-    def __init__(self, name: str, origin: Bridge, target: Bridge, seed: int, is_odd: bool) -> None:
-        super().__init__(name, origin, target, seed, is_odd)
-        self.checker = BucketChecker(name)
-        self.contents = {origin: {}, target: {}}
-        self.publication = ("publish.buckets", {"bucket": name, "readers": [target.twin]})
-        self.subscription = ("subscribe.buckets", {"twin": origin.twin, "bucket": name})
-        self.remedies = {"bridge confirm": ("confirm",), "bridge check --repair": ("check", "--repair")}
-
-    def create(self, side: Bridge) -> None:
-        retry(lambda: side.s3.create_bucket(self.name))
-
-    def delete(self, side: Bridge) -> None:
-        retry(lambda: side.s3.delete_bucket(self.name))
-
-    def write(self) -> None:
-        with self.writing, suppress(Unavailable):
-            key = traffic.key(self._random, is_odd=self._is_odd)
-            if self._random.random() < 0.15:
-                self.origin.s3.delete(self.name, key)
-            else:
-                content = traffic.content(self._random, is_odd=self._is_odd)
-                self.checker.published.add((key, content.digest))
-                self.origin.s3.put(self.name, key, content)
-            self.written += 1
-
-    def _status(self) -> Status:
-        return self.target.bucket_status(self.name)
-
-    def _read(self, side: Bridge, use_cache: bool):
-        try:
-            return side.s3.read(self.name, use_cache=use_cache)
-        except NotFound:
-            if side is self.origin:
-                raise  # a missing source bucket is an outage, not a request to delete the copy
-            return {}

@@ -2,9 +2,14 @@
 
 import http.client
 import json
+import shutil
 import signal
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from hashlib import sha256
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import quote, unquote_plus
 from xml.etree import ElementTree
@@ -37,6 +42,20 @@ class Object:
         return sha256(json.dumps(self.headers, sort_keys=True).encode() + self.body).hexdigest()[:16]
 
 
+class _NoRoute(BaseHTTPRequestHandler):
+    """Responds like a proxy that has lost its route to the server."""
+
+    def do_GET(self) -> None:
+        with suppress(OSError):
+            self.rfile.read(0 if "Expect" in self.headers else int(self.headers.get("Content-Length", 0)))
+            self.send_error(404)
+
+    do_HEAD = do_PUT = do_POST = do_DELETE = do_GET
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
 class S3Server:
     """What both servers have in common."""
 
@@ -46,7 +65,7 @@ class S3Server:
         self.port = server_port()
         self.url = f"http://127.0.0.1:{self.port}"
         self._login = Credentials("admin", SECRET_KEY)
-        self._digests: dict[tuple[str, str, str], str] = {}
+        self._digests: dict[tuple[str, str], dict[tuple[str, str], str]] = {}
 
     def set_secret(self, secret: str) -> None:
         """Accept only this secret key from the bridge."""
@@ -55,6 +74,30 @@ class S3Server:
     def set_writable(self, bucket: str, is_writable: bool) -> None:
         """Accept or reject the bridge's uploads."""
         raise NotImplementedError
+
+    @contextmanager
+    def behind_broken_proxy(self) -> Iterator[None]:
+        """Its address responds to every request with 404."""
+        with self.process.offline(), ThreadingHTTPServer(("127.0.0.1", self.port), _NoRoute) as proxy:
+            threading.Thread(target=proxy.serve_forever).start()
+            try:
+                yield
+            finally:
+                proxy.shutdown()
+
+    @contextmanager
+    def without_disk(self) -> Iterator[None]:
+        """It runs on an empty directory, as if its disk were not mounted."""
+        directory = self.process.log.with_suffix("")
+        disk = directory.with_suffix(".disk")
+        with self.process.offline():
+            directory.rename(disk)
+            directory.mkdir()
+        retry(lambda: self.request("GET", "/"))
+        yield
+        with self.process.offline():
+            shutil.rmtree(directory)
+            disk.rename(directory)
 
     def request(
         self, method: str, path: str, body: bytes = b"", headers: dict[str, str] | None = None
@@ -71,7 +114,7 @@ class S3Server:
         finally:
             connection.close()
         if response.status >= 300 and b"BucketAlready" not in data:
-            failure = NotFound if response.status == 404 else Unavailable
+            failure = NotFound if response.status == 404 and b"NoSuch" in data else Unavailable
             raise failure(f"{self.process.name}: {method} {path}: {response.status} {data[:300]!r}")
         return data, {
             name.lower(): text.encode("latin-1").decode(errors="replace") for name, text in response.getheaders()
@@ -87,31 +130,45 @@ class S3Server:
     def delete(self, bucket: str, key: str) -> None:
         self.request("DELETE", f"/{bucket}/{quote(key)}")
 
-    def etags(self, bucket: str) -> dict[str, str]:
-        """All keys of a bucket, with their ETags."""
+    def etags(self, bucket: str, prefix: str = "") -> dict[str, str]:
+        """The keys below a prefix, with their ETags."""
         found, token = {}, ""
+        query = f"encoding-type=url&list-type=2&prefix={quote(prefix, safe='')}"
         while True:
-            page = ElementTree.fromstring(self.request("GET", f"/{bucket}?{token}encoding-type=url&list-type=2")[0])
+            page = ElementTree.fromstring(self.request("GET", f"/{bucket}?{token}{query}")[0])
             for entry in page.iterfind("{*}Contents"):
                 found[unquote_plus(entry.findtext("{*}Key"))] = entry.findtext("{*}ETag")
             if page.findtext("{*}IsTruncated") != "true":
                 return found
             token = f"continuation-token={quote(page.findtext('{*}NextContinuationToken'), safe='')}&"
 
-    def read(self, bucket: str, *, use_cache: bool) -> dict[str, str]:
-        """The digest of each object, without the bridge's own files."""
+    def read(self, bucket: str, prefix: str = "", *, use_cache: bool) -> dict[str, str]:
+        """The digest of each object below a prefix, by the rest of its key, without the bridge's own files."""
+        known = self._digests.get((bucket, prefix), {}) if use_cache else {}
         digests = {}
-        for key, etag in self.etags(bucket).items():
-            if key.startswith(".rhio/"):
-                continue
-            if not use_cache or (bucket, key, etag) not in self._digests:
-                try:
-                    self._digests[bucket, key, etag] = self.get(bucket, key).digest
-                except NotFound:
-                    continue
-            digests[key] = self._digests[bucket, key, etag]
-        self._digests = {version: digest for version, digest in self._digests.items() if version[1] in digests}
-        return digests
+        for key, etag in self.etags(bucket, prefix).items():
+            if not key.startswith(".rhio/"):
+                with suppress(NotFound):
+                    digests[key, etag] = known.get((key, etag)) or self.get(bucket, key).digest
+        self._digests[bucket, prefix] = digests
+        return {key.removeprefix(prefix): digest for (key, _), digest in digests.items()}
+
+    def snapshot(self, bucket: str, prefix: str = "") -> dict[str, Object]:
+        """The objects below a prefix, with the bridge's own files for them."""
+        objects = {}
+        for key in self._keys(bucket, prefix):
+            with suppress(NotFound):
+                objects[key] = self.get(bucket, key)
+        return objects
+
+    def restore(self, bucket: str, prefix: str, snapshot: dict[str, Object]) -> None:
+        for key in self._keys(bucket, prefix) - snapshot.keys():
+            self.delete(bucket, key)
+        for key, content in snapshot.items():
+            self.put(bucket, key, content)
+
+    def _keys(self, bucket: str, prefix: str) -> set[str]:
+        return {key for key in self.etags(bucket) if key.removeprefix(".rhio/").startswith(prefix)}
 
     def create_bucket(self, bucket: str) -> None:
         self.request("PUT", f"/{bucket}")
@@ -135,7 +192,7 @@ class SeaweedFs(S3Server):
         super().__init__(host)
         directory = host.directory / name
         directory.mkdir()
-        self._users = directory / "users.json"
+        self._users = directory.with_suffix(".json")
         self._write_users(SECRET_KEY, is_writable=True)
         words = [program, "-logtostderr=true", "server", "-filer", "-s3", "-ip=127.0.0.1", "-ip.bind=127.0.0.1"]
         words += [f"-dir={directory}", f"-s3.config={self._users}", "-volume.max=1000", "-master.telemetry=false"]

@@ -1,0 +1,53 @@
+"""A site loses its data directory, and is restored with `rmb-peer backup` and `rmb-peer restore`."""
+
+import shutil
+import signal
+
+from tests.faults.bridges.bridge import Bridge
+from tests.faults.bridges.bucket_flow import BucketFlow
+from tests.faults.bridges.faults import Fault, Turn
+
+
+def _run(turn: Turn, site: Bridge, command: str) -> None:
+    done = site.run(command, site.folder.with_suffix(".backup"), "--config", site.folder)
+    output = (done.stdout + done.stderr).strip()[-300:]
+    turn.log(f"{command}: exit {done.returncode}: {output!r}")
+    if done.returncode:
+        site.failed_commands.append(f"{command}: {output}")
+
+
+def _change_buckets(turn: Turn) -> None:
+    for flow in turn.flows.values():
+        if isinstance(flow, BucketFlow) and flow.writing.acquire(timeout=1):  # not during an outage of the origin
+            flow.change_copied_objects()
+            flow.writing.release()
+
+
+def _restore(turn: Turn, site: Bridge) -> None:
+    shutil.rmtree(site.data)
+    _change_buckets(turn)
+    _run(turn, site, "restore")
+
+
+def _move(turn: Turn, site: Bridge) -> None:
+    """Nothing happens at the site between backup and restore, so nothing may be repeated."""
+    with site.process.offline(signal.SIGTERM):
+        _run(turn, site, "backup")
+        _restore(turn, site)
+
+
+def _roll_back(turn: Turn, site: Bridge) -> None:
+    """The bridge runs during the backup, and goes on working after it."""
+    _run(turn, site, "backup")
+    _change_buckets(turn)
+    turn.wait(min(turn.seconds, 10) + 8)
+    with site.process.offline():
+        _restore(turn, site)
+
+
+SITES: dict[str, Fault] = {
+    "move-publisher-site": lambda turn: _move(turn, turn.origin),
+    "move-subscriber-site": lambda turn: _move(turn, turn.target),
+    "restore-publisher-site": lambda turn: _roll_back(turn, turn.origin),
+    "restore-subscriber-site": lambda turn: _roll_back(turn, turn.target),
+}
