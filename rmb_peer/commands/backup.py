@@ -1,17 +1,19 @@
-"""`rmb-peer backup`: backs up a gateway's Redis database to a file."""
+"""`rmb-peer backup`: backs up a gateway's Redis database and its bridge's files to one file."""
 
 import argparse
 import os
-from contextlib import suppress
+from contextlib import ExitStack, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import orjson
 
+from rmb_peer.bridges.backup_files import snapshots
 from rmb_peer.bridges.positions import LEASE_KEY
 from rmb_peer.commands.shared.command_line import add_redis_flag, make_parser
-from rmb_peer.embedded.backup_commands import add_backup_flags, back_up_command
+from rmb_peer.embedded.backup_commands import EXIT_OK, add_backup_flags, back_up_command, reporting_errors
 from rmb_peer.embedded.valkey import STORE_FOLDER
 from rmb_peer.gateway.identity.database_owner import owner_in
 from rmb_peer.protocol.errors import BadRequest
@@ -26,11 +28,13 @@ from rmb_peer.queues.keys import (
     TOPIC_NUMBERS,
 )
 from rmb_peer.runtime import installed_units
+from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.setting_values import file_path
 from rmb_peer.runtime.settings import path_type
-from rmb_peer.runtime.site_files import named_config, read_tunnel_tables
+from rmb_peer.runtime.site_files import named_config, read_config_file, read_tunnel_tables, with_service_data
 from rmb_peer.sdk.site_redis import EmbeddedUrl
 from rmb_peer.store.archive import strings_of
-from rmb_peer.store.backup import BackupScope
+from rmb_peer.store.backup import BackupScope, back_up_files
 from rmb_peer.store.data_format import COMPACT_FORMAT
 from rmb_peer.store.fenced_lease import lease_keys
 from rmb_peer.store.url import DATA_DEFAULT
@@ -42,7 +46,7 @@ def _other_site(redis: Any, file: Path) -> str | None:
     """Describe the site in the backup `file`, unless `redis` is that site's."""
     if (saved := owner_in(*strings_of(file, OWN_RECORD))) is None:
         return None
-    own = owner_in(redis.get(OWN_RECORD))
+    own = owner_in(redis and redis.get(OWN_RECORD))
     if own is None or own.accounts.isdisjoint(saved.accounts):
         return f"another site, {saved.label}"
     return f"{saved.label} in another network" if own.network and saved.network not in (None, own.network) else None
@@ -69,8 +73,8 @@ examples:
   rmb-peer backup gateway.backup --config /etc/rmb
   rmb-peer backup gateway.backup --data /var/lib/rmb-peer
 
-The file contains the whole database, including the applications' lists. Back up the mnemonic and the settings,
-with their access rules and tables, separately.
+The file contains the whole database, including the applications' lists, and the positions of the site's bridge.
+Back up the mnemonic and the settings, with their access rules and tables, separately.
 
 exit codes:
   0  the backup was written and verified
@@ -81,7 +85,7 @@ exit codes:
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer backup`."""
-    parser = make_parser(PROG, "Back up the Redis database of a running or stopped gateway to a file.", _EPILOG)
+    parser = make_parser(PROG, "Back up a site's gateway and bridge, running or stopped, to a file.", _EPILOG)
     add_backup_flags(parser)
     add_place_flags(parser)
     return parser
@@ -90,8 +94,43 @@ def build_parser() -> argparse.ArgumentParser:
 def main(argv: list[str]) -> int:
     """Run `rmb-peer backup` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
-    note = partial(_tables_note, arguments.site_file or named_config(arguments.config))
-    return back_up_command(PROG, GATEWAY, arguments, *place_of(arguments), note=note)
+    return reporting_errors(PROG, arguments.file, partial(_back_up, arguments))
+
+
+def _back_up(arguments: argparse.Namespace) -> int:
+    url, data = place_of(arguments)
+    scope = GATEWAY
+    line = ""
+    with ExitStack() as stack:
+        try:
+            if (bridge := bridge_data(arguments)) and (files := stack.enter_context(snapshots(bridge))):
+                scope = replace(GATEWAY, files=files)
+                line = f"it has the bridge's {', '.join(files)} from {bridge.absolute()}"
+        except (PermissionError, BadRequest) as error:  # access to Redis is enough for a gateway's backup
+            line = f"warning: if this site has a bridge, its files are not in the backup: {error}"
+        if scope.files and url is None and not (data / STORE_FOLDER).is_dir():
+            back_up_files(scope, arguments.file, partial(_other_site, None))
+            print(printable(f"{arguments.file}: a bridge, written and verified; no gateway has data in {data}"))
+        else:
+            note = partial(_tables_note, arguments.site_file or named_config(arguments.config))
+            if code := back_up_command(PROG, scope, arguments, url, data, note=note):
+                return code
+    if line:
+        print(printable(line))
+    return EXIT_OK
+
+
+def bridge_data(arguments: argparse.Namespace) -> Path | None:
+    """Return the data directory of the bridge of the site that the flags select; None if they name only a Redis.
+
+    Raises:
+        BadRequest: the settings are unreadable, or name a directory that root may not use.
+    """
+    if arguments.data is None and (file := arguments.site_file or named_config(arguments.config)):
+        settings = with_service_data(read_config_file(file), file, DATA_DEFAULT, installed_units.BRIDGE)
+        return file_path(str(settings.get("data", DATA_DEFAULT)))
+    url, data = place_of(arguments)
+    return None if url else installed_units.data_in(installed_units.BRIDGE, data, DATA_DEFAULT)
 
 
 def last_status(redis: Any, part: str) -> dict[str, Any]:
@@ -112,7 +151,10 @@ def add_place_flags(parser: argparse.ArgumentParser) -> None:
     """Add the flags that `place_of` reads."""
     add_redis_flag(parser)
     parser.add_argument(
-        "--data", type=path_type, metavar="DIR", help="data directory of a gateway with --redis embedded"
+        "--data",
+        type=path_type,
+        metavar="DIR",
+        help="data directory of a bridge, or of a gateway with --redis embedded",
     )
 
 

@@ -1,22 +1,28 @@
-"""`rmb-peer restore`: restores a gateway's backup into an empty Redis."""
+"""`rmb-peer restore`: restores a gateway's backup into an empty Redis, and its bridge's files."""
 
 import argparse
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from rmb_peer.apps.logins import LOGINS, read_logins
-from rmb_peer.commands.backup import GATEWAY, add_place_flags, last_status, place_of
+from rmb_peer.bridges.backup_files import names_in, restore_files
+from rmb_peer.commands.backup import GATEWAY, add_place_flags, bridge_data, last_status, place_of
 from rmb_peer.commands.shared.command_line import make_parser
-from rmb_peer.embedded.backup_commands import add_check_flag, check_command, restore_command
+from rmb_peer.embedded.backup_commands import EXIT_OK, add_check_flag, check_command, reporting_errors, restore_command
+from rmb_peer.runtime.output_files import ownership_advice
 from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.settings import path_type
-from rmb_peer.store.backup import CopyResult, restore
+from rmb_peer.store.archive import check_archive
+from rmb_peer.store.backup import BackupFailed, CopyResult, restore
 from rmb_peer.store.data_format import RESTORING
 from rmb_peer.store.url import public_url
 
 PROG = "rmb-peer restore"
+
+_NO_PLACE = "the bridge's files were not restored, because --redis names no data directory: add --config"
 
 _EPILOG = """\
 examples:
@@ -26,6 +32,7 @@ examples:
   rmb-peer restore gateway.backup --data /var/lib/rmb-peer
 
 Start the gateway afterwards, with the same mnemonic and settings. A database that is not empty is left unchanged.
+The bridge's files go into its data directory, unless it has them already.
 
 exit codes:
   0  everything is restored, or with --check could be
@@ -47,20 +54,45 @@ def main(argv: list[str]) -> int:
     """Run `rmb-peer restore` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
     if arguments.check:
-        return check_command(PROG, GATEWAY, arguments.file, _rules_note)
+        return check_command(PROG, GATEWAY, arguments.file, partial(_check, arguments.file))
+    return reporting_errors(PROG, arguments.file, partial(_restore_site, arguments))
+
+
+def _check(file: Path, redis: Any) -> list[str]:
+    return [*(f"it has the bridge's {name}" for name in names_in(file)), *_rules_note(redis)]
+
+
+def _restore_site(arguments: argparse.Namespace) -> int:
+    has_files = bool(names_in(arguments.file))
+    bridge = bridge_data(arguments) if has_files else None
+    lines = [f"warning: {_NO_PLACE}"] if has_files and bridge is None else []
+
+    def restore_bridge() -> None:
+        if bridge is not None:
+            lines.extend(restore_files(arguments.file, bridge))
+
+    def work(redis: Any) -> tuple[CopyResult, list[str]]:
+        done, notes = _restore(arguments.file, redis, restore_bridge)
+        return done, [*lines, *notes]
+
+    if has_files and not check_archive(arguments.file)[1]:
+        if bridge is None:
+            raise BackupFailed(_NO_PLACE)
+        restore_bridge()
+        print("\n".join(printable(line) for line in (*lines, ownership_advice(bridge)) if line))
+        return EXIT_OK
     url, data = place_of(arguments)
     place = f"the data directory {data.absolute()}" if url is None else f"the Redis at {public_url(url)}"
-    work = partial(_restore, arguments.file)
     return restore_command(PROG, GATEWAY, arguments.file, url, data, printable(f"they are in {place}"), work=work)
 
 
-def _restore(file: Path, redis: Any) -> tuple[CopyResult, list[str]]:
+def _restore(file: Path, redis: Any, finish: Callable[[], None]) -> tuple[CopyResult, list[str]]:
     """Restore a backup. Logins that Redis still holds are newer than the backup's, which may have been removed."""
     if redis.exists(LOGINS) and not redis.hexists(GATEWAY.format_key, RESTORING):
-        done = restore(redis, replace(GATEWAY, made_anew=(*GATEWAY.made_anew, LOGINS)), file)
+        done = restore(redis, replace(GATEWAY, made_anew=(*GATEWAY.made_anew, LOGINS)), file, finish=finish)
         kept = "kept the present application logins instead of the backup's: see `rmb-peer app list`"
         return done, [kept, *_rules_note(redis)]
-    done = restore(redis, GATEWAY, file)
+    done = restore(redis, GATEWAY, file, finish=finish)
     names = ", ".join(login.name for login in read_logins(redis.hgetall(LOGINS)))
     advice = "If you had removed one, run `rmb-peer app remove NAME` before you start the gateway"
     logins = [f"these application logins are valid again: {names}. {advice}"] if names else []

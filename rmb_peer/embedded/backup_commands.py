@@ -170,14 +170,27 @@ def _run(
     url: str | None,
     folder: Path,
 ) -> int:
+    def command() -> int:
+        try:
+            if url is not None:
+                done = _with_client(url, lambda redis: work(redis, False))
+            else:
+                done = asyncio.run(with_embedded(folder, work))
+        except NotEmpty as error:
+            place = public_url(url) if url else (folder / STORE_FOLDER).absolute()
+            raise LocalError(f"{place}: {error}. It may hold waiting messages that the backup lacks") from None
+        sys.stdout.write(f"{summarise(done)}\n")
+        return EXIT_OK
+
+    return reporting_errors(prog, file, command)
+
+
+def reporting_errors(prog: str, file: Path, command: Callable[[], int]) -> int:
+    """Return the exit code of `command`, which works on the backup `file`. If it fails, print the reason."""
     try:
-        if url is not None:
-            done = _with_client(url, lambda redis: work(redis, False))
-        else:
-            done = asyncio.run(with_embedded(folder, work))
-    except NotEmpty as error:
-        place = public_url(url) if url else (folder / STORE_FOLDER).absolute()
-        reason = f"{place}: {error}. It may hold waiting messages that the backup lacks"
+        return command()
+    except BrokenPipeError:
+        raise
     except (LocalError, EmbeddedServerFailed) as error:
         reason = str(error)
     except OSError as error:
@@ -188,9 +201,6 @@ def _run(
         reason = f"cannot use Redis: {reason_of(error)}"
     except ValueError as error:
         reason = f"cannot use Redis: {error}"
-    else:
-        sys.stdout.write(f"{summarise(done)}\n")
-        return EXIT_OK
     sys.stderr.write(f"{prog}: {printable(reason)}\n")
     return EXIT_FAILED
 

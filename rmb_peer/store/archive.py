@@ -1,4 +1,4 @@
-"""The backup file format: a JSON header line, all keys with their values, and a SHA-256 digest of both.
+"""The backup file format: a JSON header line, any files, all keys with their values, and a SHA-256 digest.
 
 A backup is renamed into place only after it has been written and verified.
 """
@@ -7,7 +7,7 @@ import hashlib
 import json
 import os
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, fields
 from pathlib import Path
@@ -21,6 +21,12 @@ from rmb_peer.store.dump_payload import string_of
 MARK = "rmb-backup"
 VERSION = 1
 """Version of the backup file format."""
+
+VERSION_WITH_FILES = 2
+"""Version of a backup that also has files. Earlier releases reject it, so they cannot restore only a part."""
+
+_FILE_PART = 2**64 - 2
+"""The special expiry time of an entry that holds a file's name and its next bytes."""
 
 _HEADER_BYTES_MAX = 4096
 _ENTRY = struct.Struct(">IQQ")
@@ -100,8 +106,8 @@ class ArchiveWriter:
 
 
 @contextmanager
-def new_archive(path: Path, header: Header) -> Iterator[ArchiveWriter]:
-    """Yield a writer for a new backup file that only the file's owner can read.
+def new_archive(path: Path, header: Header, *, files: Mapping[str, BinaryIO] | None = None) -> Iterator[ArchiveWriter]:
+    """Yield a writer for a new backup file that only the file's owner can read. It begins with `files`, by name.
 
     When the block ends, the file is verified and then atomically moved to `path`.
 
@@ -113,7 +119,11 @@ def new_archive(path: Path, header: Header) -> Iterator[ArchiveWriter]:
     with replacing(path) as part:
         with part.open("wb") as file:
             writer = ArchiveWriter(file)
-            writer.write(json.dumps({MARK: VERSION, **asdict(header)}).encode() + b"\n")
+            version = VERSION_WITH_FILES if files else VERSION
+            writer.write(json.dumps({MARK: version, **asdict(header)}).encode() + b"\n")
+            for name, source in (files or {}).items():
+                while data := source.read(_CHUNK_BYTES):
+                    writer.write(_ENTRY.pack(len(name.encode()), len(data), _FILE_PART) + name.encode() + data)
             yield writer
             writer.end()
         check_archive(part)
@@ -165,6 +175,18 @@ def entries_of(path: Path) -> Iterator[Entry]:
         yield from _entries(file, path)
 
 
+@contextmanager
+def file_parts(path: Path) -> Iterator[Iterator[tuple[str, bytes]]]:
+    """Open a backup, and yield an iterator over the parts of its files, each with the file's name.
+
+    Raises:
+        BackupBad, OSError: as in `entries_of`.
+    """
+    with path.open("rb") as file:
+        _read_header(file, path)
+        yield ((part.key.decode(errors="replace"), part.value) for part in _entries(file, path, of_files=True))
+
+
 def strings_of(path: Path, *keys: str) -> list[bytes | None]:
     """Return the values of Redis strings in a backup; `None` for each that is missing, or lost to damage."""
     found: dict[bytes, bytes | None] = dict.fromkeys(key.encode() for key in keys)
@@ -182,7 +204,7 @@ def _read_header(file: BinaryIO, path: Path) -> Header:
         version = metadata.pop(MARK)
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
         raise BackupBad(f"{path} is not a backup of a gateway or relay") from None
-    if version != VERSION:
+    if version not in (VERSION, VERSION_WITH_FILES):
         release = printable(metadata["release"][:40]) if isinstance(metadata.get("release"), str) else "unknown"
         raise BackupBad(f"{path} was written by release {release}: restore it with that release or a later one")
     for field in fields(Header):
@@ -195,7 +217,7 @@ def _read_header(file: BinaryIO, path: Path) -> Header:
     return Header(**{field.name: metadata[field.name] for field in fields(Header)})
 
 
-def _entries(file: BinaryIO, path: Path, *, with_values: bool = True) -> Iterator[Entry]:
+def _entries(file: BinaryIO, path: Path, *, with_values: bool = True, of_files: bool = False) -> Iterator[Entry]:
     size = os.fstat(file.fileno()).st_size
     start = file.tell()
     file.seek(0)
@@ -216,16 +238,18 @@ def _entries(file: BinaryIO, path: Path, *, with_values: bool = True) -> Iterato
             if value_bytes != count or read(digest.digest_size) != digest.digest():
                 raise BackupBad(f"{path} is damaged: its content does not match its digest")
             return
-        if key_bytes > _KEY_BYTES_MAX or expires_ms > _EXPIRES_MS_MAX:
+        is_file = expires_ms == _FILE_PART
+        if key_bytes > _KEY_BYTES_MAX or (value_bytes > _CHUNK_BYTES if is_file else expires_ms > _EXPIRES_MS_MAX):
             raise BackupBad(f"{path} is damaged: key {count + 1} has an impossible length or expiry time")
         key = read(key_bytes)
         value = b""
         digest.update(key)
-        if with_values:
+        if with_values and is_file == of_files:
             value = read(value_bytes)
             digest.update(value)
         else:
             for offset in range(0, value_bytes, _CHUNK_BYTES):
                 digest.update(read(min(_CHUNK_BYTES, value_bytes - offset)))
-        count += 1
-        yield Entry(key, value, expires_ms)
+        count += not is_file
+        if is_file == of_files:
+            yield Entry(key, value, expires_ms)

@@ -6,13 +6,13 @@ names of a single server, so it restores into either.
 """
 
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, BinaryIO
 
 from redis import RedisCluster, exceptions
 
@@ -89,6 +89,7 @@ class BackupScope:
         newest: the newest data format that the program reads.
         spared: keys that are neither backed up nor replaced.
         other_identity: says whose an existing backup is; `None` if it is of the identity in this Redis, or of none.
+        files: open files that the backup also gets, by name.
     """
 
     of: str
@@ -99,6 +100,7 @@ class BackupScope:
     newest: int = field(default=FORMAT, kw_only=True)
     spared: tuple[str, ...] = field(default=(), kw_only=True)
     other_identity: "Callable[[Redis, Path], str | None]" = field(default=lambda redis, path: None, kw_only=True)
+    files: Mapping[str, BinaryIO] = field(default_factory=dict, kw_only=True, compare=False)
 
     @property
     def staging(self) -> bytes:
@@ -147,8 +149,7 @@ def back_up(redis: "Redis", kept: BackupScope, path: Path, *, pause_s: float | N
     """
     described: Any = redis.hgetall(kept.format_key)
     check_fields(described, "Redis", newest=kept.newest)
-    now = datetime.now(UTC).isoformat(timespec="seconds")
-    header = Header(kept.of, int(described.get(VERSION.encode(), FORMAT)), __version__, now, _server_version(redis))
+    header = _header(kept, int(described.get(VERSION.encode(), FORMAT)), _server_version(redis))
     names = _cluster_keys(redis, kept)
     copied: set[bytes] = set()
     paused_s = 0.0
@@ -162,18 +163,33 @@ def back_up(redis: "Redis", kept: BackupScope, path: Path, *, pause_s: float | N
             copied.add(key)
             archive.add(entry._replace(key=key))
 
-    with new_archive(path, header) as archive, steady_primaries(redis) as servers:
+    with new_archive(path, header, files=kept.files) as archive, steady_primaries(redis) as servers:
         if path.exists() and (other := kept.other_identity(redis, path)):
-            raise BackupFailed(
-                f"{path} was not replaced, because it is the backup of {other}. If this {kept.of} has lost its data, "
-                "restore that backup. Otherwise choose another name, or move the file away"
-            )
+            raise _not_replaced(kept, path, other)
         for server in servers:
             entries = _read(server, kept.keys(server), shard=names is not None)
             paused_s = max(paused_s, _copy_paused(server, entries, add, pause_s, kept.of))
-        if not archive.entries:
+        if not (archive.entries or kept.files):
             raise BackupFailed(f"there is no data of a {kept.of} in this Redis database: check the URL")
     return CopyResult(header, archive.entries, 0.0 if pause_s is None else paused_s)
+
+
+def back_up_files(kept: BackupScope, path: Path, other_identity: Callable[[Path], str | None]) -> None:
+    """Like `back_up`, where there is no Redis: write only `kept.files`."""
+    with new_archive(path, _header(kept, FORMAT, ""), files=kept.files):
+        if path.exists() and (other := other_identity(path)):
+            raise _not_replaced(kept, path, other)
+
+
+def _header(kept: BackupScope, data_format: int, server: str) -> Header:
+    return Header(kept.of, data_format, __version__, datetime.now(UTC).isoformat(timespec="seconds"), server)
+
+
+def _not_replaced(kept: BackupScope, path: Path, other: str) -> BackupFailed:
+    return BackupFailed(
+        f"{path} was not replaced, because it is the backup of {other}. If this {kept.of} has lost its data, "
+        "restore that backup. Otherwise choose another name, or move the file away"
+    )
 
 
 def _copy_paused(

@@ -55,7 +55,7 @@ def test_an_older_backup_stays_when_a_new_one_fails(tmp_path: Path) -> None:
 
 def test_a_file_of_a_later_form_names_its_release(tmp_path: Path) -> None:
     """So that its owner knows what to install."""
-    (tmp_path / "x").write_bytes(b'{"rmb-backup": 2, "release": "3.1.0"}\n')
+    (tmp_path / "x").write_bytes(b'{"rmb-backup": 3, "release": "3.1.0"}\n')
     with pytest.raises(BackupBad, match=r"release 3\.1\.0"):
         check_archive(tmp_path / "x")
 
@@ -67,7 +67,7 @@ def test_header_fields_are_checked(change, tmp_path):
     assert str(error.value).isprintable()
 
 
-@pytest.mark.parametrize("line", [b"[" * 4000, b'{"rmb-backup": 2, "release": "\\u001b[2J"}'], ids=["deep", "escape"])
+@pytest.mark.parametrize("line", [b"[" * 4000, b'{"rmb-backup": 3, "release": "\\u001b[2J"}'], ids=["deep", "escape"])
 def test_a_hostile_first_line(line, tmp_path):
     (tmp_path / "x").write_bytes(line + b"\n")
     with pytest.raises(BackupBad) as error:

@@ -1,0 +1,108 @@
+"""The files of a bridge's data directory in a site's backup.
+
+The change log of published buckets is left out: an old one would announce contents that have since been replaced.
+"""
+
+import io
+import json
+import os
+import sqlite3
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from typing import BinaryIO
+
+from rmb_peer.bridges.positions import FILE, STATUS
+from rmb_peer.runtime.directory_owner import as_owner
+from rmb_peer.runtime.output_files import make_directory, replacing
+from rmb_peer.store.archive import BackupBad, file_parts
+from rmb_peer.store.backup import BackupFailed
+
+FILES = (FILE, "known-twins.db", "objects/subscribed.sqlite")
+
+_JOURNALS = ("-wal", "-shm", "-journal")
+
+
+@contextmanager
+def snapshots(data: Path) -> Iterator[dict[str, BinaryIO]]:
+    """Yield a consistent copy of each file that `data` has, by name. The bridge may be running.
+
+    Raises:
+        BackupFailed, OSError: a file is damaged, or cannot be copied.
+    """
+    with ExitStack() as stack:
+        copies = {}
+        with as_owner(data):
+            for name in FILES:
+                try:
+                    (data / name).stat()
+                except (FileNotFoundError, NotADirectoryError):
+                    continue
+                try:
+                    copies[name] = stack.enter_context((_positions if name == FILE else _database)(data / name))
+                except (ValueError, TypeError, sqlite3.Error) as error:
+                    advice = "if it is damaged, move it away; if the disk is full, set TMPDIR"
+                    raise BackupFailed(f"cannot copy {data / name} ({error}): {advice}") from None
+        yield copies
+
+
+def _positions(path: Path) -> BinaryIO:
+    stopped = json.loads(path.read_bytes()) | {STATUS: json.dumps({"time_s": 0})}
+    return io.BytesIO(json.dumps(stopped, indent=1).encode())
+
+
+def _database(path: Path) -> BinaryIO:
+    path.open("rb").close()  # SQLite's error would not say that a permission is missing
+    with tempfile.TemporaryDirectory(prefix="rmb-") as folder:
+        copy = Path(folder) / path.name
+        with closing(sqlite3.connect(path)) as source, closing(sqlite3.connect(copy)) as target:
+            source.backup(target)
+        return copy.open("rb")
+
+
+def names_in(backup: Path) -> list[str]:
+    """Return the names of the bridge's files in a backup.
+
+    Raises:
+        BackupBad, OSError: the backup is damaged or unreadable, or has another file.
+    """
+    with file_parts(backup) as parts:
+        names = sorted({name for name, _ in parts})
+    for name in names:
+        if name not in FILES:
+            raise BackupBad(f"{backup} contains the file {name[:80]!r}, which no bridge has: use another backup")
+    return names
+
+
+def restore_files(backup: Path, data: Path) -> list[str]:
+    """Write a backup's files into `data`, and return lines for the operator. Present files are newer, and stay.
+
+    Raises:
+        BackupBad, OSError: the backup is unusable, or a file cannot be written.
+    """
+    names = names_in(backup)
+    with file_parts(backup) as parts, as_owner(data), ExitStack() as stack:
+        kept = [name for name in names if os.path.lexists(data / name)]
+        make_directory(data)
+        written = {name: stack.enter_context(_new_file(data / name)) for name in names if name not in kept}
+        for name, part in parts:
+            if name in written:
+                written[name].write(part)
+                written[name].flush()  # a full disk must show before the first file is in place
+    lines = [f"restored the bridge's {', '.join(written)} in {data.absolute()}"] if written else []
+    if kept:
+        lines.append(
+            f"warning: kept the present {', '.join(kept)} in {data.absolute()} instead of the backup's. If the bridge "
+            "has started there without its data, stop it and restore into an empty data directory"
+        )
+    return lines
+
+
+@contextmanager
+def _new_file(path: Path) -> Iterator[BinaryIO]:
+    make_directory(path.parent)
+    for suffix in _JOURNALS:  # SQLite would apply those of a lost database to the restored one
+        path.with_name(path.name + suffix).unlink(missing_ok=True)
+    with replacing(path) as new, new.open("wb") as file:
+        yield file
