@@ -1,18 +1,22 @@
 """Looks up publishing bridges (authors): the twins that serve an author key, or the author key of a twin.
 
 An author key is the key with which a bridge signs its data. A twin announces it in a message signed with one of the
-twin's own keys. Both keys are saved, and the author key is trusted until that twin key is revoked.
+twin's own keys. Both keys are saved, and the author key is trusted until that twin key is revoked, or the twin
+announces another. A bridge rejects requests for any key but its own, so a rejection makes the subscriber ask again.
 """
 
 import asyncio
 import logging
 import random
-from collections.abc import Callable, Coroutine
+import time
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any
 
 from rmb_peer.bridges.author_search import AUTHOR
 from rmb_peer.bridges.core.records import AUTHOR_BYTES
+from rmb_peer.bridges.earlier_keys import add_earlier_key, earlier_keys
+from rmb_peer.bridges.errors import NotPublished
 from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.restarts import short
 from rmb_peer.bridges.transport import BridgeTransport, UnknownAccount
@@ -33,6 +37,10 @@ The publisher announces the author key with a signature by a key of its twin. If
 key is no longer used. The check uses the cached registry record.
 """
 
+ASK_AGAIN_S = 15.0
+"""Minimum seconds between requests for a twin's author key while it keeps rejecting a subscription."""
+
+_Ask = Callable[[int, str, bytes, float], Awaitable[bytes]]
 _LOG = get_logger("bridge")
 
 
@@ -40,7 +48,7 @@ class Authors:
     """Looks up the author of a subscribed stream or bucket: the bridge that publishes it.
 
     This class finds the author's public key and the peers that serve the data. It also detects when that key is
-    revoked.
+    revoked or replaced.
     """
 
     def __init__(self, carrier: BridgeTransport, positions: Positions) -> None:
@@ -50,6 +58,26 @@ class Authors:
         """
         self._carrier = carrier
         self._positions = positions
+        self._rejecting: set[int] = set()
+        self._ask_again_s: dict[int, float] = {}
+        self._announced: dict[int, bytes] = {}
+
+    def watching(self, ask: _Ask) -> _Ask:
+        """Wrap the function that sends the subscriptions' requests, so that `follow` learns of their rejections."""
+
+        async def watched(twin: int, command: str, payload: bytes, timeout_s: float) -> bytes:
+            try:
+                return await ask(twin, command, payload, timeout_s)
+            except RmbError as error:
+                if error.code == NotPublished.code:
+                    self._rejecting.add(twin)
+                raise
+
+        return watched
+
+    async def earlier_keys(self, twin: int) -> tuple[bytes, ...]:
+        """Return the author keys that `twin` has had before, the latest first."""
+        return await earlier_keys(self._positions, twin)
 
     async def follow(
         self,
@@ -60,21 +88,33 @@ class Authors:
     ) -> None:
         """Run a subscription's task `work` for as long as its author's signing key is valid.
 
-        First look up that key and the twins to fetch from, and pass both to `work`. If the key is revoked, cancel
-        `work` and return.
+        First look up that key and the twins to fetch from, and pass both to `work`. If the key is revoked or
+        replaced, cancel `work` and return.
 
         The author is given by key (`author`), by `twin` id, or both. `waits` is called with the reason for each delay.
         """
         key, peers = await self.find(author, twin, waits)
         async with until_stopped() as tasks:
             tasks.create_task(work(key, peers))
+            tasks.create_task(self._ask_after_rejections(peers[0]))
             is_account = twin is None and await self._positions.load(_twin_name(key)) is None
             signer = key if is_account else await self._signer_of(peers[0], key)
-            while signer is not None and not await self._carrier.is_revoked(peers[0], signer):  # noqa: ASYNC110
+            while signer is not None and not await self._carrier.is_revoked(peers[0], signer):
+                if self._announced.get(peers[0], key) != key:
+                    break
                 await asyncio.sleep(CHECK_EVERY_S)  # keys also expire, without any event
             raise Stopped
         event(_LOG, logging.WARNING, "an author key is no longer valid", twin=peers[0], author=key.hex())
         waits(f"the key of twin {peers[0]} was revoked or replaced: waiting for its new key")
+
+    async def _ask_after_rejections(self, twin: int) -> None:
+        while True:
+            await asyncio.sleep(CHECK_EVERY_S)
+            if twin in self._rejecting and time.monotonic() >= self._ask_again_s.get(twin, 0.0):
+                self._ask_again_s[twin] = time.monotonic() + ASK_AGAIN_S
+                with suppress(RmbError, RegistryUnavailable, TimeoutError):  # the subscription reports its own error
+                    await self._request_key(twin)
+                self._rejecting.discard(twin)
 
     async def find(
         self, author: bytes | None, twin: int | None, waits: Callable[[str], None]
@@ -108,14 +148,16 @@ class Authors:
                 await self._positions.save(_twin_name(author), stored)
             twin = int(stored)
         key = await self._key_of(twin, author)
-        if author not in (None, key):
-            raise OtherError(f"twin {twin} has the author key {key.hex()}, not the configured one: check `author`")
+        _check_configured(author, twin, key)
         return key, (twin,)
 
     async def _peers_of_account(self, author: bytes) -> tuple[int, ...]:
         peers = await self._carrier.peers_of(author)
         if await self._carrier.is_revoked(peers[0], author):
             raise OtherError(f"the key {author.hex()} no longer signs for twin {peers[0]}: configure its new key")
+        if self._announced.get(peers[0], author) != author:
+            _check_configured(author, peers[0], await self._request_key(peers[0]))
+        await add_earlier_key(self._positions, peers[0], author)  # for the day on which `author` is changed
         return peers
 
     async def _key_of(self, twin: int, expected: bytes | None) -> bytes:
@@ -140,10 +182,14 @@ class Authors:
         key, signer = await self._carrier.ask_signed(twin, AUTHOR, REQUEST_TIMEOUT_S)
         if len(key) != AUTHOR_BYTES:
             raise OtherError(f"twin {twin} did not return a valid author key")
+        if (before := await self._positions.load(_key_name(twin))) and before != key.hex():
+            await add_earlier_key(self._positions, twin, bytes.fromhex(before))
+            self._ask_again_s.pop(twin, None)
         await self._positions.save(
             _signer_name(twin, key), signer.hex()
         )  # first, so that no key is stored without its signer
         await self._positions.save(_key_name(twin), key.hex())
+        self._announced[twin] = key
         return key
 
     async def _stored_signer(self, twin: int, key: bytes) -> bytes | None:
@@ -164,6 +210,11 @@ class Authors:
                 return await self._stored_signer(twin, key) if await self._request_key(twin) == key else None
             await asyncio.sleep(RETRY_S_MAX)
         return signer
+
+
+def _check_configured(author: bytes | None, twin: int, key: bytes) -> None:
+    if author not in (None, key):
+        raise OtherError(f"twin {twin} has the author key {key.hex()}, not the configured one: check `author`")
 
 
 def _key_name(twin: int) -> str:

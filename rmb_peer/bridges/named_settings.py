@@ -4,8 +4,8 @@ They are replaced by twin ids before the settings are parsed, so the rest of the
 network's groups and partners' sites in `readers`.
 """
 
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from typing import Any
 
 from rmb_peer.bridges.fields import BadSetting, key_of
@@ -92,6 +92,19 @@ def placeholders(ids: dict[str, int]) -> IdOf:
     return lambda name: ids.setdefault(name, TWIN_ID_MAX - len(ids))
 
 
+@contextmanager
+def naming_placeholders(names: Iterable[str]) -> Iterator[None]:
+    """Put the site names back into a `BadSetting` that shows their placeholders. `names` are in order of first use."""
+    try:
+        yield
+    except BadSetting as error:
+        text = str(error)
+        id_of = placeholders({})
+        for name in names:
+            text = text.replace(f"twin {id_of(name)}", name)
+        raise BadSetting(text) from None
+
+
 class NamedSettings:
     """The reader of a bridge's settings, which looks up the site names in them."""
 
@@ -145,7 +158,7 @@ class NamedSettings:
         return self._configured.holders.get(name, ())
 
     def earlier_id(self, name: str) -> int | None:
-        """Return the last twin id that `resolve` has found for a name, even if the name is in conflict now."""
+        """Return the twin that a name was last resolved or pinned to, even if the name is in conflict now."""
         self._kept.add(name)
         return self._earlier_ids.get(name)
 
@@ -165,7 +178,8 @@ class NamedSettings:
     def outline(self) -> tuple[BridgeSettings, list[str]]:
         """Return the settings with a placeholder id for each site name, and the names. Do not run a bridge with it."""
         ids: dict[str, int] = {}
-        return self._parse(placeholders(ids)), list(ids)
+        with naming_placeholders(ids):
+            return self._parse(placeholders(ids)), list(ids)
 
     async def resolve(self) -> bool:
         """Look up the site names in the settings, and return whether a twin id has changed.
@@ -182,6 +196,9 @@ class NamedSettings:
         self._configured.warn(name_warnings(wanted, self._groups(), self._local_names()))
         async with self._site_names(settings) as names:
             changed = await self._configured.refresh(names, wanted)
+            for name in self._configured.failures:  # so that one replaced site does not prevent the next start
+                if (pinned := names.pinned_id(name)) is not None:
+                    self._earlier_ids.setdefault(name, pinned)
         self._earlier_ids |= self._configured.ids
         return changed
 

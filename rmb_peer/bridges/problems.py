@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
+from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.runtime.problems import Problem, Severity
 
 _SEE_LOG = "see the bridge's log"
@@ -33,6 +34,9 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
     for entry in (*status["published"], *status["buckets"]["published"]):
         if cause := entry["last_error"]:
             yield Problem("publication_failing", Severity.ERROR, cause, f"check the publication {_name(entry)}")
+        for reader in entry.get("durable", {}).get("absent_readers", ()):
+            cause = f"messages on {_name(entry)} wait for {peer_name(reader)}, which is not reading them"
+            yield Problem("reader_absent", Severity.WARNING, cause, "start its bridge, or remove it from `readers`")
     for entry in (*status["subscribed"], *status["buckets"]["subscribed"]):
         if cause := entry["last_error"]:
             yield Problem("subscription_failing", Severity.ERROR, cause, f"check the subscription {_name(entry)}")

@@ -12,6 +12,7 @@ from rmb_peer.bridges.core.subjects import overlap
 from rmb_peer.bridges.message_server import MessageServer, Publication
 from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.durable import Durable
+from rmb_peer.bridges.nats.durable_names import DurableNames
 from rmb_peer.bridges.nats.target import Target
 from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.publications import PublicationChecks
@@ -75,7 +76,7 @@ class Streams:
         positions: Positions,
         ask: Ask | None = None,
     ) -> None:
-        self._ask = ask or carrier.ask
+        self._ask = authors.watching(ask or carrier.ask)
         self._settings = settings
         self._nats = nats
         self._carrier = carrier
@@ -110,8 +111,10 @@ class Streams:
             running.task = tasks.create_task(self._follow(running))
         self._serve()
         await end_tasks(self._publishing)
+        twin = None if self._carrier.twin is None else self._carrier.twin.id
+        names = DurableNames(self._positions, self._server.author, twin, (settings.registry or "", *settings.relays))
         self._server.durables = {
-            one: Durable(self._nats, self._server.author, one.stream, one.subject, one.readers or ())
+            one: Durable(self._nats, names, one.stream, one.subject, one.readers or ())
             for one in settings.publish
             if one.durable
         }
@@ -225,7 +228,11 @@ class Streams:
             "last_error": self._checks.error_of(one) or self._server.recent_error(one.stream),
         }
         if (durable := self._server.durables.get(one)) is not None:
-            status["durable"] = {"consumer": durable.name, "waiting": durable.waiting}
+            status["durable"] = {
+                "consumer": durable.name,
+                "waiting": durable.waiting,
+                "absent_readers": durable.absent_readers,
+            }
             status["last_error"] = status["last_error"] or durable.last_error
         return status
 

@@ -127,9 +127,11 @@ def check_bridge(path: Path) -> list[str]:
     """
     if "bridge" not in read_toml(path):
         return []
+    from rmb_peer.bridges.named_settings import naming_placeholders
     from rmb_peer.bridges.preflight import check_configuration
     from rmb_peer.commands.bridge_file import BridgeFile
 
     settings, site_names = BridgeFile(path).named.outline()
-    check_configuration(settings)
+    with naming_placeholders(site_names):
+        check_configuration(settings)
     return site_names

@@ -5,6 +5,7 @@ import pytest
 from rmb_peer.bridges import toml_settings
 from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.bridges.named_settings import with_ids
+from rmb_peer.commands.check_config import check_bridge
 from rmb_peer.protocol.groups import Groups
 
 ENTRY = {"subject": "plant.>", "stream": "PLANT"}
@@ -38,6 +39,13 @@ def test_a_group_stands_for_its_members_and_never_for_a_site():
         read("subscribe", twin="ops")
     with pytest.raises(BadSetting, match="readers: there is no group '@opps'"):
         read("publish", readers=["@opps"])
+
+
+def test_an_error_shows_the_name_before_it_is_resolved(tmp_path):
+    entry = "[[bridge.subscribe.subjects]]\nsubject = 'a'\nstream = 'A'\ntwin = '{}'\n"
+    (file := tmp_path / "bridge.toml").write_text("".join(map(entry.format, ("faro", "lisbon", "lisbon"))))
+    with pytest.raises(BadSetting, match="a of lisbon is subscribed 2 times"):
+        check_bridge(file)
 
 
 def test_only_a_required_name_keeps_its_earlier_twin_during_a_conflict():

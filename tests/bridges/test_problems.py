@@ -38,6 +38,12 @@ def publication_failing(bridge, patch):
     bridge.reload(replace(bridge.settings, publish=(Publication("a", "A"),)))
 
 
+def reader_absent(bridge, patch):
+    entry = {"subject": "a", "stream": "A", "readers": [7], "last_error": ""}
+    entry["durable"] = {"consumer": "rmb-bridge-0", "waiting": 1, "absent_readers": [7]}
+    patch.setattr(bridge._streams, "status", lambda now_s: {"published": [entry], "subscribed": []})
+
+
 def subscription_failing(bridge, patch):
     bridge.reload(replace(bridge.settings, subscribe=(SubscriptionSettings("a", "A", bytes(32)),)))
 
@@ -100,6 +106,7 @@ SEVERITIES = {
     access_held_closed: "error",
     reload_rejected: "error",
     partner_call_denied: "warning",
+    reader_absent: "warning",
 }
 
 

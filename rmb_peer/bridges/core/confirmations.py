@@ -75,5 +75,9 @@ class Confirmations:
         """
         return next((one for one, known in self._readers.items() if known and not self._matching(one, subject)), None)
 
+    def absent(self) -> list[int]:
+        """Return the readers without an active subscription. No message is removed until they return."""
+        return sorted(reader for reader, known in self._readers.items() if not known)
+
     def _matching(self, reader: int, subject: str) -> list[Confirmation]:
         return [one for filters, one in self._readers[reader].items() if any(matches(f, subject) for f in filters)]

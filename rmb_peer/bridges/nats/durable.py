@@ -5,7 +5,6 @@ reader (`Peeker`) that can read from any position, so a lost response or a resta
 """
 
 import asyncio
-import hashlib
 import logging
 import random
 from collections.abc import Iterable
@@ -21,6 +20,7 @@ from rmb_peer.bridges.nats.connection import (
     NatsUnavailable,
 )
 from rmb_peer.bridges.nats.cursor import AckMetadata, Cursor, place_of
+from rmb_peer.bridges.nats.durable_names import DurableNames
 from rmb_peer.bridges.nats.peeker import Peeker
 from rmb_peer.bridges.nats.pulls import Pulls, StreamGone
 from rmb_peer.bridges.nats.stream import stream_facts
@@ -39,6 +39,7 @@ Those messages are then acknowledged to JetStream.
 ACK_WAIT_S = 10
 """The consumer's `ack_wait`: after a bridge restart, unacknowledged messages are redelivered within this time."""
 
+_NOT_UNIQUE = 10100
 _PULL_MESSAGES = 1000
 _PULL_BYTES = 256 * 1024
 _PULL_S = 15.0
@@ -55,16 +56,17 @@ class Durable:
     """
 
     def __init__(
-        self, connection: NatsConnection, author: bytes, stream: str, subject: str, readers: Iterable[int]
+        self, connection: NatsConnection, names: DurableNames, stream: str, subject: str, readers: Iterable[int]
     ) -> None:
         """Prepare a JetStream consumer that keeps the messages on `subject` in `stream` until all `readers` have them.
 
-        `readers` are the subscribers' twin ids. `author`, this bridge's public key, is hashed into the consumer's name.
+        `readers` are the subscribers' twin ids.
         """
         self._connection = connection
         self._stream = stream
         self._subject = subject
-        self.name = f"rmb-bridge-{hashlib.blake2s(author + subject.encode(), digest_size=6).hexdigest()}"
+        self._names = names
+        self.name = names.new(subject)
         self.last_error = "the durable consumer is not created yet"
         self._confirmations = Confirmations(readers)
         self._held: dict[int, tuple[str, str, AckMetadata]] = {}
@@ -78,6 +80,11 @@ class Durable:
         Messages published since NATS last delivered one to this consumer are not counted yet.
         """
         return len(self._held) + self._undelivered
+
+    @property
+    def absent_readers(self) -> list[int]:
+        """The readers for which messages wait, and which have not read the stream recently."""
+        return self._confirmations.absent() if self.waiting else []
 
     def confirm(self, twin: int, filters: tuple[str, ...], sequence: int, cursor: Cursor | Peeker) -> None:
         """Record that the subscriber `twin` has stored the stream's messages matching `filters`, up to `sequence`.
@@ -104,7 +111,9 @@ class Durable:
                 await self._create(pulls)
                 await self._serve(pulls)
             except (NatsUnavailable, JetStreamRefused, StreamGone) as error:
-                self._report(str(error))
+                is_taken = isinstance(error, JetStreamRefused) and error.code == _NOT_UNIQUE
+                advice = "remove the other consumer of these subjects with `nats consumer rm`; its messages stay"
+                self._report(f"{error}: {advice}" if is_taken else str(error))
             except Exception as error:  # noqa: BLE001 - must not end other publications
                 self._report(unexpected(error))
             finally:
@@ -114,9 +123,10 @@ class Durable:
     async def _create(self, pulls: Pulls) -> None:
         if (await stream_facts(self._connection, self._stream)).retention == "limits":
             raise StreamGone(f"stream {self._stream} has limits retention, where no consumer holds messages back")
+        self.name = await self._names.find(self._connection, self._stream, self._subject)
         config = {
             "durable_name": self.name,
-            "description": "Holds messages until the subscribers of an rmb-peer bridge have stored them",
+            "description": self._names.description,
             "filter_subject": self._subject,
             "deliver_policy": "all",
             "ack_policy": "explicit",

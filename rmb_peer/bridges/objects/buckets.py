@@ -15,6 +15,7 @@ from rmb_peer.bridges.core.object_requests import BUCKET_COMMANDS, OBJECTS
 from rmb_peer.bridges.core.s3_events import changed_objects
 from rmb_peer.bridges.objects.adaptive_throttle import AdaptiveThrottle
 from rmb_peer.bridges.objects.dry_run import DryRun
+from rmb_peer.bridges.objects.key_change import file_under_twin
 from rmb_peer.bridges.objects.operations import Operations
 from rmb_peer.bridges.objects.publisher import Publisher
 from rmb_peer.bridges.objects.publisher_db import PublishedBucket, open_published
@@ -62,7 +63,7 @@ class Buckets:
             OtherError: a database cannot be opened.
         """
         self._network = network
-        self._ask = ask
+        self._ask = authors.watching(ask)
         self._is_direct = is_direct
         self._authors = authors
         self._compression = compression
@@ -127,6 +128,8 @@ class Buckets:
         await keep_running(lambda: self._authors.follow(wanted.author, wanted.twin, stopped, follow), stopped)
 
     async def _follow(self, wanted: BucketSubscription, author: bytes, peers: tuple[int, ...]) -> None:
+        earlier_keys = await self._authors.earlier_keys(peers[0])
+        await asyncio.to_thread(file_under_twin, self._subscribed, wanted, peers[0], author, earlier_keys)
         store = self._store.writing(wanted.write)
         follower = (self._follower_type if self._scratch is None else DryRun)(
             self._network, author, (*peers, *wanted.also), wanted, store, self._subscribed,

@@ -176,7 +176,7 @@ class SubscribedBucket:
         self._author = author
         self._bucket = wanted.remote
         self._deleted_state = WANTED if wanted.delete_limit is None else PENDING
-        name = author.hex() + _name_after_author(wanted)
+        name = author.hex() + name_after_author(wanted)
         with database.change() as rows:
             rows.execute("INSERT OR IGNORE INTO subscriptions (name) VALUES (?)", (name,))
             self.id, self.incarnation_ns, self.number, self._round, self._compares = rows.execute(
@@ -185,7 +185,7 @@ class SubscribedBucket:
             rows.execute("CREATE TABLE IF NOT EXISTS runs (subscription INTEGER PRIMARY KEY, run INTEGER)")
             stored = rows.execute("SELECT run FROM runs WHERE subscription = ?", (self.id,)).fetchone()
             self.run: int = stored[0] if stored else 0
-            self.repairs, self.repair_origin = repair_of(rows, _name_after_author(wanted), wanted.repair)
+            self.repairs, self.repair_origin = repair_of(rows, name_after_author(wanted), wanted.repair)
             for state in (WANTED, HELD, LEFT):
                 rows.execute("INSERT OR IGNORE INTO totals VALUES (?, ?, 0, 0)", (self.id, state))
             if reconsider:
@@ -504,7 +504,8 @@ class SubscribedBucket:
         return Totals(*found[WANTED], *found[HELD], found[LEFT][0])
 
 
-def _name_after_author(wanted: BucketSubscription) -> str:
+def name_after_author(wanted: BucketSubscription) -> str:
+    """Return the part of a subscription's stored name that follows the publisher's key."""
     return f" {wanted.remote} {wanted.local} {wanted.prefix}"
 
 
@@ -516,7 +517,7 @@ def known_author(database: Database, wanted: BucketSubscription) -> bytes | None
     with database.look() as rows:
         found = rows.execute(
             "SELECT substr(name, 1, 64) FROM subscriptions WHERE substr(name, 65) = ? ORDER BY id DESC",
-            (_name_after_author(wanted),),
+            (name_after_author(wanted),),
         ).fetchall()
     keys = (bytes.fromhex(text) for (text,) in found)
     return next((key for key in keys if wanted.author in (None, key)), None)

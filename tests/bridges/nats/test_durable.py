@@ -7,6 +7,7 @@ import pytest
 
 from rmb_peer.bridges.core.confirmations import EXPIRE_S, Confirmation, Confirmations
 from rmb_peer.bridges.nats.durable import Durable
+from rmb_peer.bridges.nats.durable_names import DurableNames
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.runtime.tasks import end_tasks
 from tests.bridges.nats.test_cursor import read_all
@@ -23,9 +24,17 @@ async def connection(tmp_path):
         yield made
 
 
+class Saved(dict):
+    async def load(self, name):
+        return self.get(name)
+
+    async def save(self, name, text):
+        self[name] = text
+
+
 @asynccontextmanager
-async def running(connection, readers=(7,)):
-    durable = Durable(connection, bytes(32), "S", "s.>", readers)
+async def running(connection, readers=(7,), names=None):
+    durable = Durable(connection, names or DurableNames(Saved(), bytes(32), 1, ()), "S", "s.>", readers)
     task, before = asyncio.create_task(durable.run()), durable.last_error
     try:
         await until(lambda: durable.last_error != before)
@@ -54,6 +63,7 @@ async def test_messages_stay_until_the_slowest_reader_has_confirmed_them(connect
             durable.confirm(twin, ALL, sequence, cursor)
         await until_left(connection, 2)
         await until(lambda: durable.waiting == 2)
+        assert durable.absent_readers == []
         durable.confirm(8, ALL, 5, cursor)
         await until_left(connection, 0)
         assert durable.last_error == ""
@@ -78,6 +88,21 @@ async def test_a_stream_that_cannot_hold_messages_is_reported(connection, retent
     await connection.api("CONSUMER.CREATE.S.worker", {"stream_name": "S", "config": worker})
     async with running(connection) as durable:
         assert words in durable.last_error
+
+
+@pytest.mark.parametrize("retention", ["workqueue", "interest"])
+async def test_the_consumer_of_an_earlier_release_is_kept_through_new_keys_and_lost_state(connection, retention):
+    await make_stream(connection, "S", "s.>", retention=retention)
+    name = "rmb-bridge-3ddbeecf9826"
+    config = {"durable_name": name, "ack_policy": "explicit", "filter_subject": "s.>", "headers_only": True}
+    await connection.api(f"CONSUMER.CREATE.S.{name}", {"stream_name": "S", "config": config})
+    await connection.request("s.a", b"")
+    saved = Saved()
+    for key, (state, relay) in enumerate([(saved, "first"), (saved, "moved"), (Saved(), "moved")]):
+        async with running(connection, names=DurableNames(state, bytes([key]) * 32, 1, [relay])) as durable:
+            assert (durable.name, durable.last_error, durable.absent_readers) == (name, "", [7])
+    for twin, relay in ((2, "moved"), (1, "of another network")):
+        assert await DurableNames(Saved(), b"x" * 32, twin, [relay]).find(connection, "S", "s.>") != name
 
 
 def test_a_confirmation_does_not_apply_to_a_recreated_stream():
