@@ -37,6 +37,9 @@ PING_EVERY_S = 5
 PINGS_OUT_MAX = 2
 """Ping interval and maximum unanswered pings: the connection is dropped after 15 s of silence."""
 
+NO_STREAM = 10059
+"""JetStream's error code for a stream that does not exist."""
+
 NO_MESSAGE = 10037
 """JetStream's error code for a message that does not exist."""
 

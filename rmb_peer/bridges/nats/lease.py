@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
-from rmb_peer.bridges.nats.connection import NO_MESSAGE, JetStreamRefused, NatsConnection, NatsUnavailable
+from rmb_peer.bridges.nats.connection import NO_MESSAGE, NO_STREAM, JetStreamRefused, NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.members import MemberList
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.store.fenced_lease import Member
@@ -31,7 +31,6 @@ SUBJECTS = "$RMB.bridge"
 MEMBERS_S = 1.0
 """Seconds between two updates of a process's entry in the subject `members`."""
 
-_NO_STREAM = 10059
 _WRONG_SEQUENCE = 10071
 _NOT_CLUSTERED = 10074
 _NO_PEERS = 10005
@@ -147,7 +146,7 @@ class NatsLease(BaseLease):
         try:
             sequence, holder = await self._read("holder")
         except JetStreamRefused as error:
-            if error.code != _NO_STREAM:
+            if error.code != NO_STREAM:
                 raise
             await self._create_stream()
             sequence, holder = await self._read("holder")

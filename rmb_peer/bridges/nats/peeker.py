@@ -146,10 +146,11 @@ class Peeker:
         return messages
 
     async def _nearest(self) -> StreamMessage | None:
+        """Return the next matching message up to `_last`. A later one could pass one that came between two lookups."""
         nearest = None
         for subject in self._filters:
             found = await self._next(subject, self.position)
-            if found is not None and (nearest is None or found.sequence < nearest.sequence):
+            if found is not None and found.sequence <= (self._last if nearest is None else nearest.sequence):
                 nearest = found
         return nearest
 

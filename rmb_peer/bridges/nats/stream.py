@@ -53,8 +53,13 @@ async def streams_with(connection: NatsConnection, filters: Sequence[str]) -> li
     """
     names: set[str] = set()
     for one in filters:
-        response = await connection.api("STREAM.NAMES", {"subject": one})
-        names.update(response.get("streams") or ())
+        offset = 0
+        while True:
+            response = await connection.api("STREAM.NAMES", {"subject": one, "offset": offset})
+            names.update(page := response.get("streams") or ())
+            offset += len(page)
+            if not page or offset >= response["total"]:
+                break
     return sorted(names)
 
 

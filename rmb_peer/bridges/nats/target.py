@@ -12,6 +12,7 @@ each rejected message twice, and a program that copies the stored header gets it
 """
 
 import asyncio
+import logging
 from collections.abc import AsyncGenerator, Callable, Sequence
 from dataclasses import dataclass, field
 from itertools import count
@@ -19,18 +20,19 @@ from typing import Any, NamedTuple
 
 import orjson
 
-from rmb_peer.bridges.core.headers import BLOCK_BYTES_MAX
+from rmb_peer.bridges.core.headers import BLOCK_BYTES_MAX, Headers
 from rmb_peer.bridges.core.limits import Limits
 from rmb_peer.bridges.core.positions import WINDOW
 from rmb_peer.bridges.core.records import Record, block_at_target, from_stored, is_unchanged
 from rmb_peer.bridges.core.signatures import Verifier
-from rmb_peer.bridges.core.stores import control_headers, is_kv_stream, is_object_info
+from rmb_peer.bridges.core.stores import control_headers, ignored_header, is_kv_stream, is_object_info
 from rmb_peer.bridges.core.subjects import matches
-from rmb_peer.bridges.nats.connection import ANSWER_S_MAX, JetStreamRefused, NatsConnection, Raw
+from rmb_peer.bridges.nats.connection import ANSWER_S_MAX, NO_STREAM, JetStreamRefused, NatsConnection, Raw
 from rmb_peer.bridges.nats.peeker import reader
 from rmb_peer.bridges.nats.stores import free_replaced
 from rmb_peer.bridges.nats.stream import nanoseconds, stream_facts, streams_with
 from rmb_peer.runtime.former_names import keep_former_names
+from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.nats_client import Denial
 
 keep_former_names(__name__)
@@ -57,6 +59,8 @@ If the NATS user may not subscribe to it, the cache is refreshed only when it ex
 
 _OVERSIZED = (10054, 10097)
 """JetStream's error codes for a message and for headers that are too large."""
+
+_LOG = get_logger("bridge")
 
 
 class NotStored(Exception):
@@ -172,6 +176,7 @@ class Target:
         self._routes: dict[str, _Stream] = {}
         self._routes_read_s = 0.0
         self._proven: set[str] = set()
+        self._ignored: set[tuple[str, bytes]] = set()
 
     async def store(
         self,
@@ -216,7 +221,7 @@ class Target:
                 if confirmed:
                     yield confirmed
                 elif result is None and not await self._wait(batch):
-                    result = _rejected(batch.messages[done], "no confirmation")
+                    result = _unconfirmed(batch, batch.messages[done])
                     batch.results[done] = result
                 if isinstance(result, NotStored):
                     if overtaking := await self._drain(batch, range(done + 1, sent)):
@@ -263,12 +268,15 @@ class Target:
                 stream = self._cached_stream(subject) or await self._look_up_stream(subject)
                 if stream is None:
                     return _no_stream(record, subject)
+                if stream.config.get("allow_msg_counter"):
+                    advice = "create it without allow_msg_counter, and its messages will hold the source's totals"
+                    return NotStored(f"the counter stream {stream.name} cannot store copies: {advice}", record)
                 placement.check_stream(stream.name, stream.created_ns)
                 streams[subject] = stream
                 if is_new := subject not in self._proven and len(self._proven) < PROVEN_MAX:
                     self._proven.add(subject)
             is_mapped = subject != record.subject or "subject_transform" in stream.config
-            control = control_headers(subject, record.headers, stream.config) if record.headers else ()
+            control = self._control(subject, record.headers, stream) if record.headers else ()
             block = block_at_target(record, signature, placement.generation, is_mapped=is_mapped, control=control)
             size_bytes = len(block) + len(record.payload)
             batch_bytes += size_bytes
@@ -285,6 +293,15 @@ class Target:
                 keys_in_flight.add(subject)
             batch.messages.append(message)
         return None
+
+    def _control(self, subject: str, headers: Headers, stream: _Stream) -> Headers:
+        """Return the headers that take effect in `stream`, and warn once about each that will not."""
+        control = control_headers(subject, headers, stream.config)
+        if (name := ignored_header(headers, control, stream.config)) and (stream.name, name) not in self._ignored:
+            self._ignored.add((stream.name, name))
+            text = "messages with this header are copied as ordinary ones: they remove and schedule nothing here"
+            event(_LOG, logging.WARNING, text, stream=stream.name, header=name.decode())
+        return control
 
     def _certain_rejection(self, message: _Message, size_bytes: int, limits: Limits) -> NotStored | None:
         """Return an error if the target stream is certain to reject the message (too large, or full), else `None`.
@@ -327,8 +344,10 @@ class Target:
         for name in await streams_with(self.connection, (subject,)):
             try:
                 info = await self.connection.api(f"STREAM.INFO.{name}")
-            except JetStreamRefused:  # deleted since it was listed
-                continue
+            except JetStreamRefused as error:
+                if error.code != NO_STREAM:
+                    raise
+                continue  # deleted since it was listed
             stream = _Stream(name, nanoseconds(info["created"]), info["config"], Limits.of(info))
             self._routes.update(dict.fromkeys(stream.config.get("subjects") or (), stream))
         return self._cached_stream(subject)
@@ -474,6 +493,13 @@ def _result(reply: Raw, message: _Message) -> StreamPosition | NotStored | None:
 def _rejected(message: _Message, why: str, *, is_oversized: bool = False) -> NotStored:
     text = f"message {message.record.sequence} on {message.subject}: {why}"
     return NotStored(text, message.record, is_oversized=is_oversized)
+
+
+def _unconfirmed(batch: _Batch, message: _Message) -> NotStored:
+    is_silent = batch.streams[message.subject].config.get("no_ack")
+    return _rejected(
+        message, "no confirmation" + (f": turn off no_ack in stream {message.stream}" if is_silent else "")
+    )
 
 
 def _no_stream(record: Record, subject: str) -> NotStored:
