@@ -19,8 +19,8 @@ from rmb_peer.bridges.core.object_requests import BUCKET_COMMANDS
 from rmb_peer.bridges.health import health, metrics, readiness
 from rmb_peer.bridges.keys import author_key
 from rmb_peer.bridges.nats.connection import NatsConnection
+from rmb_peer.bridges.positions import OWNER, STATUS_EVERY_S, Positions, open_positions
 from rmb_peer.bridges.positions import STATUS as STATUS
-from rmb_peer.bridges.positions import STATUS_EVERY_S, Positions, open_positions
 from rmb_peer.bridges.preflight import check_settings
 from rmb_peer.bridges.problems import state_problems
 from rmb_peer.bridges.settings import BridgeSettings
@@ -36,6 +36,7 @@ from rmb_peer.monitoring.prometheus import CONTENT_TYPE
 from rmb_peer.protocol.errors import BadRequest, LocalError, OtherError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.twin import Twin
+from rmb_peer.registry.persistent_cache import encode_twin
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.problems import Problem, Severity
 from rmb_peer.runtime.reloads import reload_problems
@@ -353,9 +354,13 @@ class Bridge:
     # --- status -------------------------------------------------------------------------------------------------------
 
     async def _save_status_periodically(self, positions: Positions) -> None:
+        owner = None
         while True:
             try:
                 await self._admission.closed.sync(positions)
+                if self._carrier is not None and (twin := self._carrier.twin) is not None and twin != owner:
+                    await positions.save(OWNER, encode_twin(twin, self.settings.registry or "").decode())
+                    owner = twin
                 # If this status can be read, saving works again.
                 await positions.save(STATUS, json.dumps(self._status(time.time, positions_error="")))
                 self._positions_error = ""

@@ -8,12 +8,12 @@ import json
 import os
 import sqlite3
 import tempfile
-from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from rmb_peer.bridges.positions import FILE, STATUS
+from rmb_peer.bridges.positions import FILE, OWNER, STATUS
 from rmb_peer.runtime.directory_owner import as_owner
 from rmb_peer.runtime.output_files import make_directory, replacing
 from rmb_peer.store.archive import BackupBad, file_parts
@@ -59,6 +59,25 @@ def _database(path: Path) -> BinaryIO:
         with closing(sqlite3.connect(path)) as source, closing(sqlite3.connect(copy)) as target:
             source.backup(target)
         return copy.open("rb")
+
+
+def own_record(files: Mapping[str, BinaryIO]) -> bytes | None:
+    """Return the twin record of the bridge of which these are the `snapshots`, if it has saved one."""
+    positions = files.get(FILE)
+    return _record_in(positions.getvalue()) if isinstance(positions, io.BytesIO) else None
+
+
+def saved_record(backup: Path) -> bytes | None:
+    """Return the twin record of the bridge in a backup; `None` if it has none, or is damaged."""
+    with suppress(BackupBad), file_parts(backup) as parts:
+        return _record_in(b"".join(part for name, part in parts if name == FILE))
+    return None
+
+
+def _record_in(positions: bytes) -> bytes | None:
+    with suppress(ValueError, LookupError, TypeError, RecursionError):
+        return str(json.loads(positions)[OWNER]).encode()
+    return None
 
 
 def names_in(backup: Path) -> list[str]:

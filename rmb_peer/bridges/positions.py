@@ -26,6 +26,9 @@ FILE = "bridge.json"
 STATUS = "status"
 """Name under which the bridge saves its status next to its stream positions, for `rmb-peer bridge status`."""
 
+OWNER = "owner"
+"""Name under which the bridge saves its own twin record, by which a backup is known to be this site's."""
+
 STATUS_EVERY_S = 2.0
 
 ANSWER_S_MAX = 5.0

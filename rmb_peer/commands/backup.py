@@ -10,7 +10,7 @@ from typing import Any
 
 import orjson
 
-from rmb_peer.bridges.backup_files import snapshots
+from rmb_peer.bridges.backup_files import own_record, saved_record, snapshots
 from rmb_peer.bridges.positions import LEASE_KEY
 from rmb_peer.commands.shared.command_line import add_redis_flag, make_parser
 from rmb_peer.embedded.backup_commands import EXIT_OK, add_backup_flags, back_up_command, reporting_errors
@@ -42,11 +42,17 @@ from rmb_peer.store.url import DATA_DEFAULT
 PROG = "rmb-peer backup"
 
 
-def _other_site(redis: Any, file: Path) -> str | None:
-    """Describe the site in the backup `file`, unless `redis` is that site's."""
+def _other_site(redis: Any, file: Path, bridge_record: bytes | None = None) -> str | None:
+    """Describe the site in the backup `file`, unless `redis` is that site's.
+
+    A bridge's twin record counts only against a backup without a gateway. `redis` is None if there is only a bridge.
+    """
+    own = None if redis is None else owner_in(redis.get(OWN_RECORD))
     if (saved := owner_in(*strings_of(file, OWN_RECORD))) is None:
+        saved = owner_in(saved_record(file))
+        own = own or owner_in(bridge_record)
+    if saved is None:
         return None
-    own = owner_in(redis and redis.get(OWN_RECORD))
     if own is None or own.accounts.isdisjoint(saved.accounts):
         return f"another site, {saved.label}"
     return f"{saved.label} in another network" if own.network and saved.network not in (None, own.network) else None
@@ -104,12 +110,13 @@ def _back_up(arguments: argparse.Namespace) -> int:
     with ExitStack() as stack:
         try:
             if (bridge := bridge_data(arguments)) and (files := stack.enter_context(snapshots(bridge))):
-                scope = replace(GATEWAY, files=files)
+                other_site = partial(_other_site, bridge_record=own_record(files))
+                scope = replace(GATEWAY, files=files, other_identity=other_site)
                 line = f"it has the bridge's {', '.join(files)} from {bridge.absolute()}"
         except (PermissionError, BadRequest) as error:  # access to Redis is enough for a gateway's backup
             line = f"warning: if this site has a bridge, its files are not in the backup: {error}"
         if scope.files and url is None and not (data / STORE_FOLDER).is_dir():
-            back_up_files(scope, arguments.file, partial(_other_site, None))
+            back_up_files(scope, arguments.file, partial(other_site, None))
             print(printable(f"{arguments.file}: a bridge, written and verified; no gateway has data in {data}"))
         else:
             note = partial(_tables_note, arguments.site_file or named_config(arguments.config))

@@ -15,7 +15,9 @@ from redis import Redis
 from rmb_peer.bridges.objects import subscriber_db
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.commands import backup, restore
+from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry import known_twins
+from rmb_peer.registry.persistent_cache import encode_twin
 from rmb_peer.store.backup import back_up_files
 
 DATABASES = (known_twins.FILE, f"objects/{subscriber_db.FILE}")
@@ -50,6 +52,15 @@ def test_a_site_with_only_a_bridge(data: Path, tmp_path: Path, capsys) -> None:
     assert restore.main(flags) == 0
     assert (data / "bridge.json").read_text() == "newer"
     assert "kept the present bridge.json" in capsys.readouterr().out
+
+
+def test_only_the_same_bridge_replaces_its_backup(tmp_path: Path) -> None:
+    def back_up_as(account: bytes) -> int:
+        record = encode_twin(Twin(7, account * 32, frozenset(), None), "relay")
+        (tmp_path / "bridge.json").write_text(json.dumps({"owner": record.decode()}))
+        return backup.main([str(tmp_path / "backup"), "--data", str(tmp_path)])
+
+    assert [back_up_as(account) for account in (b"a", b"b", b"a")] == [0, 1, 0]
 
 
 def test_a_bridge_beside_a_gateway(data: Path, tmp_path: Path, store_of_worker: str, capsys) -> None:
