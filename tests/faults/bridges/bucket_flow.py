@@ -36,9 +36,11 @@ class BucketFlow(Flow):
         self.subscription = ("subscribe.buckets", settings)
         self.remedies = {"bridge confirm": ("confirm",), "bridge check --repair": ("check", "--repair")}
         self._overwrites = overwrite
+        self._changes = 0
 
     def install(self) -> None:
         super().install()
+        self.change_copied_objects()
         if not self._overwrites:
             bucket, prefix = self.places[self.target]
             content = Object(b"written at the target", {"content-type": "text/plain"})
@@ -87,13 +89,13 @@ class BucketFlow(Flow):
             self.written += 1
 
     def change_copied_objects(self) -> None:
-        """Delete one object that the target has, and replace three."""
-        keys = sorted(self.contents[self.target])
-        self._random.shuffle(keys)
-        for key in keys[:3]:
-            self.put(key)
-        for key in keys[3:4]:
-            self.remove(key)
+        """Replace three objects, and delete one whose key is never used again, so that no later write hides it."""
+        with self.writing:
+            for number in self._random.sample(range(1, 6), 3):
+                self.put(f"plain/{number}.bin")
+            self.remove(f"once/{self._changes}")
+            self._changes += 1
+            self.put(f"once/{self._changes}")
 
     def _status(self) -> Status:
         return self.target.bucket_status(self.name)
