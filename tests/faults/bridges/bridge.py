@@ -2,13 +2,16 @@
 
 import http.client
 import json
+import signal
 import subprocess
 import threading
+import time
 import tomllib
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any
 
-from tests.faults.bridges.checker import Status
+from tests.faults.bridges.checker import Span, Status
 from tests.faults.bridges.nats_server import PASSWORD, NatsServer
 from tests.faults.bridges.processes import Host, Process, retry
 from tests.faults.bridges.s3_server import ACCESS_KEY, SECRET_KEY, S3Server
@@ -25,6 +28,7 @@ class Bridge:
         folder: the site directory.
         settings: the top level of its configuration file, as `join` wrote it.
         entries: the publications or subscriptions of each flow.
+        rollbacks: from when to when a restore has undone its work, by the wall clock.
     """
 
     process: Process
@@ -37,7 +41,10 @@ class Bridge:
         self.settings: dict[str, Any] = {}
         self.entries: dict[str, list[Entry]] = {}
         self.failed_commands: list[str] = []
+        self.rollbacks: list[Span] = []
         self._configuring = threading.Lock()
+        self._asking = threading.Lock()
+        self._last_health: tuple[float, dict[str, Any] | None] = (0.0, None)
         self._host = host
         self._program = programs / "rmb-peer"
         self._port = server_port()
@@ -54,6 +61,16 @@ class Bridge:
     def start(self) -> None:
         self.configure()
         self.process = self._host.start(self.name, self._program, "bridge", "--config", self._file)
+
+    def stopped(self) -> AbstractContextManager[None]:
+        """Stop the bridge in an orderly way, and start it again after the block."""
+        return self.process.offline(signal.SIGTERM)
+
+    def interruptions(self) -> list[Span]:
+        """When it may have stored messages without learning or saving that, by the wall clock."""
+        crashes = [at_s for at_s, number in self.process.signals if number == signal.SIGKILL]
+        outages = [at_s for at_s, _ in self.nats.process.signals]
+        return self.rollbacks + [(at_s, at_s) for at_s in crashes + outages]
 
     def set_entries(self, flow: str, *entries: Entry) -> None:
         """Replace the publications or subscriptions of one flow."""
@@ -93,9 +110,10 @@ class Bridge:
         """Run `rmb-peer WORDS` until it succeeds, and return its output."""
         return retry(lambda: self._host.output(self._program, *words))
 
-    def stream_status(self, stream: str) -> Status:
-        error = self._error("streams", "stream", stream)
-        skipped = _entry(self._saved_status(), "stream", stream).get("skipped", {})
+    def stream_status(self, prefix: str) -> Status:
+        """The status of the subscriptions whose subjects have this prefix."""
+        error = self._error("streams", "subject", prefix)
+        skipped = _entry(self._saved_status(), "subject", prefix).get("skipped", {})
         latest = tuple((one["sequence"], one["reason"]) for one in skipped.get("latest", ()))
         return Status(error, latest, skipped.get("total", 0))
 
@@ -105,16 +123,26 @@ class Bridge:
         left_out = tuple((one["key"], one["reason"]) for one in problems if one["state"] == "left out")
         return Status(error, left_out, len(left_out))
 
+    def _health(self) -> dict[str, Any] | None:
+        """The response of `/health`, which all flows share for a second."""
+        with self._asking:
+            if time.monotonic() - self._last_health[0] > 1:
+                connection = http.client.HTTPConnection("127.0.0.1", self._port, timeout=10)
+                try:
+                    connection.request("GET", "/health")
+                    health = json.load(connection.getresponse())
+                except (OSError, ValueError, http.client.HTTPException):
+                    health = None
+                finally:
+                    connection.close()
+                self._last_health = (time.monotonic(), health)
+            return self._last_health[1]
+
     def _error(self, section: str, field: str, name: str) -> str:
-        """Why `/health` calls a subscription unhealthy. The errors of other subscriptions do not count."""
-        connection = http.client.HTTPConnection("127.0.0.1", self._port, timeout=10)
-        try:
-            connection.request("GET", "/health")
-            health = json.load(connection.getresponse())
-        except (OSError, ValueError, http.client.HTTPException):
+        """Why `/health` calls a subscription unhealthy. The errors of other flows do not count."""
+        health = self._health()
+        if health is None:
             return "/health does not respond"
-        finally:
-            connection.close()
         error = _entry(health[section], field, name).get("last_error", "/health does not list the subscription")
         if error or health["status"] == "Running":
             return error or ""
@@ -130,4 +158,7 @@ class Bridge:
 
 
 def _entry(section: dict[str, Any], field: str, name: str) -> dict[str, Any]:
-    return next((one for one in section.get("subscribed", ()) if one[field] == name), {})
+    """A flow's subscription; of several, one with an error. A subject only has to begin with `name`."""
+    matches = str.startswith if field == "subject" else str.__eq__
+    found = [one for one in section.get("subscribed", ()) if matches(one[field], name)]
+    return max(found, key=lambda one: bool(one.get("last_error")), default={})

@@ -209,7 +209,7 @@ class Campaign:
         label, pause_s = ("all", (10, 50)) if flow is None else (flow.name, (3, 8))
         random, deck, sleep = Random(f"{self.plan.seed} faults {label}"), [], self._faults_end.wait
         for number in count(first_number):
-            if not names or sleep(random.uniform(*pause_s)):
+            if not names or sleep(random.uniform(*(pause_s if number > first_number else (3, 8)))):
                 return
             deck = deck or random.sample(names, len(names))
             name, is_long = deck.pop(), number % 3 == 0
@@ -223,6 +223,7 @@ class Campaign:
             self.report.long_faults[name] += self.now_s() - began_s > LONG_FAULT_S[0]
             if flow is not None:
                 self._await_recovery(flow)
+                sleep(random.uniform(0, catalog.TRACKS[flow.name].rest_s))
 
     def _await_recovery(self, flow: Flow) -> None:
         self._faults_end.wait(2 * SAMPLE_EVERY_S)

@@ -15,7 +15,10 @@ BEHIND_S_MAX = 30.0
 TOLERANCE_S = 5.0
 """How long a healthy status may coincide with overdue data. Status and contents cannot be read at one instant, and a
 bridge that has just recovered needs a moment to copy its backlog."""
+LAST_BATCH_S = 10.0
+"""A work queue may get a job again that was stored this shortly before an interruption, as the reference says."""
 
+Span = tuple[float, float]
 Headers = tuple[tuple[bytes, bytes], ...]
 _RENAMED = b"X-Rhio-Original-"
 
@@ -33,6 +36,15 @@ class Message:
     def serial(self) -> int:
         token = self.subject.rpartition(b".")[2]
         return int(token) if token.isdigit() else -1
+
+
+@dataclass(frozen=True, slots=True)
+class Run:
+    """A job that the worker took from the target; `stored_s` is by the wall clock."""
+
+    kind: str
+    serial: int
+    stored_s: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +110,10 @@ class Checker:
     overdue_samples: int = 0
     _healthy_since_s: float | None = None
     _reported: set[tuple[str, Hashable]] = field(default_factory=set)
+
+    @property
+    def is_complete(self) -> bool:
+        return not self.missing
 
     def finish(self, now_s: float, status: Status) -> None:
         """Judge the last sample, taken after the faults have ended and the bridge has had time to catch up."""
@@ -180,6 +196,55 @@ class StreamChecker(Checker):
         reasons = dict(new.keys())
         self.skipped.update({one.serial: reasons[one.sequence] for one in origin if one.sequence in reasons})
         self._status = status
+
+
+@dataclass
+class JobChecker(Checker):
+    """Checks that each job runs once, in the order of its kind. Violations name a job by kind and serial number.
+
+    Attributes:
+        accepted: the kind of each job that the origin has stored, by serial number.
+        shared: the kinds that are published and subscribed to now. Other jobs wait, and are not missing.
+        drains: whether a job has to leave the origin after it has arrived.
+        interruptions: see `LAST_BATCH_S`.
+    """
+
+    accepted: dict[int, str] = field(default_factory=dict)
+    shared: frozenset[str] = frozenset()
+    drains: bool = False
+    interruptions: Sequence[Span] = ()
+    _undrained: Collection[int] = ()
+
+    @property
+    def is_complete(self) -> bool:
+        return not self.missing and not self._undrained
+
+    def sample(self, now_s: float, status: Status, origin: Sequence[Message], runs: Sequence[Run]) -> None:
+        """Check one observation; `runs` are all since the start."""
+        stored_s: dict[int, float] = {}
+        newest: Counter[str] = Counter()
+        repeated = []
+        late = []
+        for run in runs:
+            if run.serial not in stored_s:
+                if run.serial < newest[run.kind]:
+                    late.append((run.kind, run.serial))
+            elif not self._may_repeat(stored_s[run.serial]):
+                repeated.append((run.kind, run.serial))
+            stored_s[run.serial] = run.stored_s
+            newest[run.kind] = max(newest[run.kind], run.serial)
+        self._report("duplicate", now_s, repeated, "ran more than once")
+        self._report("order", now_s, late, "ran after a later job of its kind")
+        due = {serial: kind for serial, kind in self.accepted.copy().items() if kind in self.shared}
+        self._undrained = [one.serial for one in origin if self.drains and one.serial in due and one.serial in stored_s]
+        self._check_health(now_s, status, [(kind, serial) for serial, kind in due.items() if serial not in stored_s])
+
+    def _may_repeat(self, stored_s: float) -> bool:
+        return any(start_s - LAST_BATCH_S < stored_s < end_s + 1 for start_s, end_s in self.interruptions)
+
+    def finish(self, now_s: float, status: Status) -> None:
+        super().finish(now_s, status)
+        self._report("not drained", now_s, self._undrained, "ran, but are still in the origin's queue")
 
 
 @dataclass

@@ -2,19 +2,23 @@
 
 import shutil
 import signal
+import time
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from random import Random
 
 from tests.faults.bridges.bridge import Bridge
-from tests.faults.bridges.flows import Flow
+from tests.faults.bridges.flows import Flow, StreamFlow
 from tests.faults.bridges.processes import Process, retry
 from tests.faults.bridges.relay import Relay
 
 BURST = 300
 """More messages than a bridge sends ahead of the target's acknowledgements."""
+CALM_S = 60.0
+"""How long both bridges run before an optional stop. Constant restarts would hide a wrong status."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,11 +46,12 @@ class Turn:
 
     def maybe_offline(self) -> AbstractContextManager[object]:
         """Keep the publisher or the subscriber offline during a block, or, more often, neither."""
-        side = self.random.choices((self.origin, self.target, None), (1, 1, 4))[0]
-        if side is None:
+        side = self.random.choices((self.origin, self.target, None), (1, 1, 2))[0]
+        signals = self.origin.process.signals + self.target.process.signals
+        if side is None or any(time.time() - at_s < CALM_S for at_s, _ in signals):
             return ExitStack()
         self.log(f"{side.name} is stopped")
-        return side.process.offline(signal.SIGTERM)
+        return side.stopped()
 
     def sites_beside(self, side: Bridge) -> set[Bridge]:
         """The sites that use the same servers as this one, including itself."""
@@ -96,25 +101,49 @@ def _recreate(turn: Turn, side: Bridge) -> None:
         flow.create(side)
 
 
-def _restore_stream(turn: Turn) -> None:
-    """Go back to a copy of the stream's files. Half of the time it outgrows its old end before the bridge looks."""
-    flow, server = turn.flow, turn.origin.nats
-    files = server.stream_directory(flow.name)
-    backup = server.process.log.with_name(f"backup-{flow.name}")
-    with server.process.offline(signal.SIGTERM):
-        shutil.copytree(files, backup)
-    retry(lambda: server.api(f"STREAM.INFO.{flow.name}"))
-    written = flow.written
+def back_up_stream(turn: Turn, side: Bridge) -> Path:
+    """Copy the files of the flow's stream."""
+    stream = turn.flow.stream_at(side)
+    backup = side.nats.process.log.with_name(f"backup-{stream}")
+    with side.nats.process.offline(signal.SIGTERM):
+        shutil.copytree(side.nats.stream_directory(stream), backup)
+    retry(lambda: side.nats.state(stream))
+    return backup
+
+
+def restore_stream(turn: Turn, side: Bridge, backup: Path) -> None:
+    stream = turn.flow.stream_at(side)
+    files = side.nats.stream_directory(stream)
+    with ExitStack() as held:
+        for flow in turn.flows.values():
+            if isinstance(flow, StreamFlow) and flow.stream_at(side) == stream:
+                held.enter_context(flow.lock)
+                flow.contents[side] = []
+        with side.nats.process.offline(signal.SIGTERM):
+            shutil.rmtree(files)
+            backup.rename(files)
+    retry(lambda: side.nats.state(stream))
+
+
+def _restore_origin_stream(turn: Turn) -> None:
+    """Half of the time, the stream outgrows its old end before the bridge looks."""
+    backup = back_up_stream(turn, turn.origin)
+    written = turn.flow.written
     turn.burst(20)
     turn.wait(min(turn.seconds, 10) + 5)
     outgrows = turn.random.random() < 0.5
     with turn.origin.process.offline() if outgrows else ExitStack():
-        with flow.lock, server.process.offline(signal.SIGTERM):
-            shutil.rmtree(files)
-            backup.rename(files)
-            flow.contents[turn.origin] = []
-        retry(lambda: server.api(f"STREAM.INFO.{flow.name}"))
-        turn.burst(flow.written - written + 5 if outgrows else 5)
+        restore_stream(turn, turn.origin, backup)
+        turn.burst(turn.flow.written - written + 5 if outgrows else 5)
+
+
+def _restore_target_stream(turn: Turn) -> None:
+    backup = back_up_stream(turn, turn.target)
+    turn.burst(20)
+    turn.wait(min(turn.seconds, 10) + 5)
+    with turn.maybe_offline():
+        restore_stream(turn, turn.target, backup)
+        turn.burst(5)
 
 
 def _fill_stream(turn: Turn) -> None:
@@ -190,7 +219,8 @@ SHARED: dict[str, Fault] = {
     "deny-target-nats": lambda turn: _change_nats_user(turn, turn.target, permissions={"publish": "$JS.API.>"}),
 }
 STREAM: dict[str, Fault] = {
-    "restore-origin-stream": _restore_stream,
+    "restore-origin-stream": _restore_origin_stream,
+    "restore-target-stream": _restore_target_stream,
     "recreate-origin-stream": lambda turn: _recreate(turn, turn.origin),
     "recreate-target-stream": lambda turn: _recreate(turn, turn.target),
     "fill-target-stream": _fill_stream,

@@ -39,7 +39,7 @@ class Flow:
     @property
     def is_settled(self) -> bool:
         """Whether the target was complete and healthy in the last sample."""
-        return self.is_current and not self.checker.missing and not self.status.error
+        return self.is_current and self.checker.is_complete and not self.status.error
 
     def install(self) -> None:
         """Create it on both sides, and add it to the settings of both bridges."""
@@ -58,8 +58,11 @@ class Flow:
                     is_current = False
                     if side is self.origin:  # a new skip may name a message that has not been sampled yet
                         status = replace(self.status, error=status.error)
-            self.checker.sample(now_s, status, self.contents[self.origin], self.contents[self.target])
+            self._check(now_s, status)
             self.status, self.is_current = status, is_current
+
+    def _check(self, now_s: float, status: Status) -> None:
+        self.checker.sample(now_s, status, self.contents[self.origin], self.contents[self.target])
 
 
 class StreamFlow(Flow):
@@ -71,19 +74,30 @@ class StreamFlow(Flow):
         super().__init__(name, origin, target, seed, is_odd)
         self.checker = StreamChecker(name)
         self.contents = {origin: [], target: []}
-        self.filter = f"{name.lower()}.>"
-        self.subjects = [f"{name.lower()}.{token}.>" for token in "ab"]
+        self.filter = f"{self.prefix}>"
+        self.subjects = [f"{self.prefix}{token}.>" for token in "ab"]
         self.publication = ("publish.subjects", {"subject": self.filter, "stream": name, "readers": [target.twin]})
-        self.subscription = ("subscribe.subjects", {"twin": origin.twin, "subject": self.filter, "stream": name})
+        wanted = {"twin": origin.twin, "subject": self.filter, "stream": self.stream_at(target)}
+        self.subscription = ("subscribe.subjects", wanted)
         self.remedies = {"bridge rewind": ("rewind", "--subject", self.filter, "--to", "all")}
-        self._configuration = {"name": name, "subjects": self.subjects, "duplicate_window": dedupe_s * 10**9}
+        self._dedupe_s = dedupe_s
+
+    @property
+    def prefix(self) -> str:
+        return f"{self.name.lower()}."
+
+    def stream_at(self, side: Bridge) -> str:
+        return self.name
+
+    def _settings(self, side: Bridge) -> dict[str, object]:
+        return {"name": self.stream_at(side), "subjects": self.subjects, "duplicate_window": self._dedupe_s * 10**9}
 
     def create(self, side: Bridge) -> None:
-        retry(lambda: side.nats.api(f"STREAM.CREATE.{self.name}", self._configuration))
+        retry(lambda: side.nats.api(f"STREAM.CREATE.{self.stream_at(side)}", self._settings(side)))
 
     def update(self, side: Bridge, **changes: object) -> None:
         """Give the stream these settings instead of the usual ones."""
-        retry(lambda: side.nats.api(f"STREAM.UPDATE.{self.name}", self._configuration | changes))
+        retry(lambda: side.nats.api(f"STREAM.UPDATE.{self.stream_at(side)}", self._settings(side) | changes))
 
     def delete(self, side: Bridge) -> None:
         def attempt() -> None:
@@ -110,7 +124,7 @@ class StreamFlow(Flow):
             self.written += 1
 
     def _status(self) -> Status:
-        return self.target.stream_status(self.name)
+        return self.target.stream_status(self.prefix)
 
     def _read(self, side: Bridge, use_cache: bool):
         return side.nats.read(self.name, self.contents[side] if use_cache else [])

@@ -2,6 +2,7 @@
 
 import base64
 import json
+import secrets
 import signal
 import socket
 import threading
@@ -11,7 +12,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from tests.faults.bridges.checker import Message
+from tests.faults.bridges.checker import Message, Run
 from tests.faults.bridges.processes import Host, Unavailable, retry
 from tests.support.ports import server_port
 
@@ -36,8 +37,8 @@ class Rejected(Unavailable):
         self.code = error.get("err_code")
 
 
-def _receive(connection: socket.socket, reader: BinaryIO) -> tuple[bytes, bytes]:
-    """The reply subject and the payload of the next message."""
+def _receive(connection: socket.socket, reader: BinaryIO) -> tuple[bytes, bytes, bytes]:
+    """The subject, the reply subject and the payload of the next message."""
     while line := reader.readline():
         words = line.split()
         if words[0] == b"PING":
@@ -47,7 +48,7 @@ def _receive(connection: socket.socket, reader: BinaryIO) -> tuple[bytes, bytes]
         elif words[0] in (b"MSG", b"HMSG"):
             sizes = 2 if words[0] == b"HMSG" else 1
             data = reader.read(int(words[-1]) + 2)[:-2]
-            return b"".join(words[3:-sizes]), data[int(words[-2]) if sizes == 2 else 0 :]
+            return words[1], b"".join(words[3:-sizes]), data[int(words[-2]) if sizes == 2 else 0 :]
     raise ConnectionError("the server closed the connection")
 
 
@@ -59,6 +60,7 @@ class NatsServer:
         self._store = host.directory / name
         self._file = host.directory / f"{name}.conf"
         self._max_payload = max_payload
+        self._latest: tuple[dict[str, Any], list[Message]] = ({}, [])
         self._write_configuration({})
         self.process = host.start(name, program, "-c", self._file)
 
@@ -103,7 +105,7 @@ class NatsServer:
             head = b"PUB %b %b %d" % (subject, inbox, len(payload))
         with self._subscribed(inbox) as (connection, reader):
             connection.sendall(b"%b\r\n%b%b\r\n" % (head, header_block, payload))
-            response = json.loads(_receive(connection, reader)[1].decode(errors="replace"))
+            response = json.loads(_receive(connection, reader)[2].decode(errors="replace"))
         if "error" in response:
             raise Rejected(response["error"])
         return response
@@ -118,26 +120,62 @@ class NatsServer:
             if error.code != STREAM_NOT_FOUND:
                 raise
 
-    def read(self, stream: str, known: list[Message]) -> list[Message]:
-        """All messages of a stream, of which the first ones are `known`; none if the stream does not exist."""
+    def state(self, stream: str, **question: object) -> dict[str, Any]:
+        """The state of a stream, which is empty if it does not exist."""
         try:
-            state = self.api(f"STREAM.INFO.{stream}")["state"]
+            return self.api(f"STREAM.INFO.{stream}", question)["state"]
         except Rejected as error:
             if error.code == STREAM_NOT_FOUND:
-                return []
+                return {"messages": 0, "first_seq": 0, "last_seq": 0}
             raise
+
+    def read(self, stream: str, known: list[Message]) -> list[Message]:
+        """All messages of a stream, of which the first ones are `known`."""
+        state = self.state(stream)
         messages = [one for one in known if state["first_seq"] <= one.sequence <= state["last_seq"]]
         first = messages[-1].sequence + 1 if messages else max(1, state["first_seq"])
-        for sequence in range(first, state["last_seq"] + 1):
-            try:
-                stored = self.api(f"STREAM.MSG.GET.{stream}", {"seq": sequence})["message"]
-            except Rejected as error:
-                if error.code == MESSAGE_NOT_FOUND:
-                    continue
-                raise
-            block, payload = (base64.b64decode(stored.get(part, "")) for part in ("hdrs", "data"))
-            messages.append(message_of(sequence, stored["subject"].encode(), block, payload))
+        found = (self._get(stream, seq=sequence) for sequence in range(first, state["last_seq"] + 1))
+        return [*messages, *filter(None, found)]
+
+    def scan(self, stream: str, subject: str, known: list[Message]) -> list[Message]:
+        """The `known` messages, and all later ones that match a filter."""
+        messages = list(known)
+        while found := self._get(stream, seq=messages[-1].sequence + 1 if messages else 1, next_by_subj=subject):
+            messages.append(found)
         return messages
+
+    def latest(self, stream: str) -> list[Message]:
+        """The last message of each subject."""
+        state = self.state(stream, subjects_filter=">")
+        if self._latest[0] != state:
+            found = (self._get(stream, last_by_subj=subject) for subject in state.get("subjects", ()))
+            self._latest = (state, list(filter(None, found)))
+        return self._latest[1]
+
+    def _get(self, stream: str, **question: object) -> Message | None:
+        try:
+            stored = self.api(f"STREAM.MSG.GET.{stream}", question)["message"]
+        except Rejected as error:
+            if error.code == MESSAGE_NOT_FOUND:
+                return None
+            raise
+        block, payload = (base64.b64decode(stored.get(part, "")) for part in ("hdrs", "data"))
+        return message_of(stored["seq"], stored["subject"].encode(), block, payload)
+
+    def work(self, stream: str, consumer: str) -> Iterator[Run]:
+        """Take the waiting jobs from a consumer, and acknowledge each after the caller has seen it."""
+        inbox = f"_INBOX.worker.{secrets.token_hex(8)}"
+        pull = '{"batch": 100000, "no_wait": true}'
+        request = f"PUB $JS.API.CONSUMER.MSG.NEXT.{stream}.{consumer} {inbox} {len(pull)}\r\n{pull}\r\n"
+        with self._subscribed(inbox.encode()) as (connection, reader):
+            connection.sendall(request.encode())
+            while True:
+                subject, reply, _ = _receive(connection, reader)
+                if not reply:
+                    return
+                _, kind, serial = subject.decode().split(".")
+                yield Run(kind, int(serial), int(reply.split(b".")[7]) / 10**9)
+                connection.sendall(b"PUB %b 0\r\n\r\n" % reply)
 
     @contextmanager
     def responder(self, subject: str, response: bytes) -> Iterator[None]:
@@ -149,7 +187,7 @@ class NatsServer:
                 with suppress(Unavailable), self._subscribed(subject.encode()) as (connection, reader):
                     connection.settimeout(2)
                     while not stopped.is_set():
-                        if reply := _receive(connection, reader)[0]:
+                        if reply := _receive(connection, reader)[1]:
                             connection.sendall(b"PUB %b %d\r\n%b\r\n" % (reply, len(response), response))
 
         thread = threading.Thread(target=serve)

@@ -40,6 +40,7 @@ class Process:
 
     Attributes:
         exits: the exit codes with which it ended by itself.
+        signals: when it was sent which signal, by the wall clock.
     """
 
     def __init__(self, name: str, words: list[object], directory: Path, variables: dict[str, str]) -> None:
@@ -47,6 +48,7 @@ class Process:
         self.variables = variables
         self.log = directory / f"{name}.log"
         self.exits: list[int] = []
+        self.signals: list[tuple[float, signal.Signals]] = []
         self._words = [str(word) for word in words]
         self._child: subprocess.Popen[bytes] | None = None
         self._holds = 0
@@ -68,6 +70,7 @@ class Process:
     def send_signal(self, number: signal.Signals) -> None:
         with self._lock:
             if self._child is not None:
+                self.signals.append((time.time(), number))
                 self._child.send_signal(number)
 
     def stop(self, number: signal.Signals = signal.SIGKILL) -> None:
@@ -76,12 +79,21 @@ class Process:
             self._holds += 1
             child, self._child = self._child, None
             if child is not None:
+                self.signals.append((time.time(), number))
                 child.send_signal(number)
+                child.send_signal(signal.SIGCONT)  # another fault may have paused it
                 with suppress(subprocess.TimeoutExpired):
                     child.wait(20)
                 with suppress(ProcessLookupError):
                     os.killpg(child.pid, signal.SIGKILL)  # its workers, too
                 child.wait()
+
+    @contextmanager
+    def may_end(self) -> Iterator[None]:
+        """It is no crash if it ends by itself during the block."""
+        known = len(self.exits)
+        yield
+        del self.exits[known:]
 
     @contextmanager
     def offline(self, number: signal.Signals = signal.SIGKILL) -> Iterator[None]:

@@ -1,5 +1,6 @@
 """The relay of the campaign's network, and its operator's commands."""
 
+import threading
 from pathlib import Path
 
 from tests.faults.bridges.processes import Host, retry
@@ -8,7 +9,10 @@ from tests.support.ports import server_port
 
 
 class Relay:
+    """Its operator does one thing at a time, and holds `lock` for it."""
+
     def __init__(self, host: Host, programs: Path, route: Route) -> None:
+        self.lock = threading.RLock()
         self._host = host
         self._program = programs / "rmb-relay"
         port = server_port()
@@ -17,4 +21,5 @@ class Relay:
 
     def command(self, *words: object) -> str:
         """Run `rmb-relay WORDS` until it succeeds, and return its output."""
-        return retry(lambda: self._host.output(self._program, *words))
+        with self.lock:
+            return retry(lambda: self._host.output(self._program, *words))

@@ -2,6 +2,7 @@
 
 import shutil
 import signal
+import time
 
 from tests.faults.bridges.bridge import Bridge
 from tests.faults.bridges.bucket_flow import BucketFlow
@@ -38,10 +39,12 @@ def _move(turn: Turn, site: Bridge) -> None:
 
 def _roll_back(turn: Turn, site: Bridge) -> None:
     """The bridge runs during the backup, and goes on working after it."""
+    began_s = time.time()
     _run(turn, site, "backup")
     _change_buckets(turn)
     turn.wait(min(turn.seconds, 10) + 8)
     with site.process.offline():
+        site.rollbacks.append((began_s, time.time()))
         _restore(turn, site)
 
 
