@@ -10,6 +10,9 @@ SMALL_BYTES = 256 * 1024
 """Maximum size of an object that a subscriber fetches without its hash tree, and verifies as a whole."""
 
 PART_BYTES = 16 * 1024 * 1024
+PUT_BYTES_MAX = 5 * 1024**3
+"""Maximum size of a single S3 upload. The hash tree of an object above 1.25 TiB exceeds it, and gets no sidecar."""
+
 PARTS_MAX = 10_000
 """S3's maximum number of parts in a multipart upload."""
 

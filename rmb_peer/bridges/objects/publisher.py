@@ -20,7 +20,9 @@ from typing import Any
 
 from rmb_peer.bao.core import encode_outboard
 from rmb_peer.bridges.bucket_settings import BucketPublication as Publication
+from rmb_peer.bridges.core.missing_keys import MissingKeys
 from rmb_peer.bridges.core.object_requests import PROBLEMS_MAX, Listing, Problem
+from rmb_peer.bridges.core.parts import PUT_BYTES_MAX
 from rmb_peer.bridges.core.sidecars import PREFIX
 from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.objects.hashing import ObjectHasher
@@ -28,6 +30,7 @@ from rmb_peer.bridges.objects.listings import Listings, stall_alarm
 from rmb_peer.bridges.objects.problems import Problems
 from rmb_peer.bridges.objects.publisher_db import HashedObject, PublishedBucket
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
+from rmb_peer.bridges.objects.recent_objects import RecentObjects
 from rmb_peer.bridges.objects.sidecars import Sidecars
 from rmb_peer.bridges.objects.trees import LocalTrees
 from rmb_peer.bridges.s3.store import ObjectArchived, ObjectChanged, ObjectGone, S3Store, StoreError, Version
@@ -42,12 +45,6 @@ WORKERS = 12
 CACHE_BYTES = 4 * 1024 * 1024
 CACHE_OBJECTS = 4096
 """Maximum bytes and objects in the cache of small S3 objects that were just hashed, which subscribers will soon fetch.
-"""
-
-PUT_BYTES_MAX = 5 * 1024**3
-"""Maximum size of a single S3 upload.
-
-The hash tree of an object above 1.25 TiB exceeds it, so that tree is kept in the data directory, not in the bucket.
 """
 
 RETRY_S_FIRST = 0.5
@@ -103,6 +100,8 @@ class Publisher:
         self._check_due = asyncio.Event()
         self._storing: set[bytes] = set()  # roots of local trees that are not announced yet
         self._vanished: dict[str, Version] = {}
+        self._missing = MissingKeys()
+        self._recent = RecentObjects(store, bucket, self.look)
         self._again: set[str] = set()
         self._ready: list[HashedObject] = []
         self._is_ready = asyncio.Event()
@@ -128,6 +127,7 @@ class Publisher:
                 self._work(self._large),
                 self._record_changes(),
                 sidecars,
+                self._recent.run(),
                 self._check_queued_keys(),
                 self._track_listings(),
             ):
@@ -248,13 +248,12 @@ class Publisher:
             seen.extend(unchanged)
             for key in self._problems.due({key: page[key] for key in changed}, time.monotonic()):
                 await self._hash(key, page[key])
-        missing = await asyncio.to_thread(bucket.unseen, seen, through)
-        for start in range(0, len(missing), WORKERS):
-            await asyncio.gather(*map(self._check_key, missing[start : start + WORKERS]))
+        await self._announce_deletions(await asyncio.to_thread(bucket.unseen, seen, through))
         await asyncio.to_thread(bucket.forget_gone)
         self._excluded = excluded
         self._problems.expire(listings.began_s)
-        listings.end({*self.hashing, *self._to_check, *self._checking})
+        listings.end({*self.hashing, *self._to_check, *self._checking, *self._missing.keys})
+        self._recent.due.set()
         self._has_progress.set()
 
     async def _prune(self) -> None:
@@ -272,37 +271,60 @@ class Publisher:
             await self._check_due.wait()
             self._check_due.clear()
             self._checking, self._to_check = self._to_check, set()
-            for key in list(self._checking):
-                await self._check_key(key)
-                self._checking.discard(key)
-                self._check_done(key)
+            unlisted = [key for key in self._checking if await self._check_key(key) and await self._is_unlisted(key)]
+            await self._announce_deletions(unlisted)
+            while self._checking:
+                self._check_done(self._checking.pop())
 
-    async def _check_key(self, key: str) -> None:
-        """Check with a HEAD request whether the S3 object `key` has changed.
+    async def _check_key(self, key: str) -> bool:
+        """Queue the S3 object `key` for hashing if a HEAD request shows a change. Return true if it is not found.
 
-        If it is gone, log its deletion for subscribers; if it is new or modified, queue it for hashing.
+        That alone proves no deletion: a missing bucket and a proxy without its server give the same response.
         """
         try:
             version, _ = await self._store.head(self.bucket.name, key)
         except ObjectGone:
+            return True
+        except StoreError as error:
+            self._unreadable(key, None, error)
+            return False
+        changed, _ = self.bucket.compare({key: version})
+        if changed:
+            await self._hash(key, version)
+        return False
+
+    async def _is_unlisted(self, key: str) -> bool:
+        """Return whether a listing confirms that the object `key` is gone. If not, report it as unreadable."""
+        try:
+            await self._store.confirm_absence(self.bucket.name, key)
+        except StoreError as error:
+            self._unreadable(key, None, error)
+            return False
+        self._problems.discard(key)
+        return True
+
+    async def _announce_deletions(self, unlisted: list[str]) -> None:
+        """Note the keys that a successful listing lacked, and announce all deletions that wait for no hashing."""
+        if new := [key for key in unlisted if key not in self._missing.keys]:
+            self._missing.add(await asyncio.to_thread(self.bucket.living, new), self.hashing)
+        due = self._missing.take_due()
+        for start in range(0, len(due), WORKERS):
+            await asyncio.gather(*map(self._announce_deletion, due[start : start + WORKERS]))
+
+    async def _announce_deletion(self, key: str) -> None:
+        if await self._check_key(key) and key in self._missing.keys:
             self._problems.discard(key)
-            if key not in await asyncio.to_thread(self.bucket.living, [key]):
-                return
             await asyncio.to_thread(self.bucket.note_gone, [key])
             self._tell()
             try:
                 await self._sidecars.remove(key)
             except StoreError as error:
                 self._failed(str(error))
-            return
-        except StoreError as error:
-            self._unreadable(key, None, error)
-            return
-        changed, _ = self.bucket.compare({key: version})
-        if changed:
-            await self._hash(key, version)
+        self._missing.keys.discard(key)
+        self._check_done(key)
 
     async def _hash(self, key: str, version: Version) -> None:
+        self._missing.keys.discard(key)
         if key in self.hashing:
             self._again.add(key)
         else:
@@ -335,13 +357,15 @@ class Publisher:
 
     def _finished(self, key: str) -> None:
         del self.hashing[key]
+        if self._missing.hashed(key):
+            self._check_due.set()
         if key in self._again:
             self._again.discard(key)
             self.look([key])
         self._check_done(key)
 
     def _check_done(self, key: str) -> None:
-        if key not in self.hashing and key not in self._to_check and key not in self._checking:
+        if not any(key in keys for keys in (self.hashing, self._to_check, self._checking, self._missing.keys)):
             self._vanished.pop(key, None)
             self.listings.done(key)
             self._has_progress.set()
@@ -407,6 +431,7 @@ class Publisher:
                 self._storing.discard(one.root)
                 self._finished(one.key)
             self._sidecars.wake()
+            self._recent.due.set()
 
     async def _track_listings(self) -> None:
         """Keep subscribers informed about the scans of the bucket, until cancelled.

@@ -54,6 +54,7 @@ It resets the recorded ETag of those objects, so that the publisher reads them a
 MIGRATIONS = (_VERSION_1, _VERSION_2, _VERSION_3)
 
 _RUNS = "CREATE TABLE IF NOT EXISTS runs (id INTEGER PRIMARY KEY, bucket INTEGER, run INTEGER, began_at INTEGER)"
+_RECENT = "CREATE TABLE IF NOT EXISTS recent (bucket INTEGER, number INTEGER, UNIQUE (bucket, number))"
 RUNS_MAX = 1000
 """Maximum number of publisher startups that a bucket's change log remembers.
 
@@ -114,6 +115,7 @@ class PublishedBucket:
             ).fetchone()
             self.run = secrets.randbits(62) + 1
             rows.execute(_RUNS)
+            rows.execute(_RECENT)
             rows.execute("INSERT INTO runs VALUES (NULL, ?, ?, ?)", (self._id, self.run, self.last))
             runs = rows.execute(
                 "SELECT id, run, began_at FROM runs WHERE bucket = ? ORDER BY id DESC LIMIT ?", (self._id, RUNS_MAX)
@@ -178,16 +180,15 @@ class PublishedBucket:
             yield found
             after = found[-1][0]
 
-    def living(self, keys: Iterable[str]) -> set[str]:
-        """Return those S3 object `keys` that the bucket's change log records as existing, that is, added and not
-        deleted.
-        """
+    def living(self, keys: Iterable[str]) -> dict[str, int]:
+        """Return those S3 object `keys` that the bucket's change log records as existing, with their sizes."""
         with self._database.look() as rows:
             found = rows.execute(
-                "SELECT key FROM objects WHERE bucket = ? AND root != ? AND key IN (SELECT value FROM json_each(?))",
+                "SELECT key, size FROM objects"
+                " WHERE bucket = ? AND root != ? AND key IN (SELECT value FROM json_each(?))",
                 (self._id, GONE, json.dumps(list(keys))),
             )
-            return {key for (key,) in found}
+            return dict(found)
 
     def note(self, objects: Sequence[HashedObject]) -> None:
         """Add these object versions to the bucket's change log, which subscribers read, under the next sequence
@@ -205,6 +206,8 @@ class PublishedBucket:
                     (self._id, one.key, last + place, version.etag, version.size, version.modified_ns, one.root,
                      json.dumps(one.headers), now_s, one.root != GONE),
                 )  # fmt: skip
+                if version.is_recent:
+                    rows.execute("INSERT INTO recent VALUES (?, ?)", (self._id, last + place))
             rows.execute("UPDATE buckets SET last = ? WHERE id = ?", (last + len(objects), self._id))
         self.last = max(self.last, last + len(objects))
 
@@ -232,6 +235,24 @@ class PublishedBucket:
         """
         with self._database.change() as rows:
             rows.execute("UPDATE objects SET etag = 'unknown' WHERE bucket = ? AND key = ?", (self._id, key))
+
+    def recent(self, after: int, through: int, count: int) -> list[tuple[int, str | None, Headers]]:
+        """Return up to `count` changes, above `after` and up to `through`, that were read just after their upload.
+
+        Each item has the change number, the key and the headers. The key is `None` if it has a later change.
+        """
+        with self._database.look() as rows:
+            found = rows.execute(
+                "SELECT number, key, coalesce(headers, '[]') FROM recent LEFT JOIN objects USING (bucket, number)"
+                " WHERE bucket = ? AND number > ? AND number <= ? ORDER BY number LIMIT ?",
+                (self._id, after, through, count),
+            )
+            return [(number, key, tuple(map(tuple, json.loads(headers)))) for number, key, headers in found]
+
+    def note_compared(self, numbers: Iterable[int]) -> None:
+        """Remove these changes from those that `recent` returns."""
+        with self._database.change() as rows:
+            rows.executemany("DELETE FROM recent WHERE bucket = ? AND number = ?", [(self._id, one) for one in numbers])
 
     def without_sidecar(self, after: int, count: int) -> list[tuple[int, Meta]]:
         """Return up to `count` objects after change `after` whose sidecar (hash metadata file) is not written yet.

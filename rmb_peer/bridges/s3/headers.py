@@ -79,10 +79,17 @@ class WriteOptions:
 def headers_of(response: Mapping[str, Any]) -> Headers:
     """Extract an object's content headers and user metadata from a GetObject or HeadObject response."""
     kept = {name: str(response[argument]) for name, argument in _KEPT.items() if response.get(argument)}
-    if kept.get("content-type") in DEFAULT_TYPES:
-        del kept["content-type"]
     metadata = sorted((_META + name, value) for name, value in response.get("Metadata", {}).items())
     return tuple((name, _as_utf8(value)) for name, value in (*sorted(kept.items()), *metadata))
+
+
+def has_headers(stored: Headers, announced: Headers, *, tags: bool) -> bool:
+    """Return whether an object with the metadata `stored` has the metadata `announced`; its tags only with `tags`.
+
+    A default type equals none: servers add or drop it, and publishers up to 0.5.0 do not announce it.
+    """
+    differences = set(stored) ^ {header for header in announced if header[0] != TAGS or tags}
+    return not differences or any(differences == {("content-type", default)} for default in DEFAULT_TYPES)
 
 
 def tags_header(tags: Iterable[Mapping[str, str]]) -> Headers:

@@ -9,14 +9,16 @@ import copy
 import hashlib
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
+from email.utils import mktime_tz, parsedate_tz
 from functools import partial
 from typing import Any, BinaryIO, TypeVar
 
 from rmb_peer.bridges.s3.connection import Connection
 from rmb_peer.bridges.s3.headers import Headers as Headers
 from rmb_peer.bridges.s3.headers import WriteOptions, headers_of, tags_header
+from rmb_peer.bridges.s3.listing import confirm_absence, list_page
 from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.s3.write_guard import WriteGuard
 from rmb_peer.runtime.former_names import keep_former_names
@@ -29,17 +31,25 @@ CONNECTIONS = 24
 LAST_CHARACTER = "\U0010ffff"
 
 _BAD_LOGIN = ("InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken", "InvalidToken", "TokenRefreshRequired")
+_LOST_UPLOAD = ("InvalidPart", "ConditionalRequestConflict")
+_RECENT_S = 2  # the second of the upload, and a margin for rounding and for the response to begin
 _PLACE_MAX = 200  # characters of bucket and key in an error message
 
 T = TypeVar("T")
 
 
 class StoreError(Exception):
-    """A failed S3 request; the message gives the reason."""
+    """A failed S3 request; the message gives the reason.
+
+    Attributes:
+        code: the error code in the server's response, if there was one.
+    """
+
+    code = ""
 
 
 class ObjectGone(StoreError):
-    """The S3 object, upload or part does not exist."""
+    """The S3 object, upload or part was not found. Only `S3Store.confirm_absence` proves that an object is gone."""
 
 
 class ObjectChanged(StoreError):
@@ -77,12 +87,14 @@ class Version:
     Attributes:
         etag: opaque; not necessarily a hash of the content.
         size: the size in bytes.
-        modified_ns: when the version was stored.
+        modified_ns: when the version was stored, in whole seconds.
+        is_recent: whether that second may not have passed yet, by the server's clock.
     """
 
     etag: str
     size: int
     modified_ns: int
+    is_recent: bool = field(default=False, compare=False, repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,6 +155,7 @@ class S3Store:
             raise
         except ClientError as error:
             failure = _to_store_error(error.response, bucket, key)
+            failure.code = str(error.response.get("Error", {}).get("Code", ""))
         except NoCredentialsError:
             failure = LoginRejected("found no credentials for S3: set an access key and a secret key, or a profile")
         except (HTTPClientError, EndpointConnectionError) as error:
@@ -200,13 +213,17 @@ class S3Store:
             yield found
             if not is_truncated:
                 return
-            if len(found) < len(listed) and not has_jumped:  # skip past the keys in `leave_out`
+            if not has_jumped and next(reversed(listed), "").startswith(leave_out):  # skip past the keys in `leave_out`
                 has_jumped = True
                 where = {"Bucket": bucket, "Prefix": prefix, "StartAfter": leave_out + LAST_CHARACTER}
             elif token and token != where.get("ContinuationToken"):
                 where["ContinuationToken"] = token
             else:
                 raise StoreError(f"the listing of {bucket} is cut off: the S3 server must support ListObjectsV2")
+
+    async def confirm_absence(self, bucket: str, key: str) -> None:
+        """Raise `StoreError` unless a listing shows that the bucket exists and lacks the object `key`."""
+        await self._call(partial(confirm_absence, bucket, key), bucket)
 
     async def head(self, bucket: str, key: str, *, tags: bool = False) -> tuple[Version, Headers]:
         """Return an object's current version and metadata, including its tags if `tags` is set.
@@ -218,7 +235,9 @@ class S3Store:
 
         def head(s3: Any) -> tuple[Version, Headers]:
             response = s3.head_object(Bucket=bucket, Key=key)
-            return _version(response), headers_of(response) + (_tags(s3, bucket, key, response) if tags else ())
+            return _version(response, _server_time_s(response)), headers_of(response) + (
+                _tags(s3, bucket, key, response) if tags else ()
+            )
 
         return await self._call(head, bucket, key)
 
@@ -254,7 +273,7 @@ class S3Store:
                 body.close()
                 raise ObjectChanged(f"{bucket}/{key} has grown")
             headers = headers_of(response) + (_tags(s3, bucket, key, response) if tags else ())
-            return _version({**response, "Size": len(content)}), headers, content
+            return _version({**response, "Size": len(content)}, _server_time_s(response)), headers, content
 
         return await self._call(get, bucket, key)
 
@@ -302,7 +321,10 @@ class S3Store:
 
     async def delete(self, bucket: str, key: str) -> None:
         """Delete an object; a missing object is not an error."""
-        await self._call(lambda s3: s3.delete_object(Bucket=bucket, Key=key), bucket, key)
+        try:
+            await self._call(lambda s3: s3.delete_object(Bucket=bucket, Key=key), bucket, key)
+        except ObjectGone:
+            await self.confirm_absence(bucket, key)
 
     # --- multipart uploads --------------------------------------------------------------------------------------------
 
@@ -394,7 +416,7 @@ class S3Store:
                 await self.abort(bucket, key, upload)
 
     async def complete(self, bucket: str, key: str, upload: str, parts: Sequence[Part]) -> str:
-        """Complete a multipart upload and return the object's ETag."""
+        """Complete a multipart upload and return the object's ETag. Abort an upload that can never complete."""
         listed = [{"PartNumber": part.number, "ETag": part.etag} for part in sorted(parts, key=lambda one: one.number)]
 
         def complete(s3: Any) -> str:
@@ -402,7 +424,12 @@ class S3Store:
                 s3.complete_multipart_upload(Bucket=bucket, Key=key, UploadId=upload, MultipartUpload={"Parts": listed})
             )
 
-        return await self._call(complete, bucket, key)
+        try:
+            return await self._call(complete, bucket, key)
+        except StoreError as error:
+            if error.code in _LOST_UPLOAD:
+                await self.abort(bucket, key, upload)
+            raise
 
     async def abort(self, bucket: str, key: str, upload: str) -> None:
         """Abort a multipart upload; a missing upload is not an error."""
@@ -482,8 +509,9 @@ def _body(s3: Any, bucket: str, key: str, etag: str | None, span: range) -> Any:
 
 
 def _list(arguments: Mapping[str, str], s3: Any) -> tuple[dict[str, Version], bool, str]:
-    page = s3.list_objects_v2(**arguments)
-    listed = {one["Key"]: _version(one) for one in page.get("Contents", ())}
+    page = list_page(s3, arguments)
+    now_s = _server_time_s(page)
+    listed = {one["Key"]: _version(one, now_s) for one in page.get("Contents", ())}
     return listed, bool(page.get("IsTruncated")), page.get("NextContinuationToken", "")
 
 
@@ -513,12 +541,17 @@ def _etag(response: Mapping[str, Any]) -> str:
     return str(response.get("ETag", "")).strip('"')
 
 
-def _version(response: Mapping[str, Any]) -> Version:
+def _server_time_s(response: Mapping[str, Any]) -> int:
+    """Return the time in a response's `Date` header, or 0 if there is none."""
+    date = parsedate_tz(response["ResponseMetadata"]["HTTPHeaders"].get("date", ""))
+    return mktime_tz(date) if date else 0
+
+
+def _version(response: Mapping[str, Any], now_s: int) -> Version:
     modified: datetime = response["LastModified"]
     seconds = int(modified.timestamp())
-    return Version(
-        _etag(response), int(response.get("Size", response.get("ContentLength", 0))), seconds * 1_000_000_000
-    )
+    size = int(response.get("Size", response.get("ContentLength", 0)))
+    return Version(_etag(response), size, seconds * 1_000_000_000, is_recent=now_s - seconds < _RECENT_S)
 
 
 def _to_store_error(response: Mapping[str, Any], bucket: str, key: str) -> StoreError:
@@ -533,7 +566,9 @@ def _to_store_error(response: Mapping[str, Any], bucket: str, key: str) -> Store
         return ObjectGone(f"{place} is gone")
     if code == "InvalidObjectState":
         return ObjectArchived(f"{place} is archived: restore it to have it copied")
-    if status in (409, 412):
+    if status == 409:
+        return ObjectChanged(f"S3 reports a conflict for {place}: {code} {text}".strip())
+    if status == 412:
         return ObjectChanged(f"{place} has changed")
     if status in (401, 403) or code in _BAD_LOGIN:
         kind = LoginRejected if status == 401 or code in _BAD_LOGIN else AccessDenied

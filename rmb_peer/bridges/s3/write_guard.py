@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
+from rmb_peer.bridges.s3.listing import confirm_absence
 from rmb_peer.runtime.logs import event, get_logger
 
 _OBJECT_WRITES = ("PutObject", "CopyObject", "CompleteMultipartUpload", "DeleteObject")
@@ -59,6 +60,7 @@ class WriteGuard:
             if error.response["ResponseMetadata"]["HTTPStatusCode"] != 404:
                 raise
             if operation == "DeleteObject":  # a late deletion would remove the successor's object
+                confirm_absence(context["object"]["Bucket"], context["object"]["Key"], client)
                 return AWSResponse("", 204, {}, None), {}
             headers["If-None-Match"] = "*"
         return None

@@ -4,6 +4,7 @@ import asyncio
 import random
 import threading
 from contextlib import closing
+from email.utils import formatdate
 
 import pytest
 import pytest_asyncio
@@ -18,7 +19,7 @@ from rmb_peer.bridges.core.object_requests import (
     read_bytes_answer,
 )
 from rmb_peer.bridges.core.sidecars import OUTBOARD, former_key, outboard_key
-from rmb_peer.bridges.objects import listings, problems, publisher_db
+from rmb_peer.bridges.objects import listings, problems, publisher_db, recent_objects
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.s3.store import Version
 from rmb_peer.protocol.pb import bridge_pb2 as pb
@@ -178,6 +179,82 @@ async def test_an_unreadable_object_is_reported_until_it_is_deleted(store, pair,
         await until(lambda: publisher.bucket.is_whole and not publisher.last_error)
 
 
+@pytest.mark.parametrize(
+    "listing",
+    [lambda: rejection(404, "NoSuchBucket"), lambda: response(404), lambda: response(200, b"<html/>"), lambda: None],
+    ids=["lost bucket", "proxy", "maintenance page", "still listed"],
+)
+async def test_only_a_listing_proves_a_deletion(store, pair, listing):
+    a, _ = pair
+    for key in ("k", "k2"):
+        await store.put(a.bucket, key, b"1")
+    async with a.publishing(a.bucket, poll_s=3600) as publisher:
+        await until(lambda: publisher.bucket.is_whole)
+        a.rule = lambda request: listing() if "list-type" in request.url else response(404)
+        publisher.look(["k"])
+        await until(lambda: publisher.listing().unreadable or publisher.bucket.last > 2)
+        assert (await ask(a))[1] == {"k": True, "k2": True}
+        a.rule = lambda _: None
+        await store.delete(a.bucket, "k")
+        publisher.look(["k"])
+        await until(lambda: publisher.bucket.last > 2)
+        assert ((await ask(a))[1], publisher.listing().unreadable) == ({"k": False, "k2": True}, 0)
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+async def test_metadata_that_changes_in_the_second_of_the_upload(store, pair, monkeypatch, is_restarted):
+    monkeypatch.setattr(recent_objects, "WAIT_S", NEVER_S if is_restarted else 0)
+    a, _ = pair
+    etag = await store.put(a.bucket, "k", b"1")
+    date = formatdate((await store.head(a.bucket, "k"))[0].modified_ns / 1e9, usegmt=True)
+    headers = {"ETag": f'"{etag}"', "Last-Modified": date, "Date": date, "Content-Length": "1"}
+    types = iter(["text/plain"])
+
+    def within_one_second(request):
+        if request.url.endswith("/k"):
+            body = b"1" if request.method == "GET" else b""
+            return response(200, body, {**headers, "Content-Type": next(types, "application/octet-stream")})
+        return None
+
+    a.rule = within_one_second
+    if is_restarted:
+        async with a.publishing(a.bucket, poll_s=3600) as publisher:
+            await until(lambda: publisher.bucket.is_whole)
+        monkeypatch.setattr(recent_objects, "WAIT_S", 0)
+    async with a.publishing(a.bucket, poll_s=3600) as publisher:
+        await until(lambda: publisher.bucket.last == 2 and not publisher.bucket.recent(0, 2, 1))
+        (change,) = publisher.bucket.changes(NETWORK, a.author, 0, 9)
+        assert change.headers == (("content-type", "application/octet-stream"),)
+
+
+@pytest.mark.parametrize("has_events", [False, True])
+async def test_a_rename_announces_the_new_key_first_and_delays_no_other_deletion(store, pair, monkeypatch, has_events):
+    monkeypatch.setattr(listings, "REQUESTED_PAUSE_S", 0)
+    a, _ = pair
+    released = threading.Event()
+
+    def hang(request):
+        if request.method == "GET" and request.url.endswith("/new"):
+            released.wait(60)
+
+    a.rule = hang
+    for key in ("old", "other"):
+        await store.put(a.bucket, key, key.encode())
+    async with a.publishing(a.bucket, poll_s=3600) as publisher:
+        await until(lambda: publisher.bucket.is_whole)
+        await store.put(a.bucket, "new", b"old")
+        for key in ("old", "other"):
+            await store.delete(a.bucket, key)
+        if has_events:
+            publisher.look(["old", "other", "new"])
+        else:
+            publisher.listings.request(publisher.listings.began_s + 1e-6)
+        await until(lambda: publisher.bucket.last > 2)
+        released.set()
+        await until(lambda: publisher.bucket.last == 5)
+        assert list((await ask(a))[1].items()) == [("other", False), ("new", True), ("old", False)]
+
+
 async def test_a_held_request_learns_that_listing_fails_and_recovers(store, pair):
     a, _ = pair
     await store.put(a.bucket, "k", b"1")
@@ -254,6 +331,7 @@ async def test_a_rounded_time_is_no_change(store, pair):
     a, _ = pair
     etag = await store.put(a.bucket, "k", b"1")
     headers = {"ETag": f'"{etag}"', "Last-Modified": "Tue, 01 Dec 2020 00:00:00 GMT", "Content-Length": "1"}
+    headers["Date"] = "Wed, 02 Dec 2020 00:00:00 GMT"
     a.rule = lambda request: response(200, b"1", headers) if request.url.endswith("/k") else None
     async with a.publishing(a.bucket, poll_s=3600) as publisher:
         await until(lambda: publisher.bucket.is_whole)

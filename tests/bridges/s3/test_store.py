@@ -24,6 +24,7 @@ from rmb_peer.bridges.s3.store import (
     StoreError,
     _body,
 )
+from rmb_peer.bridges.s3.write_guard import WriteGuard
 from tests.support.ports import CLOSED
 from tests.support.s3 import intercept, login_of, rejection, response, s3_server, s3_store
 
@@ -254,6 +255,46 @@ async def test_unusual_responses_are_handled_or_store_errors(server):
             [page async for page in store.pages("odd")]
         with pytest.raises(StoreError, match="lacks 'LastModified'"):
             await store.head("odd", "k")
+
+
+async def test_a_page_that_ends_after_the_sidecars_is_not_listed_twice(server):
+    async with s3_store(server, "once") as store:
+        for key in (".rhio/a", "a", "b"):
+            await store.put("once", key, b"x")
+        events = store._connection.client().meta.events
+        events.register("before-parameter-build.s3.ListObjectsV2", lambda params, **_: params.update(MaxKeys=2))
+        assert [key async for page in store.pages("once", leave_out=".rhio/") for key in page] == ["a", "b"]
+
+
+async def test_the_page_of_a_proxy_is_no_empty_bucket(server):
+    async with s3_store(server) as store:
+        intercept(store, lambda _: response(200, b"<html><body>Maintenance</body></html>"))
+        with pytest.raises(StoreError, match="not a listing"):
+            await anext(store.pages("proxied"))
+
+
+@pytest.mark.parametrize("is_guarded", [False, True])
+async def test_a_deletion_that_gets_404_is_done_only_if_a_listing_agrees(server, is_guarded):
+    bucket = f"deleting-{int(is_guarded)}"
+    store = S3Store(login_of(server), WriteGuard(lambda: True) if is_guarded else None)
+    await store.make_bucket(bucket)
+    await store.put(bucket, "kept", b"1")
+    intercept(store, lambda request: None if "list-type" in request.url else response(404))
+    await store.delete(bucket, "k")
+    with pytest.raises(StoreError):
+        await store.delete(bucket, "kept")
+    await store.close()
+
+
+async def test_only_an_upload_that_can_never_complete_is_aborted(server):
+    async with s3_store(server, "completing") as store:
+        faults = [(409, "OperationAborted"), (409, "ConditionalRequestConflict"), (400, "InvalidPart")]
+        uploads = [await store.begin_upload("completing", "k", ()) for _ in faults]
+        intercept(store, lambda request: rejection(*faults.pop(0)) if request.method == "POST" else None)
+        for upload in uploads:
+            with pytest.raises(StoreError, match=faults[0][1]):
+                await store.complete("completing", "k", upload, [])
+        assert await store.uploads("completing", "k") == uploads[:1]
 
 
 @pytest.fixture
