@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 from rmb_peer.bridges.bucket_settings import BucketSubscription
-from rmb_peer.bridges.core.parts import GROUP_BYTES, SMALL_BYTES
+from rmb_peer.bridges.core.parts import GROUP_BYTES, PUT_BYTES_MAX, SMALL_BYTES
 from rmb_peer.bridges.core.sidecars import outboard_key
 from rmb_peer.bridges.objects.hashing import ObjectHasher
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
@@ -69,6 +69,6 @@ class LocalObjects:
             found, tree = await hashing.run(bucket, key, version)
             stack.callback(tree.unlink, missing_ok=True)
             self._hashed_bytes += size
-            if found == root and store_tree and size > GROUP_BYTES:
+            if found == root and store_tree and size > GROUP_BYTES and tree.stat().st_size <= PUT_BYTES_MAX:
                 await self.store.put(bucket, outboard_key(key), stack.enter_context(tree.open("rb")))
         return found == root

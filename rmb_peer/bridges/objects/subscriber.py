@@ -23,7 +23,7 @@ from rmb_peer.bridges.core.changes import GONE
 from rmb_peer.bridges.core.fetch_window import FetchWindow
 from rmb_peer.bridges.core.object_requests import ARCHIVED, Piece
 from rmb_peer.bridges.core.object_safety import unsafe_headers, unsafe_key
-from rmb_peer.bridges.core.parts import GROUP_BYTES, SMALL_BYTES, part_bytes
+from rmb_peer.bridges.core.parts import GROUP_BYTES, PUT_BYTES_MAX, SMALL_BYTES, part_bytes
 from rmb_peer.bridges.core.sidecars import outboard_key
 from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.objects.audit import REPLACED, Audit, Comparison
@@ -41,7 +41,7 @@ from rmb_peer.bridges.objects.sources import Archived, Ask, NotFetched, NotThere
 from rmb_peer.bridges.objects.subscriber_db import PendingObject, SubscribedBucket
 from rmb_peer.bridges.objects.transfer import BATCH_BYTES, TransferContext
 from rmb_peer.bridges.restarts import short, unexpected
-from rmb_peer.bridges.s3.headers import TAGS
+from rmb_peer.bridges.s3.headers import has_headers
 from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store, StoreError
 from rmb_peer.direct.paths import avoiding_relays
 from rmb_peer.protocol.backoff import Backoff
@@ -351,7 +351,10 @@ class BucketFollower:
         await self.audit.may_store.wait()
         with self._reported(*batch), ExitStack() as claims:
             to_ask = []
+            renamed = await asyncio.to_thread(self.notes.renamed, batch, list(self.failures.stuck))
             for one in batch:
+                if one.id in renamed:
+                    continue
                 with self._reported(one):
                     if one.upload:
                         await self._fetch_of(one).clear_away()
@@ -466,7 +469,7 @@ class BucketFollower:
             ):
                 return False
             etag = there[0].etag
-            if set(there[1]) != {header for header in one.headers if header[0] != TAGS or policy.write.tags}:
+            if not has_headers(there[1], one.headers, tags=policy.write.tags):
                 etag = await self._copy(one, (policy.local, policy.prefix + one.key), etag, fetch)
         except StoreError:  # fetching replaces it, or reports what is wrong with the bucket
             return False
@@ -532,7 +535,8 @@ class BucketFollower:
                     return
                 with fetch.outboard.open("rb") as file:
                     key = outboard_key(self.subscription.prefix + one.key)
-                    await self._store.put(self.subscription.local, key, file)
+                    if fetch.outboard.stat().st_size <= PUT_BYTES_MAX:
+                        await self._store.put(self.subscription.local, key, file)
                 fetch.outboard.unlink()
                 await fetch.clear_away()
                 await self._mark_stored([(one, etag)], "fetched")

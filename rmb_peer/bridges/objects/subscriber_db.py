@@ -319,6 +319,23 @@ class SubscribedBucket:
             WANTED, after, size_min, size_max, count,
         )  # fmt: skip
 
+    def renamed(self, batch: Sequence[PendingObject], stuck: Sequence[int]) -> set[int]:
+        """Return the row ids of the deletions in `batch` whose content an earlier pending change can copy.
+
+        The rows `stuck` do not count: they may need the space or the name that the deletion frees.
+        """
+        deleted = [one for one in batch if one.root == GONE]
+        if not deleted:
+            return set()
+        held = json.dumps([one.held_root.hex() for one in deleted if one.held_root])
+        needing = self._select(
+            "state = ? AND number < ? AND size > 0 AND +id NOT IN (SELECT value FROM json_each(?))"
+            " AND lower(hex(root)) IN (SELECT value FROM json_each(?))",
+            WANTED, deleted[-1].number, json.dumps(stuck), held,
+        )  # fmt: skip
+        roots = {one.root for one in needing}
+        return {one.id for one in deleted if one.held_root in roots}
+
     def outstanding(self, after_key: str) -> list[PendingObject]:
         """Return up to 100 objects after `after_key` that are still to be fetched or deleted, in key order.
 

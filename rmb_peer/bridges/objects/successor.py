@@ -19,7 +19,7 @@ from rmb_peer.bridges.objects.failures import STARTING
 from rmb_peer.bridges.objects.repair_default import EARLIER_RELEASE
 from rmb_peer.bridges.objects.subscriber import BucketFollower
 from rmb_peer.bridges.objects.subscriber_db import HELD, WANTED, PendingObject
-from rmb_peer.bridges.s3.headers import TAGS
+from rmb_peer.bridges.s3.headers import has_headers
 from rmb_peer.bridges.s3.store import Headers, ObjectChanged, ObjectGone, StoreError
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskGroup
@@ -137,7 +137,7 @@ class Successor(BucketFollower):
         version, headers = there
         if version.etag == held_etag:
             return None
-        if set(headers) == {header for header in one.headers if header[0] != TAGS or policy.write.tags}:
+        if has_headers(headers, one.headers, tags=policy.write.tags):
             headers = one.headers
         with suppress(ObjectGone, ObjectChanged):
             _, _, data = await self._store.read_whole(policy.local, meta_key(policy.prefix + one.key), META_BYTES_MAX)

@@ -255,6 +255,33 @@ async def test_a_rename_announces_the_new_key_first_and_delays_no_other_deletion
         assert list((await ask(a))[1].items()) == [("other", False), ("new", True), ("old", False)]
 
 
+@pytest.mark.parametrize("is_full", [False, True])
+async def test_a_renamed_object_is_copied_before_it_is_deleted_unless_that_fails(store, pair, is_full):
+    b, a = pair
+    content = noise(300_000)
+    await store.put(a.bucket, "old", content)
+    async with a.publishing(a.bucket) as publisher:
+        async with b.following(a, a.bucket, b.bucket) as follower:
+            await until(lambda: follower.is_complete and follower.notes.totals().held)
+        await store.put(a.bucket, "new", content)
+        await until(lambda: publisher.bucket.last == 2)
+        await store.delete(a.bucket, "old")
+        await until(lambda: publisher.bucket.last == 3)
+        writes = []
+
+        def record(request):
+            if request.method in ("PUT", "DELETE") and request.url.endswith(("/old", "/new")):
+                writes.append(request.method)
+                return rejection(507, "StorageFull") if is_full and "DELETE" not in writes else None
+            return None
+
+        b.rule = record
+        a.sent_bytes = 0
+        async with b.following(a, a.bucket, b.bucket):
+            await becomes(store, b.bucket, {"new": content})
+        assert is_full or (writes, a.sent_bytes) == (["PUT", "DELETE"], 0)
+
+
 async def test_a_held_request_learns_that_listing_fails_and_recovers(store, pair):
     a, _ = pair
     await store.put(a.bucket, "k", b"1")
