@@ -38,6 +38,12 @@ POLL_S = 0.25
 TERM = "term"
 """Name under which the id of the latest term is saved, both with the shared positions and in the data directory."""
 
+OWN_KEYS = "own authors"
+"""Name under which the data directory lists the author keys that it was used with since its latest term.
+
+A lease in NATS is named after the key, so the newest positions can be under any of them.
+"""
+
 _LOG = get_logger("bridge")
 
 
@@ -114,6 +120,8 @@ class Standby:
             local = await stack.enter_async_context(open_positions(None, data))
             stack.enter_context(_exclusive(data))
             lease = await stack.enter_async_context(self._lease())
+            with suppress(OSError):  # a takeover reports a directory that cannot be written
+                await local.save(OWN_KEYS, " ".join([*await self._other_keys(local), self._author.hex()]))
             await stack.enter_async_context(self.candidate.competing(lease))
             tell(READY)
             while await self._acquire(lease, stop, local, status):
@@ -122,7 +130,7 @@ class Standby:
                 lost = asyncio.create_task(self._hold(lease))
                 try:
                     async with self._shared(lease, local) as positions:
-                        if await self._begin(positions, local):
+                        if await self._begin(lease, positions, local):
                             self.epoch = epoch
                             self.takeovers += 1
                             event(_LOG, logging.INFO, "this bridge is active", epoch=self.epoch)
@@ -180,13 +188,19 @@ class Standby:
             event(_LOG, logging.WARNING, "cannot check the lease; retrying", reason=trouble)
         return is_held
 
-    async def _begin(self, shared: Positions, local: Positions) -> bool:
+    async def _other_keys(self, local: Positions) -> list[str]:
+        return [key for key in (await local.load(OWN_KEYS) or "").split() if key != self._author.hex()]
+
+    async def _begin(self, lease: FencedLease | NatsLease, shared: Positions, local: Positions) -> bool:
         """Record a new term, and return whether that succeeded.
 
         If another process may have been active since this one, the change log of the published buckets is discarded.
         It would announce their earlier contents, and subscribers would delete the newer objects.
         """
         try:
+            if isinstance(lease, NatsLease):
+                await lease.inherit(await self._other_keys(local))
+            await local.save(OWN_KEYS, self._author.hex())
             if await shared.load(TERM) != await local.load(TERM):  # also if the server has lost its data
                 for path in (self._settings().data / "objects").glob(f"{publisher_db.FILE}*"):
                     path.unlink()

@@ -122,6 +122,25 @@ async def test_a_change_log_is_discarded_if_the_server_has_forgotten_who_was_act
 
 
 @pytest.mark.slow
+async def test_positions_in_nats_follow_each_change_of_key(tmp_path):
+    """Whichever process starts first, also a new one, and also with a key that was used before."""
+    terms = [("a", b"root"), ("b", b"root"), ("a", b"working"), ("c", b"working"), ("a", b"root")]
+    found = []
+
+    async def once(stop, term):
+        found.append(await term.positions.load("p"))
+        await term.positions.save("p", str(len(found)))
+        stop.set()
+
+    async with nats_server(tmp_path) as server:
+        for folder, key in terms:
+            settings = partial(replace, OFFLINE, data=tmp_path / folder, redis=None, nats=NatsLogin((server.url,)))
+            stop = asyncio.Event()
+            await Standby(settings, key).run(stop, partial(once, stop), dict)
+    assert found == [None, "1", "2", "3", "4"]
+
+
+@pytest.mark.slow
 async def test_redis_rejects_the_pins_of_a_former_holder(tmp_path, monkeypatch):
     """Its late write could replace a pin with an older version, or undo `twin accept`."""
     stores = []

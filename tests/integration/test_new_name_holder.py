@@ -220,3 +220,7 @@ async def test_a_bridge_reports_a_former_holder_until_it_follows(network, tmp_pa
         running.reload()
         assert bridge.named.read().subscribe[0].twin == holder.id
         assert ("twin accept hq" in str(problems(running._bridge.status()))) == (holder is old)
+        restarted = BridgeFile(file, {"mnemonic": secret}).named
+        await restarted.resolve()
+        assert restarted.read().subscribe[0].twin == holder.id
+        assert bool(restarted.problems()) == (holder is old)

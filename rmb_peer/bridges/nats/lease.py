@@ -13,7 +13,7 @@ import hashlib
 import json
 import secrets
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from typing import Any
 
@@ -31,6 +31,7 @@ SUBJECTS = "$RMB.bridge"
 MEMBERS_S = 1.0
 """Seconds between two updates of a process's entry in the subject `members`."""
 
+_EARLIER = "earlier leases"
 _WRONG_SEQUENCE = 10071
 _NOT_CLUSTERED = 10074
 _NO_PEERS = 10005
@@ -55,6 +56,7 @@ class NatsLease(BaseLease):
         self._prefix = f"{SUBJECTS}.{name}"
         self._writing = asyncio.Lock()  # a cluster rejects concurrent writes that have the same condition
         self._saving = asyncio.Lock()  # so that a renewal waits for one value at most
+        self._earlier: dict[str, int] = {}  # of each inherited lease, the sequence up to which its values count
         self._seen = 0
         self._expires_s = 0.0
         self._in_term = False
@@ -117,14 +119,29 @@ class NatsLease(BaseLease):
             with suppress(*_ERRORS):  # it expires
                 await self._write("holder", successor.encode())
 
+    async def inherit(self, names: Collection[str]) -> None:
+        """Make `load` also find what was saved so far under the leases `names`, and what those have inherited.
+
+        Call this at the start of each term. Later holders inherit the same. Raise `OtherError` if NATS is unavailable.
+        """
+        added = {f"{SUBJECTS}.{name}": self.epoch for name in names}
+        self._earlier = added
+        self._earlier = json.loads(await self.load(_EARLIER) or "{}") | added
+        if added:
+            await self.save(_EARLIER, json.dumps(self._earlier))
+
     async def load(self, name: str) -> str | None:
-        """Return the value saved under `name`, or `None`.
+        """Return the value last saved under `name`, or `None`.
 
         Raises:
             OtherError: NATS is unavailable.
         """
         try:
             sequence, data = await self._read(_token(name))
+            for prefix, until in self._earlier.items():
+                inherited = await self._read(_token(name), prefix)
+                if sequence < inherited[0] < until:
+                    sequence, data = inherited
         except _ERRORS as error:
             raise OtherError(f"cannot read the stream {STREAM}: {error}") from None
         return data.decode() if sequence else None
@@ -165,9 +182,10 @@ class NatsLease(BaseLease):
                 raise
             await self._connection.api(f"STREAM.CREATE.{STREAM}", config)
 
-    async def _read(self, token: str) -> tuple[int, bytes]:
+    async def _read(self, token: str, prefix: str = "") -> tuple[int, bytes]:
+        subject = f"{prefix or self._prefix}.{token}"
         try:
-            found = await self._connection.api(f"STREAM.MSG.GET.{STREAM}", {"last_by_subj": f"{self._prefix}.{token}"})
+            found = await self._connection.api(f"STREAM.MSG.GET.{STREAM}", {"last_by_subj": subject})
         except JetStreamRefused as error:
             if error.code == NO_MESSAGE:
                 return 0, b""
