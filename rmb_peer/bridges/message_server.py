@@ -6,9 +6,9 @@ last response ended without a new consumer. Requests are long polls that return 
 
 import asyncio
 import time
-from collections import Counter, OrderedDict
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -16,10 +16,11 @@ from rmb_peer.bridges.core.pacing import Batching
 from rmb_peer.bridges.core.packed_records import Packed, pack
 from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.records import Origin
-from rmb_peer.bridges.core.requests import MessagesRequest, Reply
+from rmb_peer.bridges.core.requests import MessagesRequest, Reply, share_digest
 from rmb_peer.bridges.core.signatures import Signing
 from rmb_peer.bridges.core.start import ALL, Start
 from rmb_peer.bridges.core.subjects import intersection, overlap, without_covered
+from rmb_peer.bridges.deliveries import Deliveries, Span
 from rmb_peer.bridges.errors import NotPublished, NotReadable, OriginAway, Readers
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import Cursor, StreamGone, StreamMessage
@@ -27,6 +28,7 @@ from rmb_peer.bridges.nats.durable import Durable
 from rmb_peer.bridges.nats.history import History
 from rmb_peer.bridges.nats.peeker import Peeker, reader
 from rmb_peer.bridges.nats.stream import stream_facts, streams_with
+from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.signing_work import in_thread_unless_few
 from rmb_peer.bridges.sources import REMOVED, MirroredStream, OwnStream, Source
 from rmb_peer.bridges.subscriber import Follower
@@ -76,6 +78,8 @@ class _Flow:
     Attributes:
         turn: the number of responses so far.
         batching: decides the time and size of the next response.
+        unproven: a new share of a queue, which counts as sent once the subscriber shows that it uses this flow.
+        proofs: until then, where the latest responses have ended.
     """
 
     filters: tuple[str, ...]
@@ -83,6 +87,8 @@ class _Flow:
     source: Source | None = None
     through: int = 0
     turn: int = 0
+    unproven: Span | None = None
+    proofs: deque[int] = field(default_factory=lambda: deque(maxlen=64))
     batching: Batching = field(default_factory=Batching)
     used_s: float = field(default_factory=time.monotonic)
     busy: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -114,10 +120,12 @@ class MessageServer:
         followers: Sequence[Follower] = (),
         *,
         compression: bool = True,
+        positions: Positions | None = None,
     ) -> None:
         """Serve `publications`, and also the messages of other authors that the subscriptions in `followers` stored.
 
-        Without `compression`, no response is compressed, whatever the subscriber asks for.
+        Without `compression`, no response is compressed, whatever the subscriber asks for. `positions` stores what
+        the readers of queues were sent.
         """
         self._compression = compression
         self._network = network
@@ -132,6 +140,12 @@ class MessageServer:
         self.durables: dict[Publication, Durable] = {}
         self.is_guest: Callable[[int], bool] = lambda twin: False
         self._failed_s: dict[str, float] = {}
+        self._positions = positions
+        self._deliveries: dict[str, Deliveries] = {}
+
+    def deliveries(self, stream: str) -> Deliveries:
+        """Return the record of what the readers of a work queue or interest stream were sent."""
+        return self._deliveries.setdefault(stream, Deliveries(self._positions, stream))
 
     def recent_error(self, stream: str) -> str:
         """Return why the last request to read `stream` failed; empty if it did not fail in the last `ERROR_S_MAX`
@@ -211,11 +225,18 @@ class MessageServer:
         key = (twin, question.stream, question.author, question.flow)
         flow = self._flows.get(key)
         abandoned = list[_Flow]()
+        names_share = question.author == self.author and question.share_digest not in (b"", share_digest(filters))
+        if names_share:  # the subscriber's position holds for other subjects
+            has_changed = question.share_digest != share_digest(())
+            question = replace(question, confirmed=0, wait_s=0 if has_changed else question.wait_s)
         if flow is None or flow.filters != filters:
             flow, abandoned = self._new_flow(key, filters)
         else:
             self._flows.move_to_end(key)
             flow.used_s = time.monotonic()
+            if flow.unproven is not None and question.after in flow.proofs:
+                await self.deliveries(question.stream).add(twin, flow.unproven, is_certain=True)
+                flow.unproven = None
             self._confirm(twin, question, flow)
         async with flow.busy:  # the requests of one flow are handled in order
             for other in abandoned:  # within the lock, or the flow's second request would overtake this one
@@ -225,10 +246,14 @@ class MessageServer:
                 if self._flows.get(key) is not flow:
                     raise StreamGone("evicted")
                 self._confirm(twin, question, flow)
+                if not flow.turn and isinstance(cursor, Peeker) and question.author == self.author:
+                    await self._record_delivery(twin, question, flow)
                 after = flow.through
                 records, packed = await self._gather(cursor, source, flow.batching, question, arrived_s)
                 flow.through = source.through(cursor)
                 flow.turn = flow.turn + 1
+                if flow.unproven is not None and flow.through > flow.unproven.after:
+                    flow.proofs.append(flow.through)
                 if removed := cursor.take_missed() if question.author == self.author else 0:
                     self.counts[REMOVED] += removed
                 self.counts += source.dropped
@@ -254,7 +279,20 @@ class MessageServer:
                 packed=packed,
                 turn=flow.turn,
                 held_s=clock() - arrived_s,
+                share=filters if names_share else (),
             )
+
+    async def _record_delivery(self, twin: int, question: MessagesRequest, flow: _Flow) -> None:
+        """Save from where `flow` sends a queue's messages, before the first of them leaves.
+
+        A request that was under way while the share changed may name an earlier position than the subscriber has
+        reached, which then drops the response. So unless the subscriber names the new share, wait until it continues
+        from a response.
+        """
+        span = Span(question.filters, flow.filters, flow.through)
+        if question.share_digest in (b"", share_digest(()), share_digest(flow.filters)):  # or the response is dropped
+            is_added = await self.deliveries(question.stream).add(twin, span, is_certain=bool(question.share_digest))
+            flow.unproven = None if is_added else span
 
     async def _gather(
         self, cursor: Cursor | Peeker, source: Source, batching: Batching, question: MessagesRequest, arrived_s: float
@@ -302,7 +340,7 @@ class MessageServer:
             return
         for publication, durable in self.durables.items():
             if publication.stream == question.stream and question.incarnation_ns == flow.source.incarnation_ns:
-                durable.confirm(twin, flow.filters, question.confirmed, flow.cursor)
+                durable.confirm(twin, flow.filters, question.confirmed, flow.cursor, question)
 
     def _new_flow(self, key: tuple[int, str, bytes, bytes], filters: tuple[str, ...]) -> tuple[_Flow, list[_Flow]]:
         """Create a flow: the state that keeps a NATS stream reader open between one subscriber's requests.

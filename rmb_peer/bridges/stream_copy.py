@@ -2,7 +2,7 @@
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import replace
 
@@ -10,14 +10,16 @@ from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.records import Record, why_unstorable
 from rmb_peer.bridges.core.requests import NUMBER_MAX
-from rmb_peer.bridges.core.start import Start
+from rmb_peer.bridges.core.start import ALL, Start
 from rmb_peer.bridges.core.stores import is_kv_stream
 from rmb_peer.bridges.core.subjects import why_reserved
+from rmb_peer.bridges.core.succession import change_share
 from rmb_peer.bridges.nats.stamps import stamp_at
 from rmb_peer.bridges.nats.stream import StreamFacts, stream_facts, streams_with
 from rmb_peer.bridges.nats.target import NotStored, Placement, StreamPosition, Target
 from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.restarts import short
+from rmb_peer.bridges.stream_record import StreamRecord
 from rmb_peer.bridges.subscription import Subscription
 from rmb_peer.runtime.logs import event, get_logger
 
@@ -47,10 +49,9 @@ class StreamCopy:
         self._subscription = subscription
         self._stream = stream
         self._target = target
-        self._positions = positions
         self._counts = counts
         self._wall_clock = wall_clock
-        self._name = subscription.position_name(stream)
+        self._record = StreamRecord(positions, subscription, stream)
         self._saved: str | None = None
         self.progress = Progress()
         self.confirmed = 0
@@ -80,19 +81,15 @@ class StreamCopy:
         Search the local NATS streams for messages that were stored after the last save, and mark them as copied.
         """
         if self._saved is None:
-            text = await self._positions.load(self._name)
-            self.progress = Progress.from_text(text)
-            self._saved = self.progress.to_text()
+            self.progress = await self._record.load()
+            self._saved = self.progress.to_text() if self._record.is_entered else ""
             self.confirmed = self.progress.position.sequence
-            if text is None:
-                self.progress.start = self._subscription.options.start
         progress = self.progress
         targets = await self._targets()
         went_back = [await self._check(facts) for facts in targets]
         progress.overflowed = False
         for facts in targets:
-            since = StreamPosition(facts.name, progress.local.get(facts.name, 0))
-            async with aclosing(self._target.stored_since(since, self._subscription.author, self._stream)) as records:
+            async with aclosing(self._unlisted_in(facts.name)) as records:
                 async for record in records:
                     if any(went_back):  # older messages were not lost: they had expired in the target
                         went_back.clear()
@@ -100,6 +97,20 @@ class StreamCopy:
                     progress.found(record)
             progress.wrote([(facts.name, facts.last)])
             progress.created[facts.name] = facts.incarnation_ns
+        if not self._record.is_entered:
+            await self.save()
+
+    async def _unlisted_in(self, target: str) -> AsyncGenerator[Record, None]:
+        """Yield the copies that the stream `target` has received since the last save, under any of the twin's keys."""
+        since = self.progress.local.get(target, 0)
+        since = min([since, *(local.get(target, since) for local in self._record.unsearched)])
+        for author in await self._record.authors():
+            records = self._target.stored_since(
+                StreamPosition(target, since), author, self._stream, self._subscription.is_others_copy
+            )
+            async with aclosing(records):
+                async for record in records:
+                    yield record
 
     async def _targets(self) -> list[StreamFacts]:
         connection = self._target.connection
@@ -159,7 +170,7 @@ class StreamCopy:
         """Save how far the source stream has been copied, unless that is unchanged or copying has not begun."""
         text = self.progress.to_text()
         if text != self._saved and self.progress.is_used:
-            await self._positions.save(self._name, text)
+            await self._record.save(text)
             self._saved = text
             self.confirmed = self.progress.position.sequence
 
@@ -173,8 +184,21 @@ class StreamCopy:
         if position.sequence < before.sequence:
             self._counts["source restored"] += 1
             self._warn("the source stream was restored or recreated", was=before.sequence, now=position.sequence)
+        if self.progress.start != ALL:
+            position = self.progress.coverage.begin(self._subscription.subject, position)
         self.progress.move(position)
         await self.save()
+
+    async def take_share(self, share: tuple[str, ...]) -> bool:
+        """Record the filters that the publisher serves. Return whether they have changed: reading must then restart."""
+        before = self.progress.coverage.share
+        if share == before:
+            return False
+        change_share(self.progress, self._subscription.scope, share)
+        if before:
+            self.confirmed = min(self.confirmed, self.progress.position.sequence)  # also if it cannot be saved
+            await self.save()
+        return bool(before)
 
     async def rewind(self, start: Start) -> None:
         """Restart copying the remote stream from `start`; messages that the local NATS already has are copied again."""
@@ -198,10 +222,10 @@ class StreamCopy:
     def pass_expired(self, made: Step) -> None:
         """Move the position past the messages that the source had dropped before the publisher's response `made`."""
         progress = self.progress
-        has_begun = progress.position != Position()
+        has_begun = progress.position != Position() or bool(progress.coverage.marks)
         progress.enter(made.start.incarnation_ns)
         first = made.start.sequence + made.missed + 1
-        after = progress.position.sequence
+        after = max(progress.position.sequence, progress.coverage.reread_through)
         if not made.missed or not after + 1 < first <= NUMBER_MAX:
             return
         expired = first - 1 - after - progress.ahead.count_below(first)
@@ -232,7 +256,7 @@ class StreamCopy:
         generation = self.progress.generation
         try:
             new = progress.new_of_author(made.records) if from_author else progress.new_of_holder(made.records)
-            wanted = self._admitted(new, signatures)
+            wanted = self._admitted(progress.coverage.unmarked(new), signatures)
             if progress.generation != generation:  # message ids must be the same after a crash
                 await self.save()
             while wanted:
@@ -263,7 +287,7 @@ class StreamCopy:
             Placement(
                 subscription.target_filter,
                 subscription.target_of,
-                progress.generation,
+                progress.generation + subscription.generation_offset,
                 subscription.options.max_in_flight,
                 self._expect,
             ),

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from rmb_peer.bridges.authors import Authors
 from rmb_peer.bridges.core.requests import MESSAGES
 from rmb_peer.bridges.core.subjects import overlap
+from rmb_peer.bridges.core.succession import Scope
 from rmb_peer.bridges.message_server import MessageServer, Publication
 from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.durable import Durable
@@ -34,21 +35,28 @@ if TYPE_CHECKING:
 class _Entry(NamedTuple):
     """A subscription's settings, plus the subject filters that it leaves to other subscriptions to the same author.
 
-    Where the filters of two subscriptions overlap, only one of them stores the message.
+    Where the filters of two subscriptions overlap and their target subjects agree, only one stores the message.
     """
 
     wanted: SubscriptionSettings
     left_to_others: tuple[str, ...]
+    overlapping: tuple[Scope, ...]
 
     @classmethod
     def of(cls, wanted: SubscriptionSettings, all_wanted: Sequence[SubscriptionSettings]) -> "_Entry":
         """Create the entry for the subscription `wanted`, with the overlapping filters that it leaves to others.
 
-        A message can match several subscriptions to one author. Only one of them stores it: the one whose filter sorts
-        first alphabetically.
+        A message can match several subscriptions to one author. Of those with the same target subject, the one whose
+        filter sorts first stores it.
         """
-        subjects = {one.subject for one in all_wanted if one.source == wanted.source and one.subject < wanted.subject}
-        return cls(wanted, tuple(sorted(one for one in subjects if overlap(one, wanted.subject))))
+        scopes = {
+            one.subject: Scope(one.subject, one.options.target_subject or one.subject)
+            for one in all_wanted
+            if one.source == wanted.source and overlap(one.subject, wanted.subject)
+        }
+        own = scopes.pop(wanted.subject)
+        others = tuple(sorted(scopes.values()))
+        return cls(wanted, tuple(one.subject for one in others if one < own and one.has_same_copies(own)), others)
 
 
 @dataclass
@@ -82,7 +90,9 @@ class Streams:
         self._carrier = carrier
         self._authors = authors
         self._positions = positions
-        self._server = MessageServer(settings.network, key, nats, settings.publish, compression=settings.compression)
+        self._server = MessageServer(
+            settings.network, key, nats, settings.publish, compression=settings.compression, positions=positions
+        )
         self._server.is_guest = settings.rules.live.is_guest
         self._windows: dict[int, ReceiveWindow] = {}
         self._running: dict[_Entry, _RunningSubscription] = {}
@@ -114,7 +124,14 @@ class Streams:
         twin = None if self._carrier.twin is None else self._carrier.twin.id
         names = DurableNames(self._positions, self._server.author, twin, (settings.registry or "", *settings.relays))
         self._server.durables = {
-            one: Durable(self._nats, names, one.stream, one.subject, one.readers or ())
+            one: Durable(
+                self._nats,
+                names,
+                one.stream,
+                one.subject,
+                one.readers or (),
+                deliveries=self._server.deliveries(one.stream),
+            )
             for one in settings.publish
             if one.durable
         }
@@ -186,7 +203,7 @@ class Streams:
         self._server.followers = tuple(one.follower for one in self._running.values() if one.follower is not None)
 
     async def _follow(self, running: _RunningSubscription) -> None:
-        wanted, left_to_others = running.entry
+        wanted, left_to_others, overlapping = running.entry
 
         def waits(why: str) -> None:
             running.follower = None
@@ -195,7 +212,13 @@ class Streams:
 
         async def run(author: bytes, peers: tuple[int, ...]) -> None:
             subscription = Subscription(
-                author, (*peers, *wanted.also), wanted.subject, wanted.readers, left_to_others, wanted.options
+                author,
+                (*peers, *wanted.also),
+                wanted.subject,
+                wanted.readers,
+                left_to_others,
+                wanted.options,
+                overlapping,
             )
             running.follower = Follower(
                 self._settings.network,

@@ -21,7 +21,7 @@ from typing import Any
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.reply_checks import action_for, checked_step
-from rmb_peer.bridges.core.requests import MESSAGES, WAIT_S_MAX, MessagesRequest, Reply
+from rmb_peer.bridges.core.requests import MESSAGES, WAIT_S_MAX, MessagesRequest, Reply, share_digest
 from rmb_peer.bridges.core.start import ALL
 from rmb_peer.bridges.core.subjects import is_stream_name
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsUnavailable
@@ -368,6 +368,9 @@ class Follower:
                     self.pending[stream] = pending + sum(one.sequence > copy.confirmed for one in made.records)
                     raise
                 del made  # or every idle stream would keep its last response in memory
+                if not pending and progress.coverage.reread_through:  # the last marked message may be gone
+                    progress.coverage.reread_through = 0
+                    await copy.save()
                 self.pending[stream] = pending
                 self._report(stream, "")
                 backoff.reset()
@@ -450,6 +453,8 @@ class Follower:
             batch_signature=self.subscription.options.batch_signatures,
             # Longer signatures must not be the reason that a message is skipped or stays blocked.
             large_groups=copy.blocked is None and not self.subscription.options.skip_oversized,
+            share_digest=share_digest(copy.progress.coverage.share),
+            overlapping=tuple(one.subject for one in self.subscription.overlapping),
         )
 
     async def _steps(
@@ -492,6 +497,10 @@ class Follower:
                     await copy.move(Position(reply.incarnation_ns, reply.through, reply.through_time_ns))
                 if action != "read":
                     return
+                if is_author and reply.share:
+                    if await copy.take_share(reply.share):
+                        return
+                    question = replace(question, share_digest=share_digest(reply.share))
                 is_first = False
                 question = replace(
                     question,
@@ -506,10 +515,11 @@ class Follower:
                 )
                 if (made := checked_step(cursor, answer, peer, stream)) is None:
                     return
+                removed = copy.progress.coverage.unread(reply.removed, made.end)
                 yield made, signatures, answer.pending
-                if is_author and reply.removed:
-                    self.counts[REMOVED] += reply.removed
-                    copy.list_missed(made.start.sequence + 1, reply.removed, "were removed")
+                if is_author and removed:
+                    self.counts[REMOVED] += removed
+                    copy.list_missed(made.start.sequence + 1, removed, "were removed")
                 cursor = made.end
                 is_idle = not made.records
                 del reply, answer, signatures, made

@@ -1,6 +1,7 @@
 """The definitions of a stream's publication, and of a subscription: source, subject filter, start and options."""
 
 import hashlib
+import zlib
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
@@ -8,6 +9,7 @@ from rmb_peer.bridges.core.positions import WINDOW
 from rmb_peer.bridges.core.requests import NUMBER_MAX
 from rmb_peer.bridges.core.start import ALL, NEW, Start
 from rmb_peer.bridges.core.subjects import mapped, matches, why_reserved
+from rmb_peer.bridges.core.succession import Scope
 from rmb_peer.bridges.errors import Readers
 
 
@@ -65,6 +67,7 @@ class Subscription:
         readers: twins that may read the replicated messages from this bridge; `None` allows every peer.
         left_to_others: filters of other subscriptions to this author, which store the messages that match both.
         options: the optional settings.
+        overlapping: all other subscriptions to this author that match some of the same subjects.
     """
 
     author: bytes
@@ -73,6 +76,23 @@ class Subscription:
     readers: Readers = frozenset()
     left_to_others: tuple[str, ...] = ()
     options: CopyOptions = CopyOptions()
+    overlapping: tuple[Scope, ...] = ()
+
+    @property
+    def scope(self) -> Scope:
+        """Which messages this subscription stores, and under which subjects."""
+        return Scope(self.subject, self.target_filter, self.left_to_others)
+
+    @property
+    def generation_offset(self) -> int:
+        """What is added to the generation in message ids, so that one stream can take a message under two subjects."""
+        earlier = {one.subject for one in self.overlapping if one.subject < self.subject}
+        return zlib.crc32(self.target_filter.encode()) if earlier - set(self.left_to_others) else 0
+
+    def is_others_copy(self, subject: str, stored_as: str) -> bool:
+        """Return whether another subscription, and not this one, stores the publisher's `subject` as `stored_as`."""
+        others = (mapped(one.subject, one.target, subject) for one in self.overlapping if matches(one.subject, subject))
+        return stored_as in others and not (matches(self.subject, subject) and self.target_of(subject) == stored_as)
 
     @property
     def target_filter(self) -> str:
@@ -87,7 +107,7 @@ class Subscription:
     def position_name(self, stream: str) -> str:
         """Return the storage key under which this subscription saves how far it has copied the remote `stream`.
 
-        The key depends on the subject filter, so a changed filter starts without saved progress.
+        The key depends on the filter and the author's key. After a change, `StreamRecord` finds the earlier progress.
         """
         text = " ".join((stream, self.subject, *sorted(self.left_to_others)))  # none of them contains a space
         return f"{self.author.hex()}:{hashlib.blake2s(text.encode(), digest_size=8).hexdigest()}"

@@ -92,8 +92,10 @@ def assert_bounded(follower, positions):
     assert not any("Error: " in why for why in follower._errors.values()), "an unexpected exception"
     assert all(0 <= window.buffered_bytes <= BUFFER_BYTES_MAX for window in follower._windows.values())
     assert len(asyncio.all_tasks()) < 20 + 10 * subscriber.STREAMS_MAX
-    assert len(positions) <= subscriber.STREAMS_MAX
-    for saved in map(json.loads, positions.values()):
+    progress = [json.loads(text) for name, text in positions.items() if not name.startswith("stream ")]
+    assert len(progress) <= subscriber.STREAMS_MAX
+    assert len(positions) <= 2 * len(progress)  # and one record for each
+    for saved in (one.get("rereading", one) for one in progress):
         assert len(saved["skipped"]) <= SKIPPED_MAX
         assert len(saved["ahead"]) <= 2 * RANGES_MAX
 

@@ -17,6 +17,8 @@ EXPIRE_S = 120.0
 Otherwise a removed subscription would keep messages in the source stream for ever.
 """
 
+_Filters = tuple[str, ...]
+
 
 class Confirmation(NamedTuple):
     """A subscriber's acknowledgement that it has stored all matching messages of a NATS stream up to `sequence`.
@@ -25,11 +27,15 @@ class Confirmation(NamedTuple):
         newest_ns: the timestamp of the newest message covered. It is needed because a recreated stream reuses sequence
             numbers.
         heard_s: when the acknowledgement was received.
+        asked: the filters of the subscription, which may be wider than those that it is served.
+        overlapping: the filters of the reader's other subscriptions, which must confirm their messages too.
     """
 
     sequence: int
     newest_ns: int
     heard_s: float
+    asked: tuple[str, ...] = ()
+    overlapping: tuple[str, ...] = ()
 
 
 class Confirmations:
@@ -39,7 +45,7 @@ class Confirmations:
     """
 
     def __init__(self, readers: Iterable[int]) -> None:
-        self._readers: dict[int, dict[tuple[str, ...], Confirmation]] = {reader: {} for reader in readers}
+        self._readers: dict[int, dict[_Filters, tuple[_Filters, Confirmation]]] = {reader: {} for reader in readers}
 
     def add(self, reader: int, filters: tuple[str, ...], confirmation: Confirmation) -> None:
         """Record up to which sequence the twin `reader` has stored the messages that match the subject `filters`.
@@ -47,15 +53,18 @@ class Confirmations:
         Do nothing if that twin is not one of the stream's configured readers.
         """
         known = self._readers.get(reader)
-        if known is not None and (filters in known or len(known) < SUBSCRIPTIONS_MAX):
-            known[filters] = confirmation
+        asked = confirmation.asked or filters
+        if known is not None and (asked in known or len(known) < SUBSCRIPTIONS_MAX):
+            known[asked] = (filters, confirmation)
 
     def expire(self, now_s: float) -> None:
         """Forget the subscriptions that have not reported their stored messages in the `EXPIRE_S` seconds before
         `now_s`.
         """
         for reader, known in self._readers.items():
-            self._readers[reader] = {filters: one for filters, one in known.items() if now_s - one.heard_s < EXPIRE_S}
+            self._readers[reader] = {
+                asked: (filters, one) for asked, (filters, one) in known.items() if now_s - one.heard_s < EXPIRE_S
+            }
 
     def is_stored(self, subject: str, sequence: int, timestamp_ns: int) -> bool:
         """Return whether every configured reader has stored this message, so that NATS may remove it.
@@ -65,6 +74,9 @@ class Confirmations:
         for reader in self._readers:
             matching = self._matching(reader, subject)
             if not matching or any(one.sequence < sequence or one.newest_ns < timestamp_ns for one in matching):
+                return False
+            expected = {other for one in matching for other in one.overlapping if matches(other, subject)}
+            if expected.difference(*(one.asked for one in matching)):
                 return False
         return bool(self._readers)
 
@@ -80,4 +92,4 @@ class Confirmations:
         return sorted(reader for reader, known in self._readers.items() if not known)
 
     def _matching(self, reader: int, subject: str) -> list[Confirmation]:
-        return [one for filters, one in self._readers[reader].items() if any(matches(f, subject) for f in filters)]
+        return [one for filters, one in self._readers[reader].values() if any(matches(f, subject) for f in filters)]

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Self
 
+from rmb_peer.bridges.core.coverage import Coverage
 from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.records import Record
 from rmb_peer.bridges.core.requests import NUMBER_MAX
@@ -101,6 +102,7 @@ class Progress:
         skipped: sequence and reason of the latest skipped records.
         skipped_total: the total number of skipped records.
         overflowed: `ahead` was too full for some stored records; reload the state before reading from another peer.
+        coverage: the subjects that the position holds for, and how far others were copied.
     """
 
     position: Position = field(default_factory=Position)
@@ -118,30 +120,32 @@ class Progress:
     lost: str = ""
     overflowed: bool = False
     written_ns: dict[str, int] = field(default_factory=dict)
+    coverage: Coverage = field(default_factory=Coverage)
 
     def to_text(self) -> str:
         """Serialize, as JSON, how far the subscription has copied the source stream.
 
-        Earlier releases can still load it: they read the keys `position` and `local` and ignore the rest.
+        Earlier releases can still load it: they read the keys `position` and `local` and ignore the rest. While the
+        stream is read a second time, they would repeat messages; the text is then nested, so that they report an error.
         """
-        return json.dumps(
-            {
-                "position": self.reached.to_text(),
-                "local": self.local,
-                "ahead": self.ahead.bounds[: 2 * RANGES_MAX],
-                "skipped": self.skipped,
-                "skipped_total": self.skipped_total,
-                "confirmed": (self.position.incarnation_ns, self.position.sequence, self.position.time_ns),
-                "newest": (self.ahead_incarnation_ns, self.ahead_ns),
-                "written": self.written,
-                "written_ns": self.written_ns,
-                "created": self.created,
-                "generation": self.generation,
-                "start": self.start,
-                "floor_ns": self.floor_ns,
-                "lost": self.lost,
-            }
-        )
+        saved = {
+            "position": self.reached.to_text(),
+            "local": self.local,
+            "ahead": self.ahead.bounds[: 2 * RANGES_MAX],
+            "skipped": self.skipped,
+            "skipped_total": self.skipped_total,
+            "confirmed": (self.position.incarnation_ns, self.position.sequence, self.position.time_ns),
+            "newest": (self.ahead_incarnation_ns, self.ahead_ns),
+            "written": self.written,
+            "written_ns": self.written_ns,
+            "created": self.created,
+            "generation": self.generation,
+            "start": self.start,
+            "floor_ns": self.floor_ns,
+            "lost": self.lost,
+            "coverage": self.coverage.to_json(),
+        }
+        return json.dumps({"rereading": saved} if self.coverage.reread_through else saved)
 
     @classmethod
     def from_text(cls, text: str | None) -> Self:
@@ -153,6 +157,7 @@ class Progress:
         if text is None:
             return cls()
         saved = json.loads(text)
+        saved = saved.get("rereading", saved)
         position = Position(*saved["confirmed"]) if "confirmed" in saved else Position.from_text(saved["position"])
         incarnation_ns, ahead_ns = saved.get("newest", (position.incarnation_ns, _TIME_MAX))
         return cls(
@@ -170,6 +175,7 @@ class Progress:
             saved.get("floor_ns", 0),
             saved.get("lost", ""),
             written_ns=saved.get("written_ns", {}),
+            coverage=Coverage.from_json(*saved.get("coverage", ())),
         )
 
     @property
@@ -178,7 +184,9 @@ class Progress:
 
         True once the subscription has advanced in the source stream, written a message or restarted copying.
         """
-        return bool(self.position != Position() or self.ahead.bounds or self.generation or self.written)
+        return bool(
+            self.position != Position() or self.ahead.bounds or self.generation or self.written or self.coverage.marks
+        )
 
     @property
     def reached(self) -> Position:
@@ -259,7 +267,7 @@ class Progress:
         self.generation += position.sequence < self.position.sequence
         if self.start != ALL:
             self.start = ALL
-            self.floor_ns = position.time_ns
+            self.floor_ns = self.floor_ns if self.coverage.marks else position.time_ns
         self.position = position
 
     def restart(self, start: Start, *, is_repeat: bool) -> None:
@@ -269,6 +277,7 @@ class Progress:
         """
         self.position = Position()
         self.ahead = Sequences()
+        self.coverage = Coverage()
         self.start = start
         self.generation += is_repeat
         if is_repeat:
@@ -283,6 +292,8 @@ class Progress:
         if position >= self.position:
             self.position = position
             self.ahead.remove_through(position.sequence)
+            if position.sequence >= self.coverage.reread_through:
+                self.coverage.reread_through = 0
 
     def add(self, record: Record) -> None:
         """Record that one message of the source stream has been copied or skipped.

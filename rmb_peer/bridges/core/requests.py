@@ -1,5 +1,6 @@
 """Encoding of the requests and responses of `bridge.messages`; see `schemas/bridge.proto`."""
 
+import hashlib
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
@@ -35,8 +36,16 @@ NUMBER_MAX = 2**63 - 1
 FILTERS_MAX = 256
 """Maximum number of subject filters in one request."""
 
+SHARE_CHARACTERS_MAX = 256 * 1024
+"""Maximum total length of the filters that a publisher serves to one subscription."""
+
 _QUESTIONS = BoundedParser(MessagesQuestion, fields_max=4 * FILTERS_MAX)
 _ANSWERS = BoundedParser(MessagesAnswer, fields_max=4 * RECORDS_MAX)
+
+
+def share_digest(share: Sequence[str]) -> bytes:
+    """Return the short form in which a request names the filters that its position holds for."""
+    return hashlib.blake2s(" ".join(share).encode(), digest_size=6).digest()
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +71,8 @@ class MessagesRequest:
     gap_s: float = 0.0
     wire_bytes: int = 0
     large_groups: bool = False
+    share_digest: bytes = b""
+    overlapping: tuple[str, ...] = ()
 
     @property
     def signing(self) -> Signing:
@@ -94,6 +105,8 @@ class MessagesRequest:
             gap_us=int(min(self.gap_s, GAP_S_MAX) * 1e6),
             wire_bytes=self.wire_bytes,
             large_groups=self.large_groups,
+            share_digest=self.share_digest,
+            overlapping=self.overlapping[:FILTERS_MAX],
         ).SerializeToString()
 
     @classmethod
@@ -106,6 +119,7 @@ class MessagesRequest:
         try:
             request = _QUESTIONS.parse(data)
             filters = tuple(check_filter(one) for one in request.filters[:FILTERS_MAX])
+            overlapping = tuple(check_filter(one) for one in request.overlapping[:FILTERS_MAX])
         except DecodeError as error:
             raise BadRecord(why_unreadable(error, "the request")) from None
         except BadSubject as error:
@@ -134,6 +148,8 @@ class MessagesRequest:
             min(request.gap_us / 1e6, GAP_S_MAX),
             request.wire_bytes,
             request.large_groups,
+            request.share_digest,
+            overlapping,
         )
 
 
@@ -158,6 +174,7 @@ class Reply:
     packed: Packed | None = None
     turn: int = 0
     held_s: float = 0.0
+    share: tuple[str, ...] = ()
 
     @property
     def count(self) -> int:
@@ -193,6 +210,7 @@ class Reply:
             removed=self.removed,
             turn=self.turn,
             held_us=int(self.held_s * 1e6),
+            share=self.share,
         )
         if self.packed is not None:
             packed = answer.packed
@@ -210,6 +228,11 @@ class Reply:
         """
         try:
             response = _ANSWERS.parse(data)
+            if sum(map(len, response.share)) > SHARE_CHARACTERS_MAX:
+                raise BadRecord(f"the served filters have more than {SHARE_CHARACTERS_MAX} characters")
+            share = tuple(check_filter(one) for one in response.share)
+        except BadSubject as error:
+            raise BadRecord(f"the response has an invalid filter: {error}") from None
         except DecodeError as error:
             raise BadRecord(why_unreadable(error, "the response")) from None
         packed = response.packed
@@ -230,6 +253,7 @@ class Reply:
             Packed(packed.count, packed.signing, packed.body, packed.plain_bytes) if packed.count else None,
             response.turn,
             response.held_us / 1e6,
+            share,
         )
 
     def verified(self, question: MessagesRequest) -> tuple[VerifiedResponse, dict[int, bytes]]:

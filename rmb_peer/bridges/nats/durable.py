@@ -12,6 +12,8 @@ from collections.abc import Iterable
 from nats.protocol.command import pub_cmd
 
 from rmb_peer.bridges.core.confirmations import Confirmation, Confirmations
+from rmb_peer.bridges.core.requests import MessagesRequest
+from rmb_peer.bridges.deliveries import Deliveries
 from rmb_peer.bridges.nats.connection import (
     RETRY_S_FIRST,
     RETRY_S_MAX,
@@ -56,11 +58,17 @@ class Durable:
     """
 
     def __init__(
-        self, connection: NatsConnection, names: DurableNames, stream: str, subject: str, readers: Iterable[int]
+        self,
+        connection: NatsConnection,
+        names: DurableNames,
+        stream: str,
+        subject: str,
+        readers: Iterable[int],
+        deliveries: Deliveries | None = None,
     ) -> None:
         """Prepare a JetStream consumer that keeps the messages on `subject` in `stream` until all `readers` have them.
 
-        `readers` are the subscribers' twin ids.
+        `readers` are the subscribers' twin ids. With `deliveries`, a confirmation counts only for what was sent.
         """
         self._connection = connection
         self._stream = stream
@@ -68,7 +76,10 @@ class Durable:
         self._names = names
         self.name = names.new(subject)
         self.last_error = "the durable consumer is not created yet"
-        self._confirmations = Confirmations(readers)
+        self._readers = tuple(readers)
+        self._confirmations = Confirmations(self._readers)
+        self._deliveries = deliveries
+        self._passed_over = ""
         self._held: dict[int, tuple[str, str, AckMetadata]] = {}
         self._undelivered = 0
         self._has_changed = False
@@ -86,15 +97,24 @@ class Durable:
         """The readers for which messages wait, and which have not read the stream recently."""
         return self._confirmations.absent() if self.waiting else []
 
-    def confirm(self, twin: int, filters: tuple[str, ...], sequence: int, cursor: Cursor | Peeker) -> None:
+    def confirm(
+        self,
+        twin: int,
+        filters: tuple[str, ...],
+        sequence: int,
+        cursor: Cursor | Peeker,
+        question: MessagesRequest | None = None,
+    ) -> None:
         """Record that the subscriber `twin` has stored the stream's messages matching `filters`, up to `sequence`.
 
-        `cursor` is the stream reader that serves this subscriber; nothing beyond its position counts.
+        `cursor` is the stream reader that serves this subscriber; nothing beyond its position counts. `question`
+        says which of the twin's subscriptions this is.
         """
         if isinstance(cursor, Peeker):
             now_s = asyncio.get_running_loop().time()
+            subscriptions = ((), ()) if question is None else (question.filters, question.overlapping)
             self._confirmations.add(
-                twin, filters, Confirmation(min(sequence, cursor.position), cursor.newest_ns, now_s)
+                twin, filters, Confirmation(min(sequence, cursor.position), cursor.newest_ns, now_s, *subscriptions)
             )
             self._has_changed = True
 
@@ -121,7 +141,8 @@ class Durable:
             await asyncio.sleep(backoff.next_s())
 
     async def _create(self, pulls: Pulls) -> None:
-        if (await stream_facts(self._connection, self._stream)).retention == "limits":
+        facts = await stream_facts(self._connection, self._stream)
+        if facts.retention == "limits":
             raise StreamGone(f"stream {self._stream} has limits retention, where no consumer holds messages back")
         self.name = await self._names.find(self._connection, self._stream, self._subject)
         config = {
@@ -136,6 +157,9 @@ class Durable:
         request = {"stream_name": self._stream, "config": config}
         info = await self._connection.api(f"CONSUMER.CREATE.{self._stream}.{self.name}", request)
         self._held, self._undelivered = {}, info["num_pending"] + info["num_ack_pending"]
+        if self._deliveries is not None:
+            was_used = info["delivered"]["consumer_seq"] > 0
+            await self._deliveries.adopt(self._subject, self._readers, facts.last if was_used else 0)
         await pulls.subscribe()
         pulls.use(info)
 
@@ -162,7 +186,7 @@ class Durable:
                         await self._connection.calling(lambda _: client.write(acks))
                         await self._connection.calling(lambda _: client.flush())  # a denial arrives before this ends
                         ack_error = str(denials[0]) if denials else ""
-                    self._report(ack_error or self._why_stuck())
+                    self._report(ack_error or self._passed_over or self._why_stuck())
         finally:
             client.on_denied.discard(on_denied)
 
@@ -178,12 +202,25 @@ class Durable:
         If an acknowledgement is lost, it is sent again after the server redelivers the message.
         """
         self._confirmations.expire(asyncio.get_running_loop().time())
+        self._passed_over = ""
         confirmed = [
             sequence
             for sequence, (subject, _, metadata) in self._held.items()
             if self._confirmations.is_stored(subject, sequence, metadata.timestamp_ns)
+            and self._was_sent(subject, sequence)
         ]
         return b"".join(pub_cmd(self._held.pop(sequence)[1], "", b"") for sequence in confirmed)
+
+    def _was_sent(self, subject: str, sequence: int) -> bool:
+        """Return whether all readers were sent a message that they have confirmed; otherwise note the error."""
+        for reader in self._readers:
+            if self._deliveries is not None and not self._deliveries.was_sent(reader, subject, sequence):
+                self._passed_over = self._passed_over or (
+                    f"message {sequence} on {subject!r} stays queued, because {peer_name(reader)} began to read that "
+                    f"subject after it: run `bridge rewind --to {sequence}` there, or remove such messages here"
+                )
+                return False
+        return True
 
     def _why_stuck(self) -> str:
         for subject in {subject for subject, _, _ in self._held.values()}:

@@ -434,10 +434,17 @@ class Target:
             return False
         return True
 
-    async def stored_since(self, place: StreamPosition, author: bytes, stream: str) -> AsyncGenerator[Record, None]:
+    async def stored_since(
+        self,
+        place: StreamPosition,
+        author: bytes,
+        stream: str,
+        is_ignored: Callable[[str, str], bool] = lambda subject, stored_as: False,
+    ) -> AsyncGenerator[Record, None]:
         """Yield the messages that were copied from `author`'s remote `stream` and are stored locally after `place`.
 
-        `place` names a local NATS stream and a sequence number in that stream.
+        `place` names a local NATS stream and a sequence number in that stream. `is_ignored` gets each message's
+        original and local subject.
 
         This finds messages that were stored just before a crash, or whose acknowledgement was lost.
 
@@ -456,6 +463,8 @@ class Target:
                 for message in messages:
                     found = from_stored(message.subject, message.headers, message.payload)
                     if found is None or (found[0].author, found[0].stream) != (author, stream):
+                        continue
+                    if is_ignored(found[0].subject, message.subject):
                         continue
                     if is_unchanged(*found, verifier):  # a program may have copied the headers
                         yield found[0]

@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class MessagesQuestion(_message.Message):
-    __slots__ = ("network", "author", "filters", "stream", "incarnation_ns", "after", "bytes_max", "wait_ms", "flow", "after_time_ns", "start_sequence", "start_time_ns", "confirmed", "packed", "zstd", "batch_signature", "gap_us", "wire_bytes", "large_groups")
+    __slots__ = ("network", "author", "filters", "stream", "incarnation_ns", "after", "bytes_max", "wait_ms", "flow", "after_time_ns", "start_sequence", "start_time_ns", "confirmed", "packed", "zstd", "batch_signature", "gap_us", "wire_bytes", "large_groups", "share_digest", "overlapping")
     NETWORK_FIELD_NUMBER: _ClassVar[int]
     AUTHOR_FIELD_NUMBER: _ClassVar[int]
     FILTERS_FIELD_NUMBER: _ClassVar[int]
@@ -27,6 +27,8 @@ class MessagesQuestion(_message.Message):
     GAP_US_FIELD_NUMBER: _ClassVar[int]
     WIRE_BYTES_FIELD_NUMBER: _ClassVar[int]
     LARGE_GROUPS_FIELD_NUMBER: _ClassVar[int]
+    SHARE_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    OVERLAPPING_FIELD_NUMBER: _ClassVar[int]
     network: str
     author: bytes
     filters: _containers.RepeatedScalarFieldContainer[str]
@@ -46,10 +48,12 @@ class MessagesQuestion(_message.Message):
     gap_us: int
     wire_bytes: int
     large_groups: bool
-    def __init__(self, network: _Optional[str] = ..., author: _Optional[bytes] = ..., filters: _Optional[_Iterable[str]] = ..., stream: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., bytes_max: _Optional[int] = ..., wait_ms: _Optional[int] = ..., flow: _Optional[bytes] = ..., after_time_ns: _Optional[int] = ..., start_sequence: _Optional[int] = ..., start_time_ns: _Optional[int] = ..., confirmed: _Optional[int] = ..., packed: _Optional[bool] = ..., zstd: _Optional[bool] = ..., batch_signature: _Optional[bool] = ..., gap_us: _Optional[int] = ..., wire_bytes: _Optional[int] = ..., large_groups: _Optional[bool] = ...) -> None: ...
+    share_digest: bytes
+    overlapping: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, network: _Optional[str] = ..., author: _Optional[bytes] = ..., filters: _Optional[_Iterable[str]] = ..., stream: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., bytes_max: _Optional[int] = ..., wait_ms: _Optional[int] = ..., flow: _Optional[bytes] = ..., after_time_ns: _Optional[int] = ..., start_sequence: _Optional[int] = ..., start_time_ns: _Optional[int] = ..., confirmed: _Optional[int] = ..., packed: _Optional[bool] = ..., zstd: _Optional[bool] = ..., batch_signature: _Optional[bool] = ..., gap_us: _Optional[int] = ..., wire_bytes: _Optional[int] = ..., large_groups: _Optional[bool] = ..., share_digest: _Optional[bytes] = ..., overlapping: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class MessagesAnswer(_message.Message):
-    __slots__ = ("stream", "incarnation_ns", "after", "records", "through", "first", "pending", "streams", "through_time_ns", "moved", "removed", "packed", "turn", "held_us")
+    __slots__ = ("stream", "incarnation_ns", "after", "records", "through", "first", "pending", "streams", "through_time_ns", "moved", "removed", "packed", "turn", "held_us", "share")
     STREAM_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_NS_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
@@ -64,6 +68,7 @@ class MessagesAnswer(_message.Message):
     PACKED_FIELD_NUMBER: _ClassVar[int]
     TURN_FIELD_NUMBER: _ClassVar[int]
     HELD_US_FIELD_NUMBER: _ClassVar[int]
+    SHARE_FIELD_NUMBER: _ClassVar[int]
     stream: str
     incarnation_ns: int
     after: int
@@ -78,7 +83,8 @@ class MessagesAnswer(_message.Message):
     packed: PackedRecords
     turn: int
     held_us: int
-    def __init__(self, stream: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., records: _Optional[_Iterable[_Union[SignedRecord, _Mapping]]] = ..., through: _Optional[int] = ..., first: _Optional[int] = ..., pending: _Optional[int] = ..., streams: _Optional[_Iterable[str]] = ..., through_time_ns: _Optional[int] = ..., moved: _Optional[bool] = ..., removed: _Optional[int] = ..., packed: _Optional[_Union[PackedRecords, _Mapping]] = ..., turn: _Optional[int] = ..., held_us: _Optional[int] = ...) -> None: ...
+    share: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, stream: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., records: _Optional[_Iterable[_Union[SignedRecord, _Mapping]]] = ..., through: _Optional[int] = ..., first: _Optional[int] = ..., pending: _Optional[int] = ..., streams: _Optional[_Iterable[str]] = ..., through_time_ns: _Optional[int] = ..., moved: _Optional[bool] = ..., removed: _Optional[int] = ..., packed: _Optional[_Union[PackedRecords, _Mapping]] = ..., turn: _Optional[int] = ..., held_us: _Optional[int] = ..., share: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class PackedRecords(_message.Message):
     __slots__ = ("count", "signing", "body", "plain_bytes")

@@ -1,0 +1,84 @@
+"""How a subscription's progress in a stream continues after its filter, share or publisher's key has changed."""
+
+from collections.abc import Sequence
+from copy import deepcopy
+from typing import NamedTuple
+
+from rmb_peer.bridges.core.coverage import Mark, is_within
+from rmb_peer.bridges.core.positions import Position
+from rmb_peer.bridges.core.progress import Progress, Sequences
+from rmb_peer.bridges.core.start import ALL, Start
+from rmb_peer.bridges.core.subjects import intersection, mapped, overlap, without_covered
+
+
+class Scope(NamedTuple):
+    """What a subscription stores: the messages on `subject` but not on `excluded`, under the subjects `target`."""
+
+    subject: str
+    target: str
+    excluded: tuple[str, ...] = ()
+
+    def has_same_copies(self, other: "Scope") -> bool:
+        """Return whether some messages match both filters, and both store them under the same subjects."""
+        both = intersection(self.subject, other.subject)
+        return both is not None and mapped(self.subject, self.target, both) == mapped(other.subject, other.target, both)
+
+    def includes(self, other: "Scope") -> bool:
+        """Return whether this scope selects every message that `other` selects."""
+        return Mark((self.subject,), self.excluded, Position()).includes(other.subject, other.excluded)
+
+
+def inherited(scope: Scope, start: Start, earlier: Sequence[tuple[Scope, Progress]]) -> Progress:
+    """Return the progress of a subscription that follows the `earlier` ones, of which the last is the latest.
+
+    Subjects that none of them had begin at `start`.
+    """
+    if not earlier:
+        return Progress(start=start)
+    latest_scope, latest = earlier[-1]
+    progress = deepcopy(latest)
+    writer = next((other for _, other in reversed(earlier) if other.written or other.lost), latest)
+    for name in ("local", "written", "written_ns", "created", "lost"):  # by which a restored target is noticed
+        setattr(progress, name, deepcopy(getattr(writer, name)))
+    coverage = progress.coverage
+    coverage.marks = []
+    for other_scope, other in earlier:
+        progress.generation = max(progress.generation, other.generation)
+        progress.floor_ns = min(progress.floor_ns, other.floor_ns)
+        for mark in (*other.coverage.marks, _mark(other_scope, other)):
+            if any(overlap(one, scope.subject) for one in mark.filters):
+                coverage.add(mark)
+    share = without_covered(both for one in coverage.share if (both := intersection(one, scope.subject)))
+    if latest_scope.includes(scope) and (share or not coverage.share):
+        coverage.share = share
+    else:
+        coverage.share = ()
+        _go_back(progress, scope, start)
+    return progress
+
+
+def change_share(progress: Progress, scope: Scope, share: tuple[str, ...]) -> None:
+    """Record that the publisher now serves `share`. New subjects begin where the subscription once began."""
+    coverage = progress.coverage
+    before = coverage.share
+    if before:
+        coverage.add(_mark(scope, progress))
+    coverage.share = share
+    if before and not all(any(is_within(new, old) for old in before) for new in share):
+        _go_back(progress, scope, Start(time_ns=progress.floor_ns + 1) if progress.floor_ns else ALL)
+
+
+def _mark(scope: Scope, progress: Progress) -> Mark:
+    filters = tuple(one for one in progress.coverage.share or (scope.subject,) if is_within(one, scope.subject))
+    return Mark(filters, scope.excluded, progress.position, tuple(progress.ahead.bounds), progress.ahead_ns)
+
+
+def _go_back(progress: Progress, scope: Scope, start: Start) -> None:
+    coverage = progress.coverage
+    position = coverage.resume_at(coverage.share or (scope.subject,), scope.excluded)
+    coverage.reread_through = max((mark.position.sequence for mark in coverage.marks), default=0)
+    progress.position = position or Position()
+    progress.ahead = Sequences()
+    progress.start = start if position is None else ALL
+    if position is None and start == ALL:
+        progress.floor_ns = 0

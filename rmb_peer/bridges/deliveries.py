@@ -1,0 +1,113 @@
+"""The publisher's saved record of which subjects of a queue each reader was sent, and from where (spec bridge 5.3).
+
+A reader confirms a position. That says nothing about the messages that it passed while their subjects were not shared
+with it, or that precede its start. The record changes only when a reader starts, goes back or gets another share.
+"""
+
+import asyncio
+import json
+from collections.abc import Iterable, Sequence
+from itertools import accumulate
+from typing import NamedTuple
+
+from rmb_peer.bridges.core.requests import NUMBER_MAX
+from rmb_peer.bridges.core.subjects import intersection, matches, without_covered
+from rmb_peer.bridges.positions import Positions
+
+SPANS_MAX = 256
+"""Maximum number of spans per reader and stream. The oldest is forgotten first, which keeps its messages queued."""
+
+SHARE_CHARACTERS_MAX = 512 * 1024
+"""Maximum total length of the filters in one reader's spans, with the same effect."""
+
+
+class Span(NamedTuple):
+    """The subscription to `asked` was sent the messages on `share` with a sequence above `after`, up to `through`."""
+
+    asked: tuple[str, ...]
+    share: tuple[str, ...]
+    after: int
+    through: int = NUMBER_MAX
+
+
+def continued(spans: Sequence[Span], new: Span) -> list[Span]:
+    """Return `spans` after the subscription of `new` got its share: subjects that it has lost end, and none begins."""
+    result = []
+    for span in spans:
+        is_open = span.asked == new.asked and span.through == NUMBER_MAX
+        if is_open and span.share != new.share and (kept := _common(span.share, new.share)) != span.share:
+            result += [span._replace(through=new.after), span._replace(share=kept)]
+        else:
+            result.append(span)
+    return list(dict.fromkeys(result))
+
+
+def _latest(spans: list[Span]) -> list[Span]:
+    sizes = accumulate(sum(map(len, span.asked + span.share)) for span in reversed(spans[-SPANS_MAX:]))
+    return spans[len(spans) - sum(size <= SHARE_CHARACTERS_MAX for size in sizes) :]
+
+
+def _common(first: Sequence[str], second: Sequence[str]) -> tuple[str, ...]:
+    return without_covered(both for one in first for other in second if (both := intersection(one, other)))
+
+
+class Deliveries:
+    """What the readers of one work queue or interest stream were sent. Without `positions`, nothing is saved."""
+
+    def __init__(self, positions: Positions | None, stream: str) -> None:
+        self._positions = positions
+        self._name = f"delivered {stream}"
+        self._changing = asyncio.Lock()
+        self._is_loaded = False
+        self._subjects: list[str] = []
+        self._spans: dict[int, list[Span]] = {}
+
+    def was_sent(self, reader: int, subject: str, sequence: int) -> bool:
+        """Return whether a message was sent to `reader`, given that the reader's position has passed it."""
+        return any(
+            span.after < sequence <= span.through and any(matches(one, subject) for one in span.share)
+            for span in self._spans.get(reader, ())
+        )
+
+    async def adopt(self, subject: str, readers: Iterable[int], through: int) -> None:
+        """List a durable publication. If it is new to the record, it was served up to `through` without one."""
+        async with self._changing:
+            await self._load()
+            if subject not in self._subjects:
+                earlier = Span((), (subject,), 0, through)
+                spans = {reader: [*self._spans.get(reader, ()), earlier] for reader in readers if through}
+                await self._save([*self._subjects, subject], self._spans | spans)
+
+    async def add(self, reader: int, span: Span, *, is_certain: bool) -> bool:
+        """Record the open `span`, and return whether that was done.
+
+        Unless it `is_certain`, a changed share only ends the subjects that it lacks.
+        """
+        async with self._changing:
+            await self._load()
+            spans = self._spans.get(reader, [])
+            if not is_certain:
+                spans = continued(spans, span)
+            alike = [one for one in spans if one._replace(after=span.after) == span]
+            is_added = is_certain or bool(alike) or all(one.asked != span.asked for one in spans)
+            if is_added and all(span.after < one.after for one in alike):
+                spans = [*(one for one in spans if one not in alike), span]
+            if spans != self._spans.get(reader):
+                await self._save(self._subjects, self._spans | {reader: _latest(spans)})
+            return is_added
+
+    async def _load(self) -> None:
+        if not self._is_loaded and self._positions is not None and (text := await self._positions.load(self._name)):
+            saved = json.loads(text)
+            self._subjects = saved["subjects"]
+            self._spans = {
+                int(reader): [Span(tuple(asked), tuple(share), *ends) for asked, share, *ends in spans]
+                for reader, spans in saved["spans"].items()
+            }
+        self._is_loaded = True
+
+    async def _save(self, subjects: list[str], spans: dict[int, list[Span]]) -> None:
+        if self._positions is not None:
+            await self._positions.save(self._name, json.dumps({"subjects": subjects, "spans": spans}))
+        self._subjects = subjects
+        self._spans = spans

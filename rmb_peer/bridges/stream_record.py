@@ -1,0 +1,120 @@
+"""The saved record of one stream of one publisher's twin: the subscriptions that have copied it, oldest first.
+
+The record's name has no filter and no key, so a subscription finds its predecessors after either has changed. Each
+entry names the saved progress of one subscription. That value changes with every response, and is where earlier
+releases look for it; the record changes only with the settings and keys.
+"""
+
+import asyncio
+import json
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import NamedTuple
+from weakref import WeakValueDictionary
+
+from rmb_peer.bridges.core.progress import Progress
+from rmb_peer.bridges.core.succession import Scope, inherited
+from rmb_peer.bridges.earlier_keys import earlier_keys
+from rmb_peer.bridges.positions import Positions
+from rmb_peer.bridges.subscription import Subscription
+
+_CHANGING: WeakValueDictionary[tuple[int, str], asyncio.Lock] = WeakValueDictionary()
+"""A lock for each record that is being changed, by store and name: several subscriptions share one record."""
+
+
+class _Entry(NamedTuple):
+    """A subscription and the name of its progress. It is current until another one has taken over some subjects."""
+
+    name: str
+    scope: Scope
+    is_current: bool = True
+
+
+class StreamRecord:
+    """One subscription's access to the record of a stream.
+
+    Attributes:
+        is_entered: whether the record lists this subscription as current.
+        unsearched: until then, `Progress.local` of each predecessor, which may have stored more after its last save.
+    """
+
+    def __init__(self, positions: Positions, subscription: Subscription, stream: str) -> None:
+        self._positions = positions
+        self._subscription = subscription
+        self._stream = stream
+        self._name = f"stream {subscription.twins[0]} {stream}"
+        self._own = self._entry_of(subscription)
+        self.is_entered = False
+        self.unsearched: list[dict[str, int]] = []
+
+    async def load(self) -> Progress:
+        """Return the subscription's saved progress, or the one that it inherits from its predecessors."""
+        entries = await self._entries()
+        self.is_entered = self._own in entries
+        related = (
+            [self._own] if self.is_entered else filter(self._is_related, [*await self._unlisted(entries), *entries])
+        )
+        texts = [(entry, await self._positions.load(entry.name)) for entry in related]
+        earlier = [(entry, Progress.from_text(text)) for entry, text in texts if text is not None]
+        if [entry for entry, _ in earlier] == [self._own]:
+            return earlier[0][1]
+        self.unsearched = [one.local for entry, one in earlier if entry.is_current]
+        start = self._subscription.options.start
+        return inherited(self._own.scope, start, [(entry.scope, one) for entry, one in earlier])
+
+    async def save(self, text: str) -> None:
+        """Save the subscription's progress, and then list it in the record. After a crash, `load` inherits again."""
+        await self._positions.save(self._own.name, text)
+        if self.is_entered:
+            return
+        async with _CHANGING.setdefault((id(self._positions), self._name), asyncio.Lock()):
+            entries = [
+                entry._replace(is_current=False) if self._takes_over(entry) else entry
+                for entry in await self._entries()
+                if not (self._takes_over(entry) and self._own.scope.includes(entry.scope))  # its marks were inherited
+            ]
+            await self._positions.save(self._name, json.dumps([*entries, self._own]))
+        self.is_entered = True
+        self.unsearched = []
+
+    async def authors(self) -> list[bytes]:
+        """Return the keys with which the publisher has signed, the current one last."""
+        own = self._subscription
+        earlier = await earlier_keys(self._positions, own.twins[0])
+        return [*(key for key in reversed(earlier) if key != own.author), own.author]
+
+    async def _entries(self) -> list[_Entry]:
+        saved = json.loads(await self._positions.load(self._name) or "[]")
+        return [
+            _Entry(name, Scope(subject, target, tuple(excluded)), is_current)
+            for name, (subject, target, excluded), is_current in saved
+        ]
+
+    async def _unlisted(self, entries: Sequence[_Entry]) -> list[_Entry]:
+        """Return where releases without a record saved this subscription's progress.
+
+        They left a message to the overlapping filter that sorts first, whatever its target.
+        """
+        own = self._subscription
+        if any(entry.scope.subject == own.subject for entry in entries):
+            return [] if any(entry.name == self._own.name for entry in entries) else [self._own]
+        authors = await self.authors()
+        first = tuple(one.subject for one in own.overlapping if one.subject < own.subject) or own.left_to_others
+        possible = dict.fromkeys(
+            self._entry_of(replace(own, author=author, left_to_others=left))
+            for author in authors
+            for left in (first, own.left_to_others)
+        )
+        return list(possible)
+
+    def _entry_of(self, subscription: Subscription) -> _Entry:
+        return _Entry(subscription.position_name(self._stream), subscription.scope)
+
+    def _is_related(self, entry: _Entry) -> bool:
+        return entry.scope.subject == self._own.scope.subject or entry.scope.has_same_copies(self._own.scope)
+
+    def _takes_over(self, entry: _Entry) -> bool:
+        own = self._own.scope
+        return self._is_related(entry) and not (
+            entry.scope.subject in own.excluded or own.subject in entry.scope.excluded
+        )
