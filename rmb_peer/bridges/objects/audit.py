@@ -75,7 +75,7 @@ class _RowSet:
         return bool(self._blocks.get(row >> 10, 0) >> (row & 1023) & 1)
 
 
-class _KeyFilter:
+class KeyFilter:
     """A 128 KiB Bloom filter of object keys, with one hash function; it may report false positives."""
 
     _BITS = 1 << 20
@@ -84,6 +84,7 @@ class _KeyFilter:
         self._bits = bytearray(self._BITS // 8)
 
     def add(self, key: str) -> None:
+        """Add `key` to the filter."""
         byte, bit = divmod(hash(key) % self._BITS, 8)
         self._bits[byte] |= 1 << bit
 
@@ -97,6 +98,7 @@ class Comparison:
 
     Attributes:
         listed: the number of objects listed by all comparisons so far.
+        may_inspect: cleared while the database may be outdated; a comparison then waits after its listing.
     """
 
     def __init__(self, local: LocalObjects, notes: SubscribedBucket, lost: Callable[[int], None]) -> None:
@@ -109,8 +111,10 @@ class Comparison:
         self._lost = lost
         self._inspecting = asyncio.Lock()
         self._intact: WeakSet[_RowSet] = WeakSet()  # one for each comparison in progress
-        self._unknown: _KeyFilter | None = None
+        self._unknown: KeyFilter | None = None
         self.listed = 0
+        self.may_inspect = asyncio.Event()
+        self.may_inspect.set()
 
     def may_be_unknown(self, key: str) -> bool:
         """Return whether the local S3 bucket may hold an object under `key` that this subscription did not write.
@@ -147,7 +151,7 @@ class Comparison:
         found = Differences()
         self._intact.add(intact := _RowSet())
         numbers = count(1)
-        unknown = _KeyFilter()
+        unknown = KeyFilter()
         async for page in self._local.store.pages(wanted.local, wanted.prefix, leave_out=PREFIX):
             etags = {key.removeprefix(wanted.prefix): version.etag for key, version in page.items()}
             known = await asyncio.to_thread(self._notes.etags_of, list(etags))
@@ -161,6 +165,7 @@ class Comparison:
             if after_page is not None:
                 await after_page(next(numbers))
         self._unknown = unknown
+        await self.may_inspect.wait()
         after: str | None = "" if inspect else None
         while after is not None:
             stored, after = await asyncio.to_thread(self._notes.stored, after)

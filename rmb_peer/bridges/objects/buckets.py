@@ -1,6 +1,7 @@
 """Lifecycle of a bridge's bucket publications and subscriptions, which start and stop with the settings."""
 
 import asyncio
+import logging
 from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
@@ -20,21 +21,24 @@ from rmb_peer.bridges.objects.operations import Operations
 from rmb_peer.bridges.objects.publisher import Publisher
 from rmb_peer.bridges.objects.publisher_db import PublishedBucket, open_published
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
+from rmb_peer.bridges.objects.repair_default import EARLIER_RELEASE
 from rmb_peer.bridges.objects.server import ObjectServer, Offer
 from rmb_peer.bridges.objects.sources import Ask
 from rmb_peer.bridges.objects.status import of_follower, of_publisher, of_stopped, of_unknown
 from rmb_peer.bridges.objects.subscriber import BucketFollower
 from rmb_peer.bridges.objects.subscriber_db import FILE, open_subscribed
-from rmb_peer.bridges.objects.successor import Successor
 from rmb_peer.bridges.restarts import keep_running
 from rmb_peer.bridges.s3.store import S3Store
 from rmb_peer.bridges.s3.write_guard import WriteGuard
 from rmb_peer.direct.core.path_choice import Route
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 if TYPE_CHECKING:
     from nacl.signing import SigningKey
+
+_LOG = get_logger("bridge")
 
 
 class Buckets:
@@ -75,7 +79,7 @@ class Buckets:
             self._folder = Path(self._scratch.name)
         self.settings = settings
         self._store = S3Store(settings.login, None if is_held is None else WriteGuard(is_held))
-        self._follower_type = BucketFollower if is_held is None else Successor
+        self._has_standbys = is_held is not None
         self._published = open_published(self._folder)
         self._subscribed = open_subscribed(self._folder)
         self._operations = Operations(self._subscribed, self._store, self._folder)
@@ -131,12 +135,16 @@ class Buckets:
         earlier_keys = await self._authors.earlier_keys(peers[0])
         await asyncio.to_thread(file_under_twin, self._subscribed, wanted, peers[0], author, earlier_keys)
         store = self._store.writing(wanted.write)
-        follower = (self._follower_type if self._scratch is None else DryRun)(
+        follower = (BucketFollower if self._scratch is None else DryRun)(
             self._network, author, (*peers, *wanted.also), wanted, store, self._subscribed,
             self._folder / "fetching", self._ask, self._is_direct, self._locate, self._fetching_roots,
             self._common_pace, self.settings.single_run, compression=self._compression, metered=self._metered,
+            earlier_keys=earlier_keys,
         )  # fmt: skip
         follower.failures.feed = self._errors.pop(wanted, follower.failures.feed)  # until the author responds
+        if self._has_standbys and follower.notes.repair_origin == EARLIER_RELEASE:
+            text = "only this process knows that the subscription does not repair: set `repair` for all standbys"
+            event(_LOG, logging.WARNING, text, bucket=wanted.local)
         self._followers[wanted] = follower
         self._offer()
         await follower.run()

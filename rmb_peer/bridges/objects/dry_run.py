@@ -38,6 +38,7 @@ class DryRun(BucketFollower):
         """Report the actions that a real run would take, then idle until cancelled."""
         async with TaskGroup() as tasks:
             workers = tasks.create_task(self._changes()), tasks.create_task(self.audit.run())
+            await self._adopt_outstanding()
             while not self.has_caught_up or self.audit.verified_s is None:  # noqa: ASYNC110 - two conditions
                 await asyncio.sleep(READY_EVERY_S)
             for task in workers:

@@ -16,6 +16,9 @@ STUCK_MAX = 100
 An object beyond the limit is added only if it fails again when there is room.
 """
 
+RESTARTS_MAX = 3
+"""Number of an object's downloads in a row that newer versions cut short, from which on the status reports it."""
+
 STARTING = "not asked yet"
 
 _LOG = get_logger("bridge")
@@ -28,12 +31,18 @@ class Failure(NamedTuple):
     reason: str
     time_s: float
 
+    @property
+    def summary(self) -> str:
+        """The reason, followed by the key."""
+        return f"{self.reason} (object {short(self.key)})"
+
 
 class Failures:
     """The current failures in replicating one remote S3 bucket.
 
     Attributes:
         stuck: the objects that could not be fetched or deleted, by database row id.
+        restarts: how many downloads in a row a newer version has cut short, by database row id.
         feed: why the bucket's changes cannot be read from its publisher.
         sidecar: why the last failed write of a sidecar (the file with an object's hash or hash tree) failed.
     """
@@ -42,6 +51,7 @@ class Failures:
         self._bucket = bucket
         self._counts = counts
         self.stuck: dict[int, Failure] = {}
+        self.restarts: Counter[int] = Counter()
         self.feed = STARTING
         self.sidecar = ""
         self._progress: Hashable = None
@@ -55,6 +65,20 @@ class Failures:
             if one.id in self.stuck or len(self.stuck) < STUCK_MAX:
                 self.stuck[one.id] = Failure(one.key, why, time.monotonic())
         self._count(why, is_new=is_new)
+
+    def superseded(self, *objects: PendingObject) -> None:
+        """Record that newer versions have cut the download of these objects short."""
+        self._counts["superseded"] += 1
+        for one in objects:
+            self.restarts[one.id] += 1
+            if self.restarts[one.id] >= RESTARTS_MAX:
+                self.failed("the object changes faster than it is fetched: give each version its own key", one)
+
+    def outdated(self, one: PendingObject, why: str) -> None:
+        """Log and count an object whose new version is skipped, while the local bucket has an older one."""
+        self._counts["outdated"] += 1
+        level = logging.WARNING if self._counts["outdated"] <= STUCK_MAX else logging.DEBUG
+        event(_LOG, level, "a copy is outdated", bucket=self._bucket, key=short(one.key), reason=why)
 
     def feed_failed(self, why: str) -> None:
         """Record `why` the list of the bucket's changed objects could not be fetched from the publishing bridge."""
@@ -81,6 +105,7 @@ class Failures:
         """Remove the objects with these database row ids from the failed objects."""
         for row in rows:
             self.stuck.pop(row, None)
+            self.restarts.pop(row, None)
 
     def stalled_s(self, progress: Hashable) -> float:
         """Return for how many seconds replication has stalled, that is, how long the argument has stayed the same.

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from rmb_peer.bao.core import encode_outboard
 from rmb_peer.bridges.bucket_settings import BucketSubscription, SingleRun
-from rmb_peer.bridges.core.changes import GONE
+from rmb_peer.bridges.core.changes import GONE, Change
 from rmb_peer.bridges.core.fetch_window import FetchWindow
 from rmb_peer.bridges.core.object_requests import ARCHIVED, Piece
 from rmb_peer.bridges.core.object_safety import unsafe_headers, unsafe_key
@@ -35,6 +35,7 @@ from rmb_peer.bridges.objects.failures import STARTING, Failure, Failures
 from rmb_peer.bridges.objects.lane import RETRY_S_FIRST, Lane
 from rmb_peer.bridges.objects.local import LocalObjects
 from rmb_peer.bridges.objects.multipart_fetch import LargeFetch, Superseded
+from rmb_peer.bridges.objects.ownership import Ownership
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter, Rate
 from rmb_peer.bridges.objects.sidecars import Sidecars
 from rmb_peer.bridges.objects.sources import Archived, Ask, NotFetched, NotThere, Sources
@@ -105,13 +106,14 @@ class BucketFollower:
         self, network: str, author: bytes, twins: tuple[int, ...], wanted: BucketSubscription, store: S3Store,
         database: Database, folder: Path, ask: Ask, is_direct: Callable[[int], bool], locate: Locate,
         coming: set[bytes], pace: ByteRateLimiter | None = None, single_run: SingleRun | None = None,
-        *, compression: bool = True, metered: bool = False,
+        *, compression: bool = True, metered: bool = False, earlier_keys: Sequence[bytes] = (),
     ) -> None:  # fmt: skip
         """Set up the replication of the remote bucket that `wanted` describes into the local S3 server `store`.
 
         `twins` are the bridges to fetch from, the publisher's first. All subscriptions of a bridge share the rate
         limiter `pace` and the set `coming`, which has the content hashes of the objects that are being downloaded.
         With `compression`, compressed object data is requested on slow links. `metered` makes long polls longer.
+        Objects that were stored under the publisher's `earlier_keys` count as the subscription's own.
         """
         self.author = author
         self.subscription = wanted
@@ -120,7 +122,6 @@ class BucketFollower:
         self._locate = locate
         self._fetching_roots = coming
         self._single_run = single_run
-        self._database = database
         self.notes = notes = SubscribedBucket(database, author, wanted)
         window = FetchWindow(compression=compression, limit_bytes_per_s=wanted.bytes_per_s)
         self.sources = Sources(network, author, wanted.remote, twins, ask, is_direct, window=window)
@@ -147,6 +148,13 @@ class BucketFollower:
         self.local = LocalObjects(store, wanted, folder, pace)
         self.comparison = Comparison(self.local, notes, self._lost)
         self.audit = Audit(self.comparison, replace(wanted, repair=notes.repairs))
+        self._ownership = Ownership(
+            {author, *earlier_keys}, self.local, database, notes, self.comparison.may_be_unknown, self.counts,
+            may_write=single_run is None or single_run.planned is None,
+        )  # fmt: skip
+        self.feed.before_recording = self._adopt_changes
+        self._is_current = False  # whether the database has caught up with what happened before this start
+        self._has_asked = asyncio.Event()
         medium = SMALL_BYTES + 1
         large = part_bytes(0) + 1
         self._lanes = (
@@ -195,7 +203,7 @@ class BucketFollower:
         errors = [
             self.failures.feed or ("" if listing is None else listing.trouble),
             self.audit.error,
-            next((one.reason for one in self.stuck), "") or self._stall(),
+            next((one.summary for one in self.stuck), "") or self._stall(),
             self.failures.sidecar,
         ]
         if self._lost_count:
@@ -216,7 +224,8 @@ class BucketFollower:
         """
         failures = self.failures
         now_s = time.monotonic()
-        failures.forget(failures.stuck.keys() - self.notes.still_wanted(failures.stuck))
+        rows = {*failures.stuck, *failures.restarts}
+        failures.forget(rows - self.notes.still_wanted(rows))
         moving = {one.id for one, fetch in self._fetches.items() if fetch.done_bytes and self.rate.per_s(now_s)}
         return [one for row, one in failures.stuck.items() if row not in moving or now_s - one.time_s < STALL_S]
 
@@ -263,14 +272,40 @@ class BucketFollower:
     async def run(self) -> None:
         """Replicate the bucket until cancelled."""
         async with TaskGroup() as tasks:
-            self._start_workers(tasks)
-            await self._changes()
+            tasks.create_task(self._changes())
+            tasks.create_task(self.audit.run())
+            await self._adopt_outstanding()
+            tasks.create_task(self.sidecars.run(self.notes, self.subscription.prefix, lambda: bool(self._busy)))
+            for lane in self._lanes:
+                tasks.create_task(lane.run())
 
-    def _start_workers(self, tasks: asyncio.TaskGroup) -> None:
-        tasks.create_task(self.sidecars.run(self.notes, self.subscription.prefix, lambda: bool(self._busy)))
-        tasks.create_task(self.audit.run())
-        for lane in self._lanes:
-            tasks.create_task(lane.run())
+    async def _adopt_outstanding(self) -> None:
+        """Correct the work that is left in the database, which may be outdated.
+
+        This waits until the publisher's later changes are recorded, or the publisher has failed to respond.
+        """
+        if not (known := self.notes.number):
+            return
+        self.comparison.may_inspect.clear()
+        await self._has_asked.wait()
+        backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+        while not self.comparison.may_inspect.is_set():
+            try:
+                await self._ownership.adopt_outstanding(known)
+                self.comparison.may_inspect.set()
+            except StoreError as error:
+                self.audit.error = short(f"cannot verify the local bucket: {error}")
+                await asyncio.sleep(backoff.next_s())
+
+    async def _adopt_changes(self, changes: Sequence[tuple[Change, bytes]], is_all: bool) -> None:
+        self._is_current |= self.has_caught_up
+        if self._is_current and not self.notes.is_comparing:
+            return
+        await self._ownership.adopt_changes([change for change, _ in changes])
+        if is_all and self.notes.is_comparing:
+            await self._ownership.adopt_unlisted()
+            if self._is_current:
+                self.audit.soon()
 
     async def _changes(self) -> None:
         backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
@@ -281,18 +316,24 @@ class BucketFollower:
                     await self.sidecars.find(SIDECARS_MAX)
                     has_looked = True
                 while True:
+                    taken_over = self.counts["taken over"]
                     await self.feed.ask_author(wait=self._has_author)
+                    if self.counts["taken over"] != taken_over:
+                        self.sidecars.wake()
                     if not self._has_author:
                         self.sources.abandon(self.sources.twins[0], STALL_S)
                         self._wake()
                     self._has_author = True
                     self.failures.feed = ""
                     backoff.reset()
+                    if self.feed.has_reached_end:
+                        self._has_asked.set()
             except StoreError as error:
                 self.failures.feed_failed(str(error))
             except (RmbError, TimeoutError) as error:
                 self._has_author = False
                 self.failures.feed_failed(str(error) or "the publisher does not respond")
+                self._has_asked.set()
                 await self.feed.ask_holders()
             await asyncio.sleep(backoff.next_s())
 
@@ -326,7 +367,7 @@ class BucketFollower:
         except (NotFetched, StoreError, OSError) as error:
             self.failures.failed(str(error), *objects)
         except Superseded:
-            self.counts["superseded"] += 1
+            self.failures.superseded(*objects)
             self._wake()
         except Exception as error:  # noqa: BLE001 - shown in the status, and retried
             self.failures.failed(unexpected(error), *objects)
@@ -385,6 +426,7 @@ class BucketFollower:
                     break
                 got.append((one, bytes(content)))
             trees = await asyncio.to_thread(_trees, [content for _, content in got])
+            await asyncio.to_thread(self._ownership.intend, [one for one, _ in got])
             stored = await asyncio.gather(
                 *(self._store_small(*one, *tree, twin) for one, tree in zip(got, trees, strict=True))
             )
@@ -445,6 +487,11 @@ class BucketFollower:
         return policy.refusal(one.key, one.size) or ("" if policy.overwrite else await self._overwrite_conflict(one))
 
     async def _leave_out(self, one: PendingObject, why: str) -> None:
+        policy = self.subscription
+        has_grown = 0 < policy.bytes_max < one.size and one.held_root not in (None, one.root)
+        if has_grown and await self.local.head(one.key) is not None:
+            why += "; the local bucket keeps an older version: raise `largest`, or delete it there"
+            self.failures.outdated(one, why)
         self.counts["left out"] += 1
         await asyncio.to_thread(self.notes.left, one, why)
 
@@ -481,6 +528,7 @@ class BucketFollower:
         key = self.subscription.prefix + one.key
         if (await self._store.head(*source))[0].etag != etag:  # some servers ignore a copy's condition
             raise ObjectChanged(f"{'/'.join(source)} has changed")
+        await asyncio.to_thread(self._ownership.intend, [one])
         if fetch is not None and one.size > COPY_BYTES_MAX:
             made = await fetch.copy(source, etag)
         else:
@@ -493,12 +541,12 @@ class BucketFollower:
         return made
 
     async def _overwrite_conflict(self, one: PendingObject) -> str:
-        there = await self.local.head(one.key)
-        is_ours = there is None or there[0].etag == one.held_etag
-        return "" if is_ours else "another object has its key here, and is not overwritten"
+        is_foreign = await self._ownership.is_foreign(one)
+        return "another object has its key here, and is not overwritten" if is_foreign else ""
 
     async def _may_delete(self, one: PendingObject) -> bool:
-        return self.subscription.deletes and one.held_etag is not None and not await self._overwrite_conflict(one)
+        has_written = one.held_etag is not None or bool(await asyncio.to_thread(self._ownership.intents, one.key))
+        return self.subscription.deletes and has_written and not await self._ownership.is_foreign(one)
 
     async def _remove(self, one: PendingObject) -> None:
         """Delete the local copy of an object that the publisher deleted, unless another writer has replaced it."""
@@ -527,6 +575,7 @@ class BucketFollower:
             if await self._complete_locally(one, fetch):
                 await fetch.clear_away()
             elif is_ours:
+                await asyncio.to_thread(self._ownership.intend, [one])
                 try:
                     with avoiding_relays(one.size > self.subscription.relay_bytes):
                         etag = await fetch.run()

@@ -47,7 +47,10 @@ class TransferContext:
     def check_path(self, wanted: PendingObject) -> None:
         """Raise `NotFetched` if the object `wanted` is too large for relays and there is no direct link."""
         if wanted.size > self.relay_bytes and not self.sources.has_direct:
-            raise NotFetched(f"{wanted.key} is too large for relays ({wanted.size} bytes): it waits for a direct link")
+            raise NotFetched(
+                f"{wanted.key} is too large for relays ({wanted.size} bytes): it waits for a direct link, "
+                "which partners never have; raise `relay-bytes` to fetch it through relays"
+            )
 
     async def ask(
         self, pieces: Sequence[Piece], reservation: Reservation, only: int | None = None

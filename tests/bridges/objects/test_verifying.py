@@ -4,7 +4,7 @@ import asyncio
 import logging
 import random
 import sqlite3
-from contextlib import closing
+from contextlib import AsyncExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -258,3 +258,81 @@ async def test_a_subscription_of_an_earlier_release_repairs_only_if_told_to(pair
         async with b.following(a, "out", "into", repair=True) as follower:
             assert (await settled_status(follower))["repair_origin"] == "setting"
     assert (await contents(b.store, "into"))["a"] == b"1"
+
+
+@pytest.mark.parametrize("restarts", [True, False])
+async def test_a_write_without_a_recorded_result_is_still_the_subscriptions_own(pair, monkeypatch, restarts):
+    a, b = pair
+    put = b.store.put
+    await put("into", "empty", b"foreign")
+
+    async def lose_response(bucket, key, content, *more):
+        etag = await put(bucket, key, content, *more)
+        if content in (b"1", b"22"):
+            a.is_reachable = False
+            raise StoreError("no response")
+        return etag
+
+    monkeypatch.setattr(b.store, "put", lose_response)
+    async with a.publishing("out") as publisher, AsyncExitStack() as stack:
+        await until(lambda: all(publisher.bucket.find(root_of(content)) for content in OBJECTS.values()))
+        follower = await stack.enter_async_context(b.following(a, "out", "into", overwrite=False))
+        await until(lambda: len(follower.stuck) == 2)
+        if restarts:
+            await stack.aclose()
+        await a.store.put("out", "a", b"new")
+        await a.store.delete("out", "b")
+        a.is_reachable = True
+        if restarts:
+            await stack.enter_async_context(b.following(a, "out", "into", overwrite=False))
+        await becomes(b.store, "into", {"a": b"new", "dir/c": b"333", "empty": b"foreign"})
+
+
+def root_of(content):
+    return subscriber._trees([content])[0][0]
+
+
+async def test_after_both_databases_are_lost_only_the_subscriptions_own_objects_change(pair):
+    a, b = pair
+    for prefix in ("", "p/"):
+        async with a.publishing("out"), b.following(a, "out", "into", prefix=prefix) as follower:
+            await until(lambda: follower.is_complete)
+    await b.store.put("into", "foreign", b"x")
+    expected = await contents(b.store, "into") | {"a": b"new"}
+    del expected["b"]
+    await a.store.put("out", "a", b"new")
+    await a.store.delete("out", "b")
+    a.folder /= "new"
+    b.folder /= "new"
+    async with a.publishing("out"), b.following(a, "out", "into", overwrite=False) as follower:
+        await until(lambda: follower.is_complete)
+        assert await contents(b.store, "into") == expected
+        assert follower.counts["fetched"] == 1
+
+
+async def test_without_repair_a_new_change_log_brings_no_deleted_object_back(pair):
+    a, b = pair
+    for fetched in (4, 0):
+        async with a.publishing("out"), b.following(a, "out", "into", repair=False) as follower:
+            await until(lambda: follower.is_complete)
+        assert follower.counts["fetched"] == fetched
+        await b.store.delete("into", "a")
+        a.folder /= "new"
+
+
+async def test_objects_that_outgrow_the_limit_or_change_too_fast_are_named(pair, monkeypatch, caplog):
+    a, b = pair
+
+    async def overtaken(_):
+        raise subscriber.Superseded
+
+    monkeypatch.setattr(subscriber.LargeFetch, "run", overtaken)
+    size = subscriber.SMALL_BYTES + 1
+    async with a.publishing("out"), b.following(a, "out", "into", bytes_max=size) as follower:
+        await until(lambda: follower.is_complete)
+        await a.store.put("out", "a", bytes(size + 1))
+        await a.store.put("out", "restless", bytes(size))
+        await until(lambda: problems(follower) == {"a": "left out", "restless": "stuck"})
+        assert "its own key (object restless)" in follower.last_error
+        assert "keeps an older version" in of_follower("", follower)["problems"][1]["reason"]
+        assert "a copy is outdated" in caplog.text

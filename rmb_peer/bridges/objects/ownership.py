@@ -1,0 +1,216 @@
+"""Recognition of a subscription's own objects where its database does not know them.
+
+The database lags behind the local bucket after a stop during a write, a restore, or a standby's turn. An object is the
+subscription's own if its sidecar says so, or if it has the content of a write that was recorded as intended. The
+database is corrected for a key before its change is recorded, so `overwrite`, `deletes` and `max-delete` apply.
+"""
+
+import asyncio
+import json
+from collections import Counter
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from rmb_peer.bridges.core.changes import GONE, Change
+from rmb_peer.bridges.core.sidecars import META_BYTES_MAX, PREFIX, Meta, meta_key
+from rmb_peer.bridges.objects.audit import KeyFilter
+from rmb_peer.bridges.objects.database import Database
+from rmb_peer.bridges.objects.local import LocalObjects
+from rmb_peer.bridges.objects.subscriber_db import HELD, WANTED, PendingObject, SubscribedBucket
+from rmb_peer.bridges.s3.headers import has_headers
+from rmb_peer.bridges.s3.store import (
+    AccessDenied,
+    Headers,
+    ObjectArchived,
+    ObjectChanged,
+    ObjectGone,
+    StoreError,
+    Version,
+)
+
+LOOKUPS = 16
+"""Number of objects that are looked up in the local bucket concurrently."""
+
+# Releases that do not know this table ignore it, so the format version stays the same.
+_FORGET = "BEGIN DELETE FROM intents WHERE subscription = old.subscription AND key = old.key; END"
+_INTENTS = (
+    "CREATE TABLE IF NOT EXISTS intents"
+    " (subscription INTEGER, key TEXT, root BLOB, size INTEGER, PRIMARY KEY (subscription, key, root)) WITHOUT ROWID",
+    f"CREATE TRIGGER IF NOT EXISTS written AFTER UPDATE OF held_etag ON objects WHEN new.held_etag NOTNULL {_FORGET}",
+    f"CREATE TRIGGER IF NOT EXISTS forgotten AFTER DELETE ON objects {_FORGET}",
+)
+
+_SET_MISSING = (
+    "UPDATE objects SET held_root = NULL, held_etag = NULL, held_size = 0, state = iif(state = :held, :wanted, state)"
+    " WHERE subscription = :id AND key = :key"
+)
+_SET_COPY = (
+    "UPDATE objects SET held_root = :root, held_etag = :etag, held_size = :size, needs_sidecar = :needs_sidecar,"
+    " state = iif(root = :root AND headers = :headers, :held, iif(state = :held, :wanted, state)), reason = ''"
+    " WHERE subscription = :id AND key = :key"
+)
+_ADD = (
+    "INSERT OR IGNORE INTO objects (subscription, key, number, round, size, root, headers, signature, state)"
+    " VALUES (:id, :key, (SELECT coalesce(max(id), 0) + 1 FROM objects), 0, :size, :root, :headers, x'', :held)"
+)
+"""SQL that adds a row from no round of changes. Its change number only gives it a place in the queue."""
+
+_SET_VERSION = (
+    "UPDATE objects SET size = :size, root = :root, headers = :headers WHERE subscription = :id AND key = :key"
+)
+
+
+class _Copy(NamedTuple):
+    """An object that the subscription has stored; `etag` is `None` if it is gone."""
+
+    key: str
+    etag: str | None
+    root: bytes = GONE
+    size: int = 0
+    headers: Headers = ()
+    needs_sidecar: bool = False
+
+
+_Object = Change | PendingObject | _Copy
+
+
+class Ownership:
+    """Finds a subscription's own objects in the local bucket, and corrects its database.
+
+    The coroutines raise `StoreError` if the bucket cannot be read.
+    """
+
+    def __init__(
+        self, authors: Collection[bytes], local: LocalObjects, database: Database, notes: SubscribedBucket,
+        may_be_unknown: Callable[[str], bool], counts: Counter[str], *, may_write: bool,
+    ) -> None:  # fmt: skip
+        """`may_be_unknown(key)` is false if a listing showed no unrecorded object there, which saves a lookup.
+
+        `authors` are the current and earlier keys of the publisher.
+        With `may_write`, the hash tree of an object that is recognized by its content is written to the bucket.
+        """
+        self._authors = authors
+        self._local = local
+        self._policy = local.wanted
+        self._database = database
+        self._notes = notes
+        self._may_be_unknown = may_be_unknown
+        self._counts = counts
+        self._may_write = may_write
+        with database.change() as rows:
+            for statement in _INTENTS:
+                rows.execute(statement)
+
+    def intend(self, objects: Sequence[PendingObject]) -> None:
+        """Record that `objects` are about to be written. Recording the result of a write removes its intent."""
+        with self._database.change() as rows:
+            rows.executemany(
+                "INSERT OR IGNORE INTO intents VALUES (?, ?, ?, ?)",
+                [(self._notes.id, one.key, one.root, one.size) for one in objects],
+            )
+
+    def intents(self, key: str) -> list[tuple[bytes, int]]:
+        """Return the root hash and size of each write to `key` whose result is unknown."""
+        query = "SELECT root, size FROM intents WHERE subscription = ? AND key = ?"
+        with self._database.look() as rows:
+            return rows.execute(query, (self._notes.id, key)).fetchall()
+
+    async def is_foreign(self, one: PendingObject) -> bool:
+        """Return whether the key of `one` holds an object that the subscription is not known to have written."""
+        there = await self._local.head(one.key)
+        return there is not None and there[0].etag != one.held_etag and not await self._recognize(one.key, *there)
+
+    async def adopt_changes(self, changes: Sequence[Change]) -> None:
+        """Correct the database for the keys of `changes`, which the caller records next."""
+        await self._correct(changes, (_ADD, _SET_VERSION, _SET_COPY))
+
+    async def adopt_unlisted(self) -> None:
+        """Record all own objects that the database lacks. Those that the publisher does not list count as deleted."""
+        policy = self._policy
+        sidecars = KeyFilter()
+        async for page in self._local.store.pages(policy.local, PREFIX):
+            for key in page:
+                sidecars.add(key)
+        async for page in self._local.store.pages(policy.local, policy.prefix, leave_out=PREFIX):
+            etags = {key.removeprefix(policy.prefix): page[key].etag for key in page if meta_key(key) in sidecars}
+            held = await asyncio.to_thread(self._held_etags, list(etags))
+            await self._correct([_Copy(key, None) for key in etags if held.get(key) != etags[key]], (_ADD, _SET_COPY))
+
+    async def adopt_outstanding(self, known: int) -> None:
+        """Correct the database for the work that is left in it, up to the change number `known`."""
+        after = ""
+        while pending := await asyncio.to_thread(self._notes.outstanding, after):
+            after = pending[-1].key
+            await self._correct([one for one in pending if one.number <= known], (_SET_COPY,))
+
+    def _held_etags(self, keys: Sequence[str]) -> dict[str, str | None]:
+        return {key: etag for key, (_, etag) in self._notes.etags_of(keys).items()}
+
+    async def _correct(self, objects: Sequence[_Object], statements: Sequence[str]) -> None:
+        """Look up the keys of `objects` in the local bucket, and record what differs from the database."""
+        covered = [one for one in objects if not self._policy.refusal(one.key, 0)]
+        held = await asyncio.to_thread(self._held_etags, [one.key for one in covered])
+        for start in range(0, len(covered), LOOKUPS):
+            lookups = (self._look_up(one, held.get(one.key)) for one in covered[start : start + LOOKUPS])
+            copies = [copy for copy in await asyncio.gather(*lookups) if copy is not None]
+            if any(copy.etag is None for copy in copies):
+                await self._require_bucket()
+            if copies:
+                await asyncio.to_thread(self._record, copies, held, statements)
+                self._counts["taken over"] += sum(copy.etag is not None for copy in copies)
+
+    async def _require_bucket(self) -> None:
+        """Raise unless the bucket can be listed. The response to a HEAD does not tell an outage from a missing key."""
+        async for _ in self._local.store.pages(self._policy.local, meta_key(PREFIX)):
+            pass
+
+    async def _look_up(self, one: _Object, held_etag: str | None) -> _Copy | None:
+        """Return how the key of `one` differs from the database; `None` if it does not, or if that is not certain."""
+        # A whole list also names unchanged objects. Whether those are fetched again is for `repair` to decide.
+        is_expected = held_etag is not None and (one.root == GONE or not self._notes.is_comparing)
+        if not is_expected and not self._may_be_unknown(one.key):
+            return None
+        try:
+            there = await self._local.head(one.key, tags=self._policy.write.tags)
+            if there is None:
+                return _Copy(one.key, None) if is_expected else None
+            return None if there[0].etag == held_etag else await self._compare(one, held_etag, *there)
+        except (StoreError, OSError):
+            await self._require_bucket()  # an error that concerns only this key is reported by its fetch
+            return None
+
+    async def _compare(self, one: _Object, held_etag: str | None, version: Version, headers: Headers) -> _Copy | None:
+        policy = self._policy
+        if has_headers(headers, one.headers, tags=policy.write.tags):
+            headers = one.headers
+        may_adopt = (
+            policy.overwrite and held_etag is not None and one.root != GONE
+        )  # a standby's sidecar may be missing
+        return await self._recognize(one.key, version, headers, [(one.root, one.size)] if may_adopt else [])
+
+    async def _recognize(
+        self, key: str, version: Version, headers: Headers, contents: Sequence[tuple[bytes, int]] = ()
+    ) -> _Copy | None:
+        """Describe this version of `key` if it is the subscription's own, or has a hash and size in `contents`."""
+        policy = self._policy
+        with suppress(ObjectGone, ObjectChanged, ObjectArchived, AccessDenied):
+            _, _, data = await self._local.store.read_whole(policy.local, meta_key(policy.prefix + key), META_BYTES_MAX)
+            meta = Meta.from_json(data)
+            own = policy.remote, key, version.etag
+            if meta is not None and meta.author in self._authors and (meta.bucket, meta.key, meta.etag) == own:
+                return _Copy(key, version.etag, meta.root, meta.size, headers)
+        for root, size in {*contents, *await asyncio.to_thread(self.intents, key)}:
+            if await self._local.has_content(key, version, root, size, store_tree=self._may_write):
+                return _Copy(key, version.etag, root, size, headers, needs_sidecar=True)
+        return None
+
+    def _record(self, copies: Sequence[_Copy], held: dict[str, str | None], statements: Sequence[str]) -> None:
+        common = {"id": self._notes.id, "held": HELD, "wanted": WANTED}
+        overtaken = "SELECT 1 FROM objects WHERE subscription = ? AND key = ? AND held_etag IS NOT ?"
+        with self._database.change() as rows:
+            for copy in copies:
+                if rows.execute(overtaken, (self._notes.id, copy.key, held.get(copy.key))).fetchone():
+                    continue  # a write has ended since the lookup
+                for statement in (_SET_MISSING,) if copy.etag is None else statements:
+                    rows.execute(statement, common | copy._asdict() | {"headers": json.dumps(copy.headers)})
