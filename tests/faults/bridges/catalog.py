@@ -32,7 +32,9 @@ TRACKS = {
     "ORDERS": Track(partial(StreamFlow, dedupe_s=1), faults.STREAM, rest_s=40),
     "EVENTS": Track(partial(StreamFlow, dedupe_s=120), faults.STREAM, rest_s=40),
     "reports": Track(BucketFlow, faults.BUCKET | bucket_faults.SERVERS, needs_s3=True),
-    "scans": Track(partial(BucketFlow, into="archive", overwrite=False), bucket_faults.SETTINGS, needs_s3=True),
+    "scans": Track(
+        partial(BucketFlow, into="archive", overwrite=False), bucket_faults.SETTINGS, needs_s3=True, rest_s=120
+    ),
     "photos": Track(partial(BucketFlow, into="archive"), {}, "branch", needs_s3=True),
     "JOBS": Track(partial(jobs.JobFlow, retentions=("workqueue", "workqueue")), jobs.DURABLE_FAULTS, rest_s=40),
     "TASKS": Track(partial(jobs.JobFlow, retentions=("limits", "workqueue")), jobs.FAULTS, rest_s=40),

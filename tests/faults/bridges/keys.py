@@ -69,14 +69,14 @@ def _restart(turn: Turn, site: Bridge, key_file: str) -> None:
 
 
 def _change_key(procedure: Callable[[Bridge], str], turn: Turn, *, needs_working_key: bool = False) -> None:
-    """Follow a procedure, which returns the bridge's next key file, and restart the bridge with it."""
-    site = turn.random.choices((turn.origin, turn.target), (3, 1))[0]
-    turn.log(f"at the {site.name}")
-    if needs_working_key and site.settings["mnemonic-file"] == _FIRST_KEY:
-        _restart(turn, site, _rotate(site))
-        turn.wait(15)
-    with turn.maybe_offline(), site.process.may_end():  # its key may be void before the restart
-        _restart(turn, site, procedure(site))
+    """Follow a procedure, which returns the bridge's next key file, at the publisher and perhaps the subscriber."""
+    for site in (turn.origin, turn.target)[: turn.random.choice((1, 2))]:
+        turn.log(f"at the {site.name}")
+        if needs_working_key and site.settings["mnemonic-file"] == _FIRST_KEY:
+            _restart(turn, site, _rotate(site))
+            turn.wait(15)
+        with turn.maybe_offline(), site.process.may_end():  # its key may be void before the restart
+            _restart(turn, site, procedure(site))
     turn.hold()
 
 

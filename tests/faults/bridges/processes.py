@@ -82,8 +82,10 @@ class Process:
                 self.signals.append((time.time(), number))
                 child.send_signal(number)
                 child.send_signal(signal.SIGCONT)  # another fault may have paused it
-                with suppress(subprocess.TimeoutExpired):
+                try:
                     child.wait(20)
+                except subprocess.TimeoutExpired:
+                    self.signals.append((time.time(), signal.SIGKILL))
                 with suppress(ProcessLookupError):
                     os.killpg(child.pid, signal.SIGKILL)  # its workers, too
                 child.wait()

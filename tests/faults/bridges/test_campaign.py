@@ -10,13 +10,13 @@ from tests.faults.bridges.__main__ import main
 @pytest.mark.long_simulation
 def test_a_short_campaign(tmp_path, capsys):
     """No rule is broken, and a fault keeps the target behind for long enough to test the second rule."""
-    code = main(["--seed", "235", "--duration", "55", "--json", "--data", str(tmp_path / "run")])
+    faults = {"limit-message-size", "recreate-target-bucket", "add-publication", "compact-keys", "key-rotate"}
+    selection = ["--flows", "ORDERS,reports,JOBS,KV_config", "--faults", ",".join([*faults, "odd-traffic"])]
+    code = main([*selection, "--seed", "235", "--duration", "55", "--json", "--data", str(tmp_path / "run")])
     output = capsys.readouterr()
     assert code == 0, (output, (tmp_path / "run" / "timeline.log").read_text())
     result = json.loads(output.out)
-    assert {"limit-message-size", "restore-origin-stream", "recreate-target-bucket", "kill-subscriber"} <= set(
-        result["faults"]
-    ), "choose a seed that begins with these faults"
+    assert set(result["faults"]) == faults
     assert all(flow["at_target"] for flow in result["flows"].values())
     assert result["flows"]["ORDERS"]["overdue_samples"] > 0
 
@@ -25,6 +25,7 @@ def test_a_short_campaign(tmp_path, capsys):
     ("words", "hint"),
     [
         (["--faults", "kill-*,flood"], "no fault matches 'flood'"),
+        (["--flows", "MAIL"], "no flow matches 'MAIL'"),
         (["--duration", "0"], "must be above 0"),
         (["--minio", "/nowhere/minio"], "cannot find the program"),
         (["--programs", "/nowhere"], "cannot find the program /nowhere/rmb-peer"),
