@@ -8,8 +8,9 @@ import asyncio
 import json
 from collections.abc import Iterable, Sequence
 from itertools import accumulate
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
+from rmb_peer.bridges.core.coverage import LeftOut
 from rmb_peer.bridges.core.requests import NUMBER_MAX
 from rmb_peer.bridges.core.subjects import intersection, matches, without_covered
 from rmb_peer.bridges.positions import Positions
@@ -17,8 +18,8 @@ from rmb_peer.bridges.positions import Positions
 SPANS_MAX = 256
 """Maximum number of spans per reader and stream. The oldest is forgotten first, which keeps its messages queued."""
 
-SHARE_CHARACTERS_MAX = 512 * 1024
-"""Maximum total length of the filters in one reader's spans, with the same effect."""
+SAVED_BYTES_MAX = 128 * 1024
+"""Maximum saved size of one reader's spans, with the same effect."""
 
 
 class Span(NamedTuple):
@@ -28,9 +29,22 @@ class Span(NamedTuple):
     share: tuple[str, ...]
     after: int
     through: int = NUMBER_MAX
+    left_out: tuple[LeftOut, ...] = ()
+
+    def has(self, subject: str, sequence: int) -> bool:
+        """Return whether this message was sent, and was not one that the subscriber drops."""
+        is_sent = self.after < sequence <= self.through and any(matches(one, subject) for one in self.share)
+        return is_sent and not any(one.has(subject, sequence) for one in self.left_out)
+
+    @classmethod
+    def from_json(cls, saved: Sequence[Any]) -> "Span":
+        """Restore a span from the lists in which JSON holds it."""
+        asked, share, after, through, left_out = saved
+        marks = tuple(LeftOut(tuple(filters), tuple(excluded), last) for filters, excluded, last in left_out)
+        return cls(tuple(asked), tuple(share), after, through, marks)
 
 
-def continued(spans: Sequence[Span], new: Span) -> list[Span]:
+def _continued(spans: Sequence[Span], new: Span) -> list[Span]:
     """Return `spans` after the subscription of `new` got its share: subjects that it has lost end, and none begins."""
     result = []
     for span in spans:
@@ -43,8 +57,8 @@ def continued(spans: Sequence[Span], new: Span) -> list[Span]:
 
 
 def _latest(spans: list[Span]) -> list[Span]:
-    sizes = accumulate(sum(map(len, span.asked + span.share)) for span in reversed(spans[-SPANS_MAX:]))
-    return spans[len(spans) - sum(size <= SHARE_CHARACTERS_MAX for size in sizes) :]
+    sizes = accumulate(len(json.dumps(span)) for span in reversed(spans[-SPANS_MAX:]))
+    return spans[len(spans) - sum(size <= SAVED_BYTES_MAX for size in sizes) :]
 
 
 def _common(first: Sequence[str], second: Sequence[str]) -> tuple[str, ...]:
@@ -64,10 +78,7 @@ class Deliveries:
 
     def was_sent(self, reader: int, subject: str, sequence: int) -> bool:
         """Return whether a message was sent to `reader`, given that the reader's position has passed it."""
-        return any(
-            span.after < sequence <= span.through and any(matches(one, subject) for one in span.share)
-            for span in self._spans.get(reader, ())
-        )
+        return any(span.has(subject, sequence) for span in self._spans.get(reader, ()))
 
     async def adopt(self, subject: str, readers: Iterable[int], through: int) -> None:
         """List a durable publication. If it is new to the record, it was served up to `through` without one."""
@@ -87,7 +98,7 @@ class Deliveries:
             await self._load()
             spans = self._spans.get(reader, [])
             if not is_certain:
-                spans = continued(spans, span)
+                spans = _continued(spans, span)
             alike = [one for one in spans if one._replace(after=span.after) == span]
             is_added = is_certain or bool(alike) or all(one.asked != span.asked for one in spans)
             if is_added and all(span.after < one.after for one in alike):
@@ -101,8 +112,7 @@ class Deliveries:
             saved = json.loads(text)
             self._subjects = saved["subjects"]
             self._spans = {
-                int(reader): [Span(tuple(asked), tuple(share), *ends) for asked, share, *ends in spans]
-                for reader, spans in saved["spans"].items()
+                int(reader): [Span.from_json(one) for one in spans] for reader, spans in saved["spans"].items()
             }
         self._is_loaded = True
 

@@ -285,11 +285,11 @@ class MessageServer:
     async def _record_delivery(self, twin: int, question: MessagesRequest, flow: _Flow) -> None:
         """Save from where `flow` sends a queue's messages, before the first of them leaves.
 
-        A request that was under way while the share changed may name an earlier position than the subscriber has
+        A request that was in flight while the share changed may name an earlier position than the subscriber has
         reached, which then drops the response. So unless the subscriber names the new share, wait until it continues
         from a response.
         """
-        span = Span(question.filters, flow.filters, flow.through)
+        span = Span(question.filters, flow.filters, flow.through, left_out=question.left_out)
         if question.share_digest in (b"", share_digest(()), share_digest(flow.filters)):  # or the response is dropped
             is_added = await self.deliveries(question.stream).add(twin, span, is_certain=bool(question.share_digest))
             flow.unproven = None if is_added else span

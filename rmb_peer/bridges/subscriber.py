@@ -455,6 +455,7 @@ class Follower:
             large_groups=copy.blocked is None and not self.subscription.options.skip_oversized,
             share_digest=share_digest(copy.progress.coverage.share),
             overlapping=tuple(one.subject for one in self.subscription.overlapping),
+            left_out=copy.progress.coverage.left_out(position),
         )
 
     async def _steps(
@@ -493,8 +494,9 @@ class Follower:
                 action = action_for(
                     reply, cursor, peer, is_author=is_author, is_first=is_first, starts_at_all=starts_at_all
                 )
+                end = Position(reply.incarnation_ns, reply.through, reply.through_time_ns)
                 if action == "move":
-                    await copy.move(Position(reply.incarnation_ns, reply.through, reply.through_time_ns))
+                    await copy.move(end)
                 if action != "read":
                     return
                 if is_author and reply.share:
@@ -508,6 +510,7 @@ class Follower:
                     after=reply.through,
                     after_time_ns=reply.through_time_ns,
                     confirmed=copy.confirmed,
+                    left_out=copy.progress.coverage.left_out(end),
                 )
                 requests.fill(question, 1 if is_metered and not reply.count else UNDER_WAY)
                 answer, signatures = await in_thread_unless_small(

@@ -211,6 +211,19 @@ async def test_a_further_publication_deletes_no_waiting_job(sites, knows_shares)
             await until(lambda: not second.last_error)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("sites", ["workqueue"], indirect=True)
+async def test_a_job_before_the_start_stays_queued_when_the_stream_is_read_again(sites):
+    await sites.say("a0", "b0")
+    async with sites.following("s.a", start=NEW):
+        await sites.say("a1")
+        await sites.take("a1")
+    async with running(sites.durable("s.>")) as durable, sites.following("s.*"):
+        await sites.take("b0")
+        await until_left(sites.there.connection, 1)
+        await until(lambda: "message 1 on 's.a' stays queued" in durable.last_error)
+
+
 async def test_what_a_reader_passed_without_its_share_stays_unsent_after_a_restart():
     saved = SavedPositions()
     both = Span(("s.>",), ("s.a", "s.b"), 0)

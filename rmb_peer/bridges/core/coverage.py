@@ -7,7 +7,7 @@ grows, the stream is read again from an earlier position, and the *marks* say wh
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from dataclasses import astuple, dataclass, field
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 
 from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.records import Record
@@ -15,6 +15,22 @@ from rmb_peer.bridges.core.subjects import covers, matches, overlap, why_reserve
 
 MARKS_MAX = 256
 """Maximum number of marks of one subscription in one stream. The oldest is forgotten first."""
+
+LEFT_OUT_FILTERS_MAX = 128
+LEFT_OUT_CHARACTERS_MAX = 8192
+"""Maximum number and total length of the marks' filters in a request. Beyond that, it names all subjects."""
+
+
+class LeftOut(NamedTuple):
+    """A mark as the publisher learns it: the subscriber drops these subjects up to the sequence `through`."""
+
+    filters: tuple[str, ...]
+    excluded: tuple[str, ...]
+    through: int
+
+    def has(self, subject: str, sequence: int) -> bool:
+        """Return whether the subscriber drops this message."""
+        return sequence <= self.through and _selects(self.filters, subject) and not _selects(self.excluded, subject)
 
 
 @dataclass(frozen=True)
@@ -102,6 +118,19 @@ class Coverage:
             if records and records[0].sequence <= max((mark.position.sequence, *mark.ahead[-1:])):
                 records = [record for record in records if not mark.has(record)]
         return records
+
+    def left_out(self, after: Position) -> tuple[LeftOut, ...]:
+        """Return the marks that apply beyond `after`."""
+        ahead = tuple(
+            LeftOut(mark.filters, mark.excluded, mark.position.sequence)
+            for mark in self.marks
+            if mark.position.sequence > after.sequence
+            and (mark.position.time_ns > after.time_ns if mark.position.time_ns else mark.position > after)
+        )
+        lengths = [len(one) for mark in ahead for one in mark.filters + mark.excluded]
+        if len(lengths) > LEFT_OUT_FILTERS_MAX or sum(lengths) > LEFT_OUT_CHARACTERS_MAX:
+            return (LeftOut((">",), (), max(mark.through for mark in ahead)),)
+        return ahead
 
     def unread(self, removed: int, end: Position) -> int:
         """Return how many of the messages that the source has `removed` before `end` were not passed earlier."""

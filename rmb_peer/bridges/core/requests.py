@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from google.protobuf.message import DecodeError
 
+from rmb_peer.bridges.core.coverage import LeftOut
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.packed_records import PLAIN_BYTES_MAX, RECORDS_MAX, Packed, unpack
 from rmb_peer.bridges.core.positions import VerifiedResponse
@@ -73,6 +74,7 @@ class MessagesRequest:
     large_groups: bool = False
     share_digest: bytes = b""
     overlapping: tuple[str, ...] = ()
+    left_out: tuple[LeftOut, ...] = ()
 
     @property
     def signing(self) -> Signing:
@@ -107,6 +109,7 @@ class MessagesRequest:
             large_groups=self.large_groups,
             share_digest=self.share_digest,
             overlapping=self.overlapping[:FILTERS_MAX],
+            left_out=[one._asdict() for one in self.left_out],
         ).SerializeToString()
 
     @classmethod
@@ -120,6 +123,11 @@ class MessagesRequest:
             request = _QUESTIONS.parse(data)
             filters = tuple(check_filter(one) for one in request.filters[:FILTERS_MAX])
             overlapping = tuple(check_filter(one) for one in request.overlapping[:FILTERS_MAX])
+            left_out = tuple(
+                LeftOut(tuple(map(check_filter, one.filters)), tuple(map(check_filter, one.excluded)), one.through)
+                for one in request.left_out
+                if one.filters
+            )
         except DecodeError as error:
             raise BadRecord(why_unreadable(error, "the request")) from None
         except BadSubject as error:
@@ -150,6 +158,7 @@ class MessagesRequest:
             request.large_groups,
             request.share_digest,
             overlapping,
+            left_out,
         )
 
 

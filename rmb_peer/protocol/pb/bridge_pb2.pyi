@@ -7,7 +7,16 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class MessagesQuestion(_message.Message):
-    __slots__ = ("network", "author", "filters", "stream", "incarnation_ns", "after", "bytes_max", "wait_ms", "flow", "after_time_ns", "start_sequence", "start_time_ns", "confirmed", "packed", "zstd", "batch_signature", "gap_us", "wire_bytes", "large_groups", "share_digest", "overlapping")
+    __slots__ = ("network", "author", "filters", "stream", "incarnation_ns", "after", "bytes_max", "wait_ms", "flow", "after_time_ns", "start_sequence", "start_time_ns", "confirmed", "packed", "zstd", "batch_signature", "gap_us", "wire_bytes", "large_groups", "share_digest", "overlapping", "left_out")
+    class LeftOut(_message.Message):
+        __slots__ = ("filters", "excluded", "through")
+        FILTERS_FIELD_NUMBER: _ClassVar[int]
+        EXCLUDED_FIELD_NUMBER: _ClassVar[int]
+        THROUGH_FIELD_NUMBER: _ClassVar[int]
+        filters: _containers.RepeatedScalarFieldContainer[str]
+        excluded: _containers.RepeatedScalarFieldContainer[str]
+        through: int
+        def __init__(self, filters: _Optional[_Iterable[str]] = ..., excluded: _Optional[_Iterable[str]] = ..., through: _Optional[int] = ...) -> None: ...
     NETWORK_FIELD_NUMBER: _ClassVar[int]
     AUTHOR_FIELD_NUMBER: _ClassVar[int]
     FILTERS_FIELD_NUMBER: _ClassVar[int]
@@ -29,6 +38,7 @@ class MessagesQuestion(_message.Message):
     LARGE_GROUPS_FIELD_NUMBER: _ClassVar[int]
     SHARE_DIGEST_FIELD_NUMBER: _ClassVar[int]
     OVERLAPPING_FIELD_NUMBER: _ClassVar[int]
+    LEFT_OUT_FIELD_NUMBER: _ClassVar[int]
     network: str
     author: bytes
     filters: _containers.RepeatedScalarFieldContainer[str]
@@ -50,7 +60,8 @@ class MessagesQuestion(_message.Message):
     large_groups: bool
     share_digest: bytes
     overlapping: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, network: _Optional[str] = ..., author: _Optional[bytes] = ..., filters: _Optional[_Iterable[str]] = ..., stream: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., bytes_max: _Optional[int] = ..., wait_ms: _Optional[int] = ..., flow: _Optional[bytes] = ..., after_time_ns: _Optional[int] = ..., start_sequence: _Optional[int] = ..., start_time_ns: _Optional[int] = ..., confirmed: _Optional[int] = ..., packed: _Optional[bool] = ..., zstd: _Optional[bool] = ..., batch_signature: _Optional[bool] = ..., gap_us: _Optional[int] = ..., wire_bytes: _Optional[int] = ..., large_groups: _Optional[bool] = ..., share_digest: _Optional[bytes] = ..., overlapping: _Optional[_Iterable[str]] = ...) -> None: ...
+    left_out: _containers.RepeatedCompositeFieldContainer[MessagesQuestion.LeftOut]
+    def __init__(self, network: _Optional[str] = ..., author: _Optional[bytes] = ..., filters: _Optional[_Iterable[str]] = ..., stream: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., bytes_max: _Optional[int] = ..., wait_ms: _Optional[int] = ..., flow: _Optional[bytes] = ..., after_time_ns: _Optional[int] = ..., start_sequence: _Optional[int] = ..., start_time_ns: _Optional[int] = ..., confirmed: _Optional[int] = ..., packed: _Optional[bool] = ..., zstd: _Optional[bool] = ..., batch_signature: _Optional[bool] = ..., gap_us: _Optional[int] = ..., wire_bytes: _Optional[int] = ..., large_groups: _Optional[bool] = ..., share_digest: _Optional[bytes] = ..., overlapping: _Optional[_Iterable[str]] = ..., left_out: _Optional[_Iterable[_Union[MessagesQuestion.LeftOut, _Mapping]]] = ...) -> None: ...
 
 class MessagesAnswer(_message.Message):
     __slots__ = ("stream", "incarnation_ns", "after", "records", "through", "first", "pending", "streams", "through_time_ns", "moved", "removed", "packed", "turn", "held_us", "share")
