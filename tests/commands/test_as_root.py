@@ -102,13 +102,13 @@ SAME_CODE = {
 }
 
 NO_USERS_FILES = (
-    "rmb-peer: call, send, cancel, peers, commands, where, status, doctor, queues, check-config, completion",
+    "rmb-peer: call, send, cancel, peers, commands, where, status, doctor, queues, check-config, completion, reload",
     "rmb-peer: serve, proxy, forward, topic say, topic listen, topic peers, order send, order listen, order status",
     "rmb-peer: keys show, keys verify, keys revoke, twin show, twin names, twin create, twin update, twin list",
     "rmb-peer dead: list, show, retry, purge, acknowledge",
     "rmb-peer service: show, remove, install",  # which starts a shell as the service's user: test_service.py
     "rmb-relay: status, federation, invite, sites, rename, group, remove, relays, promote, partner, twins",
-    "rmb-relay: history, check-config, replace-key",
+    "rmb-relay: history, check-config, replace-key, reload",
     "px: send, tail, status, members, check-config, dev, certs show",
 )
 
