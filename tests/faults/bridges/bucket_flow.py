@@ -1,5 +1,6 @@
 """A bucket on its way from origin to target."""
 
+import json
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
@@ -96,6 +97,22 @@ class BucketFlow(Flow):
             self.remove(f"once/{self._changes}")
             self._changes += 1
             self.put(f"once/{self._changes}")
+
+    def note_lost_records(self) -> int:
+        """Let a restored subscriber disown the objects that have no sidecar yet, and return their number."""
+        server = self.target.s3
+        bucket, prefix = self.places[self.target]
+        unmarked = set()
+        with suppress(NotFound):
+            names = [key for key in server.etags(bucket, ".rhio/") if key.endswith(".rhio.json")]
+            sidecars = [json.loads(server.get(bucket, name).body) for name in names]
+            marked = {(prefix + one["key"], one["etag"].strip('"')) for one in sidecars}
+            for key, etag in server.etags(bucket, prefix).items():
+                if not key.startswith(".rhio/") and (key, etag.strip('"')) not in marked:
+                    unmarked.add((key.removeprefix(prefix), server.get(bucket, key).digest))
+        with self.lock:
+            self.checker.restored |= unmarked
+        return len(unmarked)
 
     def _status(self) -> Status:
         return self.target.bucket_status(self.name)

@@ -4,12 +4,15 @@ This module has no I/O and no clock, and imports nothing from the product.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 from tests.faults.bridges.checker import BucketChecker, Status
 
 ABSENT_S = 4.0
 """How long an object must be absent to count as deleted. A server that is starting may omit it from a listing."""
+
+CATCH_UP_S = 15.0
+"""How long a bridge that has recovered may take to copy its backlog, before the second rule's own tolerance begins."""
 
 Version = tuple[str, str]
 """A key and a digest."""
@@ -23,7 +26,8 @@ class CopyChecker(BucketChecker):
         removable: versions that may vanish from the target, because they were deleted or a fault removed them.
         is_removing: whether a fault is removing objects now.
         local: objects of the target's owner, which must stay as they are.
-        restored: versions that a restore put into the target. The bridge may take them for the owner's.
+        restored: versions that a restore put into the target, or left without a record and a sidecar. The bridge
+            may take them for the owner's.
         withheld: versions written while the subscriber is no reader.
         unpublished, unsubscribed: the key prefixes that each side excludes at present.
     """
@@ -35,6 +39,7 @@ class CopyChecker(BucketChecker):
     withheld: set[Version] = field(default_factory=set)
     unpublished: tuple[str, ...] = ()
     unsubscribed: tuple[str, ...] = ()
+    _last_error_s: float = -CATCH_UP_S
     _copied: dict[str, str] = field(default_factory=dict)
     _absent_since_s: dict[Version, float] = field(default_factory=dict)
 
@@ -51,7 +56,10 @@ class CopyChecker(BucketChecker):
             return {key: contents[key] for key in contents.keys() - ignored if not key.startswith(self.unsubscribed)}
 
         skipped = tuple((key, reason) for key, reason in status.skipped if key in restored)
-        super().sample(now_s, replace(status, skipped=skipped), compared(origin), compared(target))
+        if status.error or now_s < self._last_error_s:  # the clock begins again with the faults
+            self._last_error_s = now_s
+        error = "catching up" if now_s - self._last_error_s < CATCH_UP_S else ""
+        super().sample(now_s, Status(error, skipped), compared(origin), compared(target))
 
     def _check_deletions(self, now_s: float, origin: Mapping[str, str], target: Mapping[str, str]) -> None:
         self._copied.update(target)

@@ -7,6 +7,7 @@ import time
 from tests.faults.bridges.bridge import Bridge
 from tests.faults.bridges.bucket_flow import BucketFlow
 from tests.faults.bridges.faults import Fault, Turn
+from tests.faults.bridges.processes import retry
 
 
 def _run(turn: Turn, site: Bridge, command: str) -> None:
@@ -44,6 +45,9 @@ def _roll_back(turn: Turn, site: Bridge) -> None:
     _change_buckets(turn)
     turn.wait(min(turn.seconds, 10) + 8)
     with site.process.offline():
+        for flow in turn.flows.values():
+            if isinstance(flow, BucketFlow) and site is flow.target:
+                turn.log(f"{retry(flow.note_lost_records)} objects of {flow.name} have no sidecar")
         site.rollbacks.append((began_s, time.time()))
         _restore(turn, site)
 

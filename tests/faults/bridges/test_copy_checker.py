@@ -34,3 +34,11 @@ def test_verdict_while_the_status_calls_the_object_left_out(known, origin, targe
         checker.sample(5 * number, LEFT_OUT, origin, target)
     checker.finish(20, LEFT_OUT)
     assert [one.kind for one in checker.violations] == expected
+
+
+@pytest.mark.parametrize(("healthy_s", "expected"), [(18, []), (25, ["healthy while behind"])])
+def test_a_backlog_after_an_outage_has_limited_time(healthy_s, expected):
+    checker = CopyChecker("bucket")
+    for now_s in range(60 + healthy_s):
+        checker.sample(now_s, Status("offline" if now_s < 60 else ""), NEW, {})
+    assert [one.kind for one in checker.violations] == expected
