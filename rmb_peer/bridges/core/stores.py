@@ -16,7 +16,7 @@ ROLLUP = b"Nats-Rollup"
 TTL = b"Nats-TTL"
 MARKER = b"Nats-Marker-Reason"
 
-_ENABLED_BY = {ROLLUP: "allow_rollup_hdrs", b"Nats-Schedule": "allow_msg_schedules"}
+_ENABLED_BY = {ROLLUP: "allow_rollup_hdrs", TTL: "allow_msg_ttl", b"Nats-Schedule": "allow_msg_schedules"}
 _OBJECT_INFO = re.compile(r"\$O\.[\w-]+\.M\.[\w=-]+", re.ASCII)
 _NUID = re.compile(r"[\w-]{1,64}", re.ASCII)
 _REASON = re.compile(rb"[A-Za-z]{1,32}")
@@ -52,7 +52,7 @@ def allows_rollup(config: Mapping[str, Any]) -> bool:
 
 
 def control_headers(subject: str, headers: Headers, config: Mapping[str, Any]) -> Headers:
-    """Return the headers of a message that should take effect in the target stream.
+    """Return the headers of a KV or object store message that should take effect in the target stream.
 
     The candidates are `Nats-Rollup`, `Nats-TTL` and the reason of a delete marker. `config` is the target stream's
     configuration; headers that it does not support are left out.
@@ -61,16 +61,14 @@ def control_headers(subject: str, headers: Headers, config: Mapping[str, Any]) -
     header block.
     """
     is_key = subject.startswith("$KV.")
-    is_store = is_key or is_object_info(subject)
-    allows_ttl = config.get("allow_msg_ttl")
-    if not headers or not (is_store or allows_ttl):
+    if not headers or not (is_key or is_object_info(subject)):
         return ()
     control = []
-    if is_store and value_of(headers, ROLLUP) == b"sub" and allows_rollup(config):
+    if value_of(headers, ROLLUP) == b"sub" and allows_rollup(config):
         control.append((ROLLUP, b"sub"))
-    if allows_ttl and (ttl_s := _ttl_s(value_of(headers, TTL) or b"")):
+    if is_key and config.get("allow_msg_ttl") and (ttl_s := _ttl_s(value_of(headers, TTL) or b"")):
         control.append((TTL, b"%ds" % ttl_s))
-    if (is_key or allows_ttl) and _REASON.fullmatch(reason := value_of(headers, MARKER) or b""):
+    if is_key and _REASON.fullmatch(reason := value_of(headers, MARKER) or b""):
         control.append((MARKER, reason))
     return tuple(control)
 

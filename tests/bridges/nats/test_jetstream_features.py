@@ -1,15 +1,13 @@
 """Stream settings, paging and errors of a real JetStream."""
 
-import asyncio
 import logging
 
 import pytest
 
-from rmb_peer.bridges.core.records import from_stored
 from rmb_peer.bridges.nats import target
 from rmb_peer.bridges.nats.connection import JetStreamRefused
 from rmb_peer.bridges.nats.peeker import Peeker
-from rmb_peer.bridges.nats.stream import stream_facts, streams_with
+from rmb_peer.bridges.nats.stream import streams_with
 from rmb_peer.bridges.nats.target import NotStored, Target
 from tests.bridges.nats import test_target
 from tests.bridges.nats.test_target import signed, store, stored
@@ -21,18 +19,6 @@ nats = test_target.nats
 async def needs_minor_version(nats, minor: int) -> None:
     if (await nats.client()).connected_server_version.minor < minor:
         pytest.skip(f"needs NATS 2.{minor}")
-
-
-@pytest.mark.slow
-async def test_a_message_expires_if_the_target_allows_it(nats):
-    await needs_minor_version(nats, 11)
-    await make_stream(nats, "PLANT", "plant.>", allow_msg_ttl=True)
-    records = [signed(1, headers=((b"Nats-TTL", b"1s"),)), signed(2, headers=((b"Nats-TTL", b"1h"),))]
-    await store(Target(nats), records)
-    async with asyncio.timeout(20):
-        while (await stream_facts(nats, "PLANT")).first != 2:
-            await asyncio.sleep(0.1)
-    assert [from_stored(one.subject, one.headers, one.payload) for one in await stored(nats)] == records[1:]
 
 
 async def test_a_counter_needs_an_ordinary_target(nats):
@@ -47,12 +33,17 @@ async def test_a_counter_needs_an_ordinary_target(nats):
     assert [one.payload for one in await stored(nats)] == [b'{"val":"7"}']
 
 
-async def test_a_rollup_without_effect_is_logged_once(nats, monkeypatch):
+@pytest.mark.parametrize(
+    ("header", "value", "setting"), [("Nats-Rollup", b"sub", "allow_rollup_hdrs"), ("Nats-TTL", b"1s", "allow_msg_ttl")]
+)
+async def test_a_header_that_would_delete_has_no_effect_and_is_logged_once(nats, monkeypatch, header, value, setting):
+    await needs_minor_version(nats, 11)
     logged = []
     monkeypatch.setattr(target, "event", lambda _log, level, _text, **fields: logged.append((level, fields)))
-    await make_stream(nats, "PLANT", "plant.>", allow_rollup_hdrs=True)
-    await store(Target(nats), [signed(number, headers=((b"Nats-Rollup", b"sub"),)) for number in (1, 2)])
-    assert logged == [(logging.WARNING, {"stream": "PLANT", "header": "Nats-Rollup"})]
+    await make_stream(nats, "PLANT", "plant.>", **{setting: True})
+    await store(Target(nats), [signed(number, headers=((header.encode(), value),)) for number in (1, 2)])
+    assert logged == [(logging.WARNING, {"stream": "PLANT", "header": header})]
+    assert [header.encode() in dict(one.headers) for one in await stored(nats)] == [False, False]
 
 
 async def test_a_target_that_never_acknowledges_is_named(nats, monkeypatch):
