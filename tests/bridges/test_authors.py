@@ -6,13 +6,14 @@ from dataclasses import replace
 import pytest
 from nacl.signing import SigningKey
 
-from rmb_peer.bridges import author_search
+from rmb_peer.bridges import author_search, authors
 from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
+from rmb_peer.bridges.subscription import CopyOptions
 from rmb_peer.protocol.errors import NoAnswer
 from tests.bridges.test_app import relay as relay
-from tests.support.bridge_programs import running
+from tests.support.bridge_programs import running, working_key
 from tests.support.nats import connected, make_stream, nats_server
 from tests.support.programs import new_secret
 from tests.support.waiting import until
@@ -51,3 +52,25 @@ async def test_the_author_key_of_an_sr25519_twin(tmp_path, relay):
 
                 await until(lambda: errors().get("a.x") == "" and "not the configured one" in errors()["a.y"])
     assert json.loads((tmp_path / "2" / "bridge.json").read_text())[f"twin {publisher.author.hex()}"] == str(twin)
+
+
+@pytest.mark.slow
+async def test_a_subscriber_continues_when_the_publisher_has_another_valid_key(tmp_path, relay, monkeypatch):
+    monkeypatch.setattr(authors, "CHECK_EVERY_S", 0.05)
+    key = await working_key(relay, tmp_path)
+    async with nats_server(tmp_path / "n") as server, connected(NatsLogin((server.url,))) as connection:
+        await make_stream(connection, "A", "a.>")
+        await make_stream(connection, "B", "b.>")
+        common = BridgeSettings(nats=NatsLogin((server.url,)), relays=(relay.url,))
+        offers = replace(common, data=tmp_path / "1", publish=(Publication("a.>", "A", None),))
+        wanted = SubscriptionSettings("a.>", "B", twin=key.twin, options=CopyOptions(target_subject="b.>"))
+        wants = replace(common, data=tmp_path / "2", subscribe=(wanted,), register=True)
+        for count, secret in enumerate((key.root, key.secret), 1):
+            await connection.request("a.x", b"")
+            async with running(offers, secret) as publisher:
+                await until(lambda: publisher.status()["relay"] and publisher.status()["published"])
+                async with running(wants, 2) as reader:
+                    await until(
+                        lambda: [one["positions"] for one in reader.status()["subscribed"]], equals=[{"A": count}]
+                    )
+            assert (await connection.api("STREAM.INFO.B"))["state"]["messages"] == count
