@@ -55,6 +55,8 @@ class DurableNames:
 
 async def _consumers(connection: NatsConnection, stream: str) -> AsyncIterator[dict[str, Any]]:
     """Yield the configuration of each consumer of a stream, if the NATS user may list them."""
+    if not (await connection.api(f"STREAM.INFO.{stream}"))["state"]["consumer_count"]:
+        return  # the server would log a violation for a user without the optional permission
     offset = 0
     with suppress(NatsDenied):
         while True:
