@@ -11,9 +11,10 @@ import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
-from typing import BinaryIO
+from typing import Any, BinaryIO
 
-from rmb_peer.bridges.positions import FILE, OWNER, STATUS
+from rmb_peer.bridges.core.progress import as_restored
+from rmb_peer.bridges.positions import FILE, KEY, OWNER, STATUS
 from rmb_peer.runtime.directory_owner import as_owner
 from rmb_peer.runtime.output_files import make_directory, replacing
 from rmb_peer.store.archive import BackupBad, file_parts
@@ -49,7 +50,13 @@ def snapshots(data: Path) -> Iterator[dict[str, BinaryIO]]:
 
 def _positions(path: Path) -> BinaryIO:
     stopped = json.loads(path.read_bytes()) | {STATUS: json.dumps({"time_s": 0})}
-    return io.BytesIO(json.dumps(stopped, indent=1).encode())
+    return io.BytesIO(json.dumps({name: as_restored(str(text)) for name, text in stopped.items()}, indent=1).encode())
+
+
+def mark_restored(redis: Any) -> None:
+    """Mark the positions in a restored Redis, so that the bridge reports what it may copy again."""
+    for name, value in redis.hgetall(KEY).items():
+        redis.hset(KEY, name, as_restored(value.decode()))
 
 
 def _database(path: Path) -> BinaryIO:

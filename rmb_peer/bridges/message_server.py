@@ -6,7 +6,7 @@ last response ended without a new consumer. Requests are long polls that return 
 
 import asyncio
 import time
-from collections import Counter, OrderedDict, deque
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -22,6 +22,7 @@ from rmb_peer.bridges.core.start import ALL, Start
 from rmb_peer.bridges.core.subjects import intersection, overlap, without_covered
 from rmb_peer.bridges.deliveries import Deliveries, Span
 from rmb_peer.bridges.errors import NotPublished, NotReadable, OriginAway, Readers
+from rmb_peer.bridges.key_server import answer_keys
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import Cursor, StreamGone, StreamMessage
 from rmb_peer.bridges.nats.durable import Durable
@@ -139,6 +140,7 @@ class MessageServer:
         self.last_errors: dict[str, str] = {}
         self.durables: dict[Publication, Durable] = {}
         self.is_guest: Callable[[int], bool] = lambda twin: False
+        self._listing = defaultdict[int, asyncio.Lock](asyncio.Lock)  # one consumer for each twin's lists of keys
         self._failed_s: dict[str, float] = {}
         self._positions = positions
         self._deliveries: dict[str, Deliveries] = {}
@@ -173,7 +175,11 @@ class MessageServer:
             self.counts[f"refused: {type(error).__name__}"] += 1
             raise
         try:
-            reply = await self._read(twin, question, allowed[question.stream])
+            if question.keys and question.author == self.author:
+                async with self._listing[twin]:
+                    reply = await answer_keys(self._connection, self._key, question, allowed[question.stream])
+            else:
+                reply = await self._read(twin, question, allowed[question.stream])
         except _Moved as moved:
             at = moved.position
             reply = Reply(
@@ -306,7 +312,13 @@ class MessageServer:
         until_s = arrived_s + question.wait_s
         if (pause_s := min(batching.read_at_s(question), until_s) - clock()) > 0:
             await asyncio.sleep(pause_s)
+        was_behind = isinstance(cursor, Cursor) and cursor.pending and question.author == self.author
+        expected = cursor.position + 1
         while messages := await cursor.read(batching.bytes_max(question), max(0.0, until_s - clock())):
+            if was_behind and messages[0].sequence > expected:  # the stream's limits may have overtaken this reader
+                facts = await stream_facts(self._connection, source.name)
+                source.first = min(facts.first or facts.last, messages[0].sequence)
+            was_behind = False
             batching.read(len(messages), cursor.pending, clock())
             converting = partial(self._convert, source, messages, question)
             records, packed = await in_thread_unless_few(converting, [message.payload for message in messages])

@@ -40,6 +40,9 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
     for entry in (*status["subscribed"], *status["buckets"]["subscribed"]):
         if cause := entry["last_error"]:
             yield Problem("subscription_failing", Severity.ERROR, cause, f"check the subscription {_name(entry)}")
+        for cause in entry.get("key_warnings", ()):
+            remedy = "upgrade an older publisher; `bridge rewind --to all` copies the source's values again"
+            yield Problem("keys_unequal", Severity.WARNING, cause, remedy)
 
 
 def _name(entry: dict[str, Any]) -> str:

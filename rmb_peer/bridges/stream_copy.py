@@ -5,6 +5,7 @@ from collections import Counter
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import replace
+from datetime import UTC, datetime
 
 from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.progress import Progress
@@ -15,12 +16,13 @@ from rmb_peer.bridges.core.stores import is_kv_stream
 from rmb_peer.bridges.core.subjects import why_reserved
 from rmb_peer.bridges.core.succession import change_share
 from rmb_peer.bridges.nats.stamps import stamp_at
-from rmb_peer.bridges.nats.stream import StreamFacts, stream_facts, streams_with
+from rmb_peer.bridges.nats.stream import StreamFacts, removed_after, stream_facts, streams_with
 from rmb_peer.bridges.nats.target import NotStored, Placement, StreamPosition, Target
 from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.restarts import short
 from rmb_peer.bridges.stream_record import StreamRecord
 from rmb_peer.bridges.subscription import Subscription
+from rmb_peer.bridges.target_writers import TargetWriters
 from rmb_peer.runtime.logs import event, get_logger
 
 _LOG = get_logger("bridge")
@@ -52,6 +54,7 @@ class StreamCopy:
         self._counts = counts
         self._wall_clock = wall_clock
         self._record = StreamRecord(positions, subscription, stream)
+        self._writers = TargetWriters(positions, subscription.position_name(stream), target.connection)
         self._saved: str | None = None
         self.progress = Progress()
         self.confirmed = 0
@@ -87,6 +90,8 @@ class StreamCopy:
         progress = self.progress
         targets = await self._targets()
         went_back = [await self._check(facts) for facts in targets]
+        if progress.is_restored:
+            await self._report_repeats(targets)
         progress.overflowed = False
         for facts in targets:
             async with aclosing(self._unlisted_in(facts.name)) as records:
@@ -111,6 +116,21 @@ class StreamCopy:
             async with aclosing(records):
                 async for record in records:
                     yield record
+
+    async def _report_repeats(self, targets: Sequence[StreamFacts]) -> None:
+        """Report the messages that the targets received after the bridge's backup, and that no search can find."""
+        local = self.progress.local
+        names = [facts.name for facts in targets if not is_kv_stream(facts.name)]
+        if count := sum([await removed_after(self._target.connection, name, local.get(name, 0)) for name in names]):
+            self._counts["may be repeated"] += count
+            self._warn("messages may be repeated, because the bridge was restored", at_most=count)
+            self._note_repeats(f"the bridge was restored, and copies up to {count} finished messages")
+        self.progress.is_restored = False
+        self._saved = ""
+
+    def _note_repeats(self, text: str) -> None:
+        now = datetime.fromtimestamp(self._wall_clock(), UTC)
+        self.progress.repeats = f"{now:%Y-%m-%d %H:%M} UTC: {text} of {self._stream} again"
 
     async def _targets(self) -> list[StreamFacts]:
         connection = self._target.connection
@@ -144,6 +164,7 @@ class StreamCopy:
         self._counts["target recreated"] += 1
         self._warn("a target stream was recreated or restored", target=facts.name, copying_again=refills)
         if refills:
+            self._note_repeats(f"the target {facts.name} was restored or recreated, and gets the missing messages")
             progress.restart(Start(time_ns=progress.floor_ns + 1) if progress.floor_ns else Start(), is_repeat=False)
         else:
             progress.lost = facts.name
@@ -157,11 +178,13 @@ class StreamCopy:
         """
         progress = self.progress
         name = facts.name
+        if facts.retention != "limits":
+            await self._writers.tell_others(name)
         if facts.last < progress.local.get(name, 0):
             return True
         written = progress.written.get(name)
         if not written or (stamp := await stamp_at(self._target.connection, name, written)) is None:
-            return False
+            return bool(written) and await self._writers.was_told(name, progress)
         if progress.created.get(name, facts.incarnation_ns) < facts.incarnation_ns <= stamp.stored_ns:
             return True
         return progress.written_ns.setdefault(name, stamp.published_ns) != stamp.published_ns

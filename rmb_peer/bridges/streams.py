@@ -262,6 +262,8 @@ class Streams:
     def _status_of(self, running: _RunningSubscription, now_s: float) -> dict[str, Any]:
         follower = running.follower
         wanted = running.entry.wanted
+        copies = () if follower is None else follower.copies.values()
+        key_checks = () if follower is None else follower.key_checks.values()
         last_s = 0.0 if follower is None else follower.last_message_s
         pending = 0 if follower is None else sum(follower.pending.values())
         return {
@@ -277,6 +279,8 @@ class Streams:
             "counts": {} if follower is None else dict(follower.counts),
             "skipped": {"total": 0, "latest": []} if follower is None else follower.skipped(),
             "blocked": [] if follower is None else follower.blocked(),
+            "repeats": [copy.progress.repeats for copy in copies if copy.progress.repeats],
+            "key_warnings": [check.warning for check in key_checks if check.warning],
         }
 
     def _direct_link(self, follower: Follower | None) -> dict[str, Any] | None:

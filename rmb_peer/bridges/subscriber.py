@@ -23,7 +23,9 @@ from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.reply_checks import action_for, checked_step
 from rmb_peer.bridges.core.requests import MESSAGES, WAIT_S_MAX, MessagesRequest, Reply, share_digest
 from rmb_peer.bridges.core.start import ALL
+from rmb_peer.bridges.core.stores import is_kv_stream
 from rmb_peer.bridges.core.subjects import is_stream_name
+from rmb_peer.bridges.key_checks import KeyChecks
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import StreamGone
 from rmb_peer.bridges.nats.stream import streams_with
@@ -159,6 +161,7 @@ class Follower:
         self.pending: dict[str, int] = {}
         self._errors = {_LISTING: "not asked yet"}
         self._target_error = ""
+        self.key_checks: dict[str, KeyChecks] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._changing = asyncio.Lock()
         self._gave_up: set[str] = set()
@@ -274,6 +277,9 @@ class Follower:
                 self._target_error = _reason(error)
             await asyncio.sleep(RETRY_S_FIRST * 4 if self._target_error else CHECK_TARGET_EVERY_S)
 
+    async def _ask_author(self, payload: bytes) -> bytes:
+        return await self._ask(self.subscription.twins[0], MESSAGES, payload, WAIT_S + RESPONSE_TIMEOUT_S)
+
     async def _list_streams(self, twin: int) -> Sequence[str]:
         """Ask the bridge of `twin` for the names of the streams that match this subscription's subject filter.
 
@@ -299,6 +305,10 @@ class Follower:
             elif name not in self._tasks:
                 copy = StreamCopy(self.subscription, name, self._target, self._positions, self.counts, self._wall_clock)
                 self.copies.setdefault(name, copy)
+                if is_kv_stream(name):
+                    self.key_checks[name] = KeyChecks(
+                        self._network, self.subscription, name, self._target, self._ask_author, self.counts
+                    )
                 self._errors = {name: "not asked yet"} | self._errors
                 self._tasks[name] = asyncio.create_task(self._follow(name))
         return error
@@ -316,6 +326,7 @@ class Follower:
                 self._response_bytes.pop(name, None)
                 self._timeouts.pop(name, None)
                 self._gave_up.discard(name)
+                self.key_checks.pop(name, None)
                 self._errors.pop(name, None)
                 self.copies[name].blocked = None
                 if not self.copies[name].progress.is_used:
@@ -352,6 +363,8 @@ class Follower:
         checked_s = clock()
         connection = self._target.connection
         client = await connection.client()
+        if keys := self.key_checks.get(stream):
+            keys.interrupted()
         async with aclosing(self._steps(self.subscription.twins[0], stream, progress.position)) as steps:
             async for made, signatures, pending in steps:
                 # Before writing, which replaces the evidence of a restore.
@@ -367,12 +380,19 @@ class Follower:
                 except NotStored:
                     self.pending[stream] = pending + sum(one.sequence > copy.confirmed for one in made.records)
                     raise
+                if keys:
+                    keys.stored(made, pending)
                 del made  # or every idle stream would keep its last response in memory
                 if not pending and progress.coverage.reread_through:  # the last marked message may be gone
                     progress.coverage.reread_through = 0
                     await copy.save()
                 self.pending[stream] = pending
-                self._report(stream, "")
+                if keys:
+                    try:
+                        await keys.compare_if_due(progress)
+                    except _PEER_ERRORS + _TARGET_ERRORS as error:  # copying goes on
+                        keys.error = f"cannot compare the keys of {stream}: {_reason(error)}"
+                self._report(stream, keys.error if keys else "")
                 backoff.reset()
 
     async def _read_during_outage(self, stream: str) -> None:
@@ -482,7 +502,8 @@ class Follower:
         try:
             # The first request goes alone, so that no other can overtake it. After an error the author responds to it
             # at once, so that the status of an idle stream recovers.
-            await requests.ensure_one(replace(question, wait_s=0) if is_author and stream in self._errors else question)
+            is_urgent = stream in self._errors or stream in self.key_checks
+            await requests.ensure_one(replace(question, wait_s=0) if is_author and is_urgent else question)
             while True:
                 if is_author and await self._is_lost(stream, requests, question.wait_s):
                     return

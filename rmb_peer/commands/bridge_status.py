@@ -157,6 +157,8 @@ def _print(status: dict[str, Any], names: Mapping[int, str]) -> None:
             where = f"{one['subject']} is blocked at {blocked['stream']}:{blocked['sequence']}"
             print(printable(f"{where}: {blocked['reason']}; fix the cause, or run `rmb-peer bridge skip`"))
         _print_skipped(one, names)
+        for text in one.get("repeats", ()):
+            print(printable(f"repeats in {one['subject']} from {source_text(one['source'], names)}: {text}"))
     for name, count in sorted(status.get("counts", {}).items()):
         if name.startswith(NOT_SENT):
             print(printable(f"{count} messages {name}"))

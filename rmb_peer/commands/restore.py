@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.apps.logins import LOGINS, read_logins
-from rmb_peer.bridges.backup_files import names_in, restore_files
+from rmb_peer.bridges.backup_files import mark_restored, names_in, restore_files
 from rmb_peer.commands.backup import GATEWAY, add_place_flags, bridge_data, last_status, place_of
 from rmb_peer.commands.shared.command_line import make_parser
 from rmb_peer.embedded.backup_commands import EXIT_OK, add_check_flag, check_command, reporting_errors, restore_command
@@ -73,6 +73,7 @@ def _restore_site(arguments: argparse.Namespace) -> int:
 
     def work(redis: Any) -> tuple[CopyResult, list[str]]:
         done, notes = _restore(arguments.file, redis, restore_bridge)
+        mark_restored(redis)
         return done, [*lines, *notes]
 
     if has_files and not check_archive(arguments.file)[1]:

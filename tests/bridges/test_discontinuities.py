@@ -1,9 +1,17 @@
 """After a gap or a restore, a stream's copy is repaired, or the status says what it lacks."""
 
+from dataclasses import replace
+
 import pytest
 
+from rmb_peer.bridges import key_checks, key_server
+from rmb_peer.bridges.backup_files import snapshots
+from rmb_peer.bridges.core.key_lists import is_marker
+from rmb_peer.bridges.core.requests import MessagesRequest, Reply
+from rmb_peer.bridges.errors import OriginAway
 from rmb_peer.bridges.message_server import Publication
-from tests.bridges.test_replication import back_up, holds, pair, restore, short_pauses, write
+from tests.bridges.test_replication import back_up, holds, pair, recreate, restore, short_pauses, write
+from tests.support.bridges import NETWORK
 from tests.support.nats import make_stream
 from tests.support.waiting import until
 
@@ -59,3 +67,137 @@ async def test_no_value_overtakes_a_rejected_value_of_its_key(pair, monkeypatch)
     async with target.following(source, "$KV.b.>") as follower:
         await until(follower.blocked)
         await holds(target, [0], "KV_b")
+
+
+async def test_a_restored_queue_is_reported_although_others_have_passed_its_end(pair):
+    source, target = pair
+    await recreate(target, retention="workqueue")
+    back_up(target)
+    await write(source, [0], "s.closed")
+    await copy_through(source, target, 1, "s.closed")
+    await restore(target)
+    await write(source, [1, 2], "s.open")
+    await copy_through(source, target, 3, "s.open")
+    await target.connection.api("STREAM.PURGE.S")
+    async with target.following(source, "s.closed") as follower:
+        await until(lambda: "bridge rewind" in follower.last_error)
+
+
+async def test_a_restored_bridge_says_once_what_it_repeats(pair, caplog):
+    source, target = pair
+    await write(source, [0])
+    await copy_through(source, target, 1)
+    positions = target.folder / "positions.json"
+    (target.folder / "bridge.json").write_bytes(positions.read_bytes())
+    await write(source, [1, 2, 3])
+    await copy_through(source, target, 4)
+    await target.connection.api("STREAM.PURGE.S", {"keep": 1})
+    with snapshots(target.folder) as files:
+        positions.write_bytes(files["bridge.json"].read())
+    for _ in range(2):
+        assert "up to 2 finished" in (await copy_through(source, target, 4)).copies["S"].progress.repeats
+    assert caplog.text.count("may be repeated") == 1
+
+
+async def test_a_slow_reader_learns_that_its_backlog_has_expired(pair):
+    source, _ = pair
+    await write(source, range(5), padding=100_000)
+    question = MessagesRequest(NETWORK, source.author, ("s.>",), "S", bytes_max=1).to_bytes()
+    await source.server.answer(2, question)
+    await source.connection.api("STREAM.PURGE.S", {"keep": 1})
+    reply = Reply.from_bytes(await source.server.answer(2, question))
+    assert (reply.after, reply.first) == (1, 5)
+
+
+KEYS = "$KV.b.>"
+
+
+@pytest.fixture
+async def buckets(pair, monkeypatch):
+    """Both sides with the keys a, b and c, which are listed one on each page."""
+    monkeypatch.setattr(key_server, "PAGE_BYTES", 1)
+    monkeypatch.setattr(key_checks, "PAUSE_S_MIN", 0)
+    monkeypatch.setattr(key_checks, "PAUSE_FACTOR", 0)
+    for side in pair:
+        await make_stream(side.connection, "KV_b", KEYS, max_msgs_per_subject=1)
+    pair[0].publish(Publication(KEYS, "KV_b", None))
+    await put(pair[0], a=1, b=1, c=1)
+    await copy_through(*pair, 3, KEYS, "KV_b")
+    return pair
+
+
+async def put(side, **numbers):
+    for key, number in numbers.items():
+        await write(side, [number], f"$KV.b.{key}")
+
+
+async def compact(side, key):
+    """Leave of a key what a deletion and a compaction leave: a gap."""
+    await put(side, **{key: 0})
+    await side.connection.api("STREAM.PURGE.KV_b", {"filter": f"$KV.b.{key}"})
+
+
+async def values(side):
+    messages = await side.stored("KV_b")
+    return {message.subject[6:]: int(message.payload) for message in messages if not is_marker(message.headers)}
+
+
+async def test_a_key_that_vanished_in_an_outage_is_deleted_and_local_changes_stay(buckets):
+    source, target = buckets
+    async with target.following(source, KEYS) as follower:
+        await until(lambda: not follower.last_error)
+        source.reachable = False
+        await until(lambda: follower.last_error)
+        await compact(source, "a")
+        await put(target, b=7, local=7)
+        source.reachable = True
+        await until(lambda: not follower.last_error)
+        assert await values(target) == {"b": 7, "c": 1, "local": 7}
+        assert "such as $KV.b.b, were changed" in follower.key_checks["KV_b"].warning
+
+
+async def test_keys_follow_a_restored_source_but_outlive_a_lost_one(buckets):
+    source, target = buckets
+    back_up(source)
+    await put(source, a=2, d=2)
+    await compact(source, "b")
+    await copy_through(source, target, 5, KEYS, "KV_b")
+    assert await values(target) == {"a": 2, "c": 1, "d": 2}
+    await restore(source)
+    await copy_through(source, target, 3, KEYS, "KV_b")
+    assert await values(target) == {"a": 1, "b": 1, "c": 1}
+    await source.connection.api("STREAM.DELETE.KV_b")
+    await make_stream(source.connection, "KV_b", KEYS)
+    async with target.following(source, KEYS) as follower:
+        await until(lambda: "not in the recreated source" in follower.last_error)
+        assert await values(target) == {"a": 1, "b": 1, "c": 1}
+        await put(source, a=3, b=3, c=3)
+        await until(lambda: not follower.last_error)
+
+
+async def test_keys_that_are_no_longer_shared_stay(buckets):
+    source, target = buckets
+    source.publish(Publication("$KV.b.a", "KV_b", None))
+    await compact(source, "a")
+    await copy_through(source, target, 0, KEYS, "KV_b")
+    assert await values(target) == {"b": 1, "c": 1}
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+async def test_without_a_complete_list_no_key_is_deleted_and_copying_goes_on(buckets, monkeypatch, is_older):
+    source, target = buckets
+    answer = source.server.answer
+
+    async def without_list(twin, data):
+        question = MessagesRequest.from_bytes(data)
+        if question.keys and question.after == 2:
+            raise OriginAway("no second page")
+        return await answer(twin, replace(question, keys=False).to_bytes() if is_older else data)
+
+    monkeypatch.setattr(source.server, "answer", without_list)
+    await compact(source, "a")
+    async with target.following(source, KEYS) as follower:
+        await until(lambda: not follower.last_error if is_older else "cannot compare" in follower.last_error)
+        assert ("older than" in follower.key_checks["KV_b"].warning) == is_older
+        await put(source, d=1)
+        await until(lambda: values(target), equals={"a": 1, "b": 1, "c": 1, "d": 1})

@@ -38,6 +38,17 @@ def publication_failing(bridge, patch):
     bridge.reload(replace(bridge.settings, publish=(Publication("a", "A"),)))
 
 
+def keys_unequal(bridge, patch):
+    entry = bridge._streams._status_of(
+        SimpleNamespace(
+            follower=None, last_error="", entry=SimpleNamespace(wanted=SubscriptionSettings("a", "A", bytes(32)))
+        ),
+        0,
+    )
+    entry["key_warnings"] = ["2 keys were changed here"]
+    patch.setattr(bridge._streams, "status", lambda now_s: {"published": [], "subscribed": [entry]})
+
+
 def reader_absent(bridge, patch):
     entry = {"subject": "a", "stream": "A", "readers": [7], "last_error": ""}
     entry["durable"] = {"consumer": "rmb-bridge-0", "waiting": 1, "absent_readers": [7]}
@@ -106,6 +117,7 @@ SEVERITIES = {
     access_held_closed: "error",
     reload_rejected: "error",
     partner_call_denied: "warning",
+    keys_unequal: "warning",
     reader_absent: "warning",
 }
 

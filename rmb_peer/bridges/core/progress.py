@@ -9,6 +9,7 @@ tracked timestamp.
 """
 
 import json
+import re
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
@@ -31,6 +32,11 @@ SKIPPED_MAX = 20
 """Number of most recently skipped messages that are listed per stream. All skipped messages are counted."""
 
 _TIME_MAX = 2**64 - 1
+
+
+def as_restored(text: str) -> str:
+    """Return a value of the bridge's store as a restore leaves it: a `Progress` is marked, others are unchanged."""
+    return re.sub(r'^(\{"rereading": )?\{(?="position": )', r'\g<0>"restored": true, ', text)
 
 
 @dataclass
@@ -101,6 +107,8 @@ class Progress:
         lost: name of a target stream that has lost messages, until the operator runs `bridge rewind` or `bridge skip`.
         skipped: sequence and reason of the latest skipped records.
         skipped_total: the total number of skipped records.
+        is_restored: this state comes from a backup, and has not been compared with the target yet.
+        repeats: when and why a restore last made the bridge copy messages again.
         overflowed: `ahead` was too full for some stored records; reload the state before reading from another peer.
         coverage: the subjects that the position holds for, and how far others were copied.
     """
@@ -121,6 +129,8 @@ class Progress:
     overflowed: bool = False
     written_ns: dict[str, int] = field(default_factory=dict)
     coverage: Coverage = field(default_factory=Coverage)
+    is_restored: bool = False
+    repeats: str = ""
 
     def to_text(self) -> str:
         """Serialize, as JSON, how far the subscription has copied the source stream.
@@ -142,6 +152,7 @@ class Progress:
             "generation": self.generation,
             "start": self.start,
             "floor_ns": self.floor_ns,
+            "repeats": self.repeats,
             "lost": self.lost,
             "coverage": self.coverage.to_json(),
         }
@@ -174,6 +185,8 @@ class Progress:
             Start(*saved.get("start", ())),
             saved.get("floor_ns", 0),
             saved.get("lost", ""),
+            is_restored=saved.get("restored", False),
+            repeats=saved.get("repeats", ""),
             written_ns=saved.get("written_ns", {}),
             coverage=Coverage.from_json(*saved.get("coverage", ())),
         )

@@ -8,13 +8,14 @@ from google.protobuf.message import DecodeError
 
 from rmb_peer.bridges.core.coverage import LeftOut
 from rmb_peer.bridges.core.errors import BadRecord
+from rmb_peer.bridges.core.key_lists import KeyPage, Revision
 from rmb_peer.bridges.core.packed_records import PLAIN_BYTES_MAX, RECORDS_MAX, Packed, unpack
 from rmb_peer.bridges.core.positions import VerifiedResponse
 from rmb_peer.bridges.core.records import AUTHOR_BYTES, Origin, decode, with_few_headers
 from rmb_peer.bridges.core.signatures import Signing, Verifier
-from rmb_peer.bridges.core.subjects import BadSubject, check_filter
+from rmb_peer.bridges.core.subjects import SUBJECT_BYTES_MAX, BadSubject, check_filter
 from rmb_peer.protocol.bounded_parser import BoundedParser, why_unreadable
-from rmb_peer.protocol.pb.bridge_pb2 import MessagesAnswer, MessagesQuestion
+from rmb_peer.protocol.pb.bridge_pb2 import KeyList, MessagesAnswer, MessagesQuestion
 
 MESSAGES = "bridge.messages"
 """Command that requests the messages of a stream."""
@@ -75,6 +76,8 @@ class MessagesRequest:
     share_digest: bytes = b""
     overlapping: tuple[str, ...] = ()
     left_out: tuple[LeftOut, ...] = ()
+    keys: bool = False
+    key_value: bool = False
 
     @property
     def signing(self) -> Signing:
@@ -110,6 +113,8 @@ class MessagesRequest:
             share_digest=self.share_digest,
             overlapping=self.overlapping[:FILTERS_MAX],
             left_out=[one._asdict() for one in self.left_out],
+            keys=self.keys,
+            key_value=self.key_value,
         ).SerializeToString()
 
     @classmethod
@@ -159,6 +164,8 @@ class MessagesRequest:
             request.share_digest,
             overlapping,
             left_out,
+            keys=request.keys,
+            key_value=request.key_value,
         )
 
 
@@ -184,6 +191,7 @@ class Reply:
     turn: int = 0
     held_s: float = 0.0
     share: tuple[str, ...] = ()
+    keys: KeyPage | None = None
 
     @property
     def count(self) -> int:
@@ -220,6 +228,7 @@ class Reply:
             turn=self.turn,
             held_us=int(self.held_s * 1e6),
             share=self.share,
+            keys=None if self.keys is None else _key_list(self.keys),
         )
         if self.packed is not None:
             packed = answer.packed
@@ -263,6 +272,7 @@ class Reply:
             response.turn,
             response.held_us / 1e6,
             share,
+            keys=_key_page(response.keys) if response.HasField("keys") else None,
         )
 
     def verified(self, question: MessagesRequest) -> tuple[VerifiedResponse, dict[int, bytes]]:
@@ -289,3 +299,20 @@ class Reply:
             self.incarnation_ns, self.after, records, self.through, self.first, self.pending, self.through_time_ns
         )
         return answer, signatures
+
+
+def _key_list(page: KeyPage) -> KeyList:
+    revisions = [revision._asdict() for revision in page.revisions]
+    return KeyList(filters=page.filters, revisions=revisions, last=page.last, more=page.more)
+
+
+def _key_page(keys: KeyList) -> KeyPage:
+    try:
+        filters = tuple(check_filter(filter_) for filter_ in keys.filters[:FILTERS_MAX])
+    except BadSubject as error:
+        raise BadRecord(f"the list of keys has an invalid filter: {error}") from None
+    revisions = [  # a longer subject is never copied
+        Revision(entry.subject[: SUBJECT_BYTES_MAX + 1], entry.sequence, entry.time_ns, entry.is_deleted)
+        for entry in keys.revisions
+    ]
+    return KeyPage(filters, revisions, keys.last, keys.more)

@@ -94,7 +94,9 @@ class Cursor:
         position: all matching messages up to and including this sequence have been returned.
     """
 
-    def __init__(self, connection: NatsConnection, stream: str, filters: Sequence[str], after: int) -> None:
+    def __init__(
+        self, connection: NatsConnection, stream: str, filters: Sequence[str], after: int, *, headers_only: bool = False
+    ) -> None:
         """Set up a reader of a JetStream stream; `open` then creates its consumer on the NATS server.
 
         Args:
@@ -102,10 +104,12 @@ class Cursor:
             stream: the stream name.
             filters: subjects with wildcards; empty means all messages.
             after: reading starts at the first matching message after this sequence.
+            headers_only: leave out the payloads.
         """
         self._connection = connection
         self._stream = stream
         self._filters = tuple(filters)
+        self._headers_only = headers_only
         self.position = after
         self._undelivered = 0
         self._consumer = ""
@@ -138,6 +142,7 @@ class Cursor:
             "inactive_threshold": FORGET_AFTER_S * _NS,
             "num_replicas": 1,
             "mem_storage": True,
+            "headers_only": self._headers_only,
             **await self._filter_config(),
         }
         self._consumer = name

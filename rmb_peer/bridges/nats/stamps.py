@@ -10,6 +10,7 @@ from typing import NamedTuple
 from rmb_peer.bridges.core.headers import parse_stored
 from rmb_peer.bridges.core.records import from_stored
 from rmb_peer.bridges.nats.connection import NO_MESSAGE, JetStreamRefused, NatsConnection
+from rmb_peer.bridges.nats.cursor import StreamMessage
 from rmb_peer.bridges.nats.stream import nanoseconds
 
 
@@ -22,12 +23,20 @@ class Stamp(NamedTuple):
 
 async def stamp_at(connection: NatsConnection, stream: str, sequence: int) -> Stamp | None:
     """Return the timestamps of the message at `sequence`, or `None` if the stream has none there."""
+    if (message := await message_at(connection, stream, sequence)) is None:
+        return None
+    copied = from_stored(message.subject, message.headers, b"")
+    return Stamp((message if copied is None else copied[0]).timestamp_ns, message.timestamp_ns)
+
+
+async def message_at(connection: NatsConnection, stream: str, sequence: int) -> StreamMessage | None:
+    """Return the message at `sequence`, or `None` if the stream has none there."""
     try:
         message = (await connection.api(f"STREAM.MSG.GET.{stream}", {"seq": sequence}))["message"]
     except JetStreamRefused as error:
         if error.code == NO_MESSAGE:
             return None
         raise
-    stored_ns = nanoseconds(message["time"])
-    copied = from_stored("", parse_stored(base64.b64decode(message.get("hdrs", ""))), b"")
-    return Stamp(stored_ns if copied is None else copied[0].timestamp_ns, stored_ns)
+    headers = parse_stored(base64.b64decode(message.get("hdrs", "")))
+    payload = base64.b64decode(message.get("data", ""))
+    return StreamMessage(sequence, nanoseconds(message["time"]), message["subject"], headers, payload, 0)

@@ -45,6 +45,13 @@ async def stream_facts(connection: NatsConnection, name: str) -> StreamFacts:
     )
 
 
+async def removed_after(connection: NatsConnection, name: str, sequence: int) -> int:
+    """Return at most how many of a stream's messages after `sequence` it no longer has."""
+    state = (await connection.api(f"STREAM.INFO.{name}"))["state"]
+    at_start = max(0, state["first_seq"] - 1 - sequence)
+    return int(max(0, min(state["last_seq"] - sequence, at_start + state.get("num_deleted", 0))))
+
+
 async def streams_with(connection: NatsConnection, filters: Sequence[str]) -> list[str]:
     """Return the sorted names of the streams that capture any of these subjects.
 

@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class MessagesQuestion(_message.Message):
-    __slots__ = ("network", "author", "filters", "stream", "incarnation_ns", "after", "bytes_max", "wait_ms", "flow", "after_time_ns", "start_sequence", "start_time_ns", "confirmed", "packed", "zstd", "batch_signature", "gap_us", "wire_bytes", "large_groups", "share_digest", "overlapping", "left_out")
+    __slots__ = ("network", "author", "filters", "stream", "incarnation_ns", "after", "bytes_max", "wait_ms", "flow", "after_time_ns", "start_sequence", "start_time_ns", "confirmed", "packed", "zstd", "batch_signature", "gap_us", "wire_bytes", "large_groups", "share_digest", "overlapping", "left_out", "keys", "key_value")
     class LeftOut(_message.Message):
         __slots__ = ("filters", "excluded", "through")
         FILTERS_FIELD_NUMBER: _ClassVar[int]
@@ -39,6 +39,8 @@ class MessagesQuestion(_message.Message):
     SHARE_DIGEST_FIELD_NUMBER: _ClassVar[int]
     OVERLAPPING_FIELD_NUMBER: _ClassVar[int]
     LEFT_OUT_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    KEY_VALUE_FIELD_NUMBER: _ClassVar[int]
     network: str
     author: bytes
     filters: _containers.RepeatedScalarFieldContainer[str]
@@ -61,10 +63,12 @@ class MessagesQuestion(_message.Message):
     share_digest: bytes
     overlapping: _containers.RepeatedScalarFieldContainer[str]
     left_out: _containers.RepeatedCompositeFieldContainer[MessagesQuestion.LeftOut]
-    def __init__(self, network: _Optional[str] = ..., author: _Optional[bytes] = ..., filters: _Optional[_Iterable[str]] = ..., stream: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., bytes_max: _Optional[int] = ..., wait_ms: _Optional[int] = ..., flow: _Optional[bytes] = ..., after_time_ns: _Optional[int] = ..., start_sequence: _Optional[int] = ..., start_time_ns: _Optional[int] = ..., confirmed: _Optional[int] = ..., packed: _Optional[bool] = ..., zstd: _Optional[bool] = ..., batch_signature: _Optional[bool] = ..., gap_us: _Optional[int] = ..., wire_bytes: _Optional[int] = ..., large_groups: _Optional[bool] = ..., share_digest: _Optional[bytes] = ..., overlapping: _Optional[_Iterable[str]] = ..., left_out: _Optional[_Iterable[_Union[MessagesQuestion.LeftOut, _Mapping]]] = ...) -> None: ...
+    keys: bool
+    key_value: bool
+    def __init__(self, network: _Optional[str] = ..., author: _Optional[bytes] = ..., filters: _Optional[_Iterable[str]] = ..., stream: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., bytes_max: _Optional[int] = ..., wait_ms: _Optional[int] = ..., flow: _Optional[bytes] = ..., after_time_ns: _Optional[int] = ..., start_sequence: _Optional[int] = ..., start_time_ns: _Optional[int] = ..., confirmed: _Optional[int] = ..., packed: _Optional[bool] = ..., zstd: _Optional[bool] = ..., batch_signature: _Optional[bool] = ..., gap_us: _Optional[int] = ..., wire_bytes: _Optional[int] = ..., large_groups: _Optional[bool] = ..., share_digest: _Optional[bytes] = ..., overlapping: _Optional[_Iterable[str]] = ..., left_out: _Optional[_Iterable[_Union[MessagesQuestion.LeftOut, _Mapping]]] = ..., keys: _Optional[bool] = ..., key_value: _Optional[bool] = ...) -> None: ...
 
 class MessagesAnswer(_message.Message):
-    __slots__ = ("stream", "incarnation_ns", "after", "records", "through", "first", "pending", "streams", "through_time_ns", "moved", "removed", "packed", "turn", "held_us", "share")
+    __slots__ = ("stream", "incarnation_ns", "after", "records", "through", "first", "pending", "streams", "through_time_ns", "moved", "removed", "packed", "turn", "held_us", "share", "keys")
     STREAM_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_NS_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
@@ -80,6 +84,7 @@ class MessagesAnswer(_message.Message):
     TURN_FIELD_NUMBER: _ClassVar[int]
     HELD_US_FIELD_NUMBER: _ClassVar[int]
     SHARE_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
     stream: str
     incarnation_ns: int
     after: int
@@ -95,7 +100,31 @@ class MessagesAnswer(_message.Message):
     turn: int
     held_us: int
     share: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, stream: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., records: _Optional[_Iterable[_Union[SignedRecord, _Mapping]]] = ..., through: _Optional[int] = ..., first: _Optional[int] = ..., pending: _Optional[int] = ..., streams: _Optional[_Iterable[str]] = ..., through_time_ns: _Optional[int] = ..., moved: _Optional[bool] = ..., removed: _Optional[int] = ..., packed: _Optional[_Union[PackedRecords, _Mapping]] = ..., turn: _Optional[int] = ..., held_us: _Optional[int] = ..., share: _Optional[_Iterable[str]] = ...) -> None: ...
+    keys: KeyList
+    def __init__(self, stream: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., records: _Optional[_Iterable[_Union[SignedRecord, _Mapping]]] = ..., through: _Optional[int] = ..., first: _Optional[int] = ..., pending: _Optional[int] = ..., streams: _Optional[_Iterable[str]] = ..., through_time_ns: _Optional[int] = ..., moved: _Optional[bool] = ..., removed: _Optional[int] = ..., packed: _Optional[_Union[PackedRecords, _Mapping]] = ..., turn: _Optional[int] = ..., held_us: _Optional[int] = ..., share: _Optional[_Iterable[str]] = ..., keys: _Optional[_Union[KeyList, _Mapping]] = ...) -> None: ...
+
+class KeyList(_message.Message):
+    __slots__ = ("filters", "revisions", "last", "more")
+    class Revision(_message.Message):
+        __slots__ = ("subject", "sequence", "time_ns", "is_deleted")
+        SUBJECT_FIELD_NUMBER: _ClassVar[int]
+        SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+        TIME_NS_FIELD_NUMBER: _ClassVar[int]
+        IS_DELETED_FIELD_NUMBER: _ClassVar[int]
+        subject: str
+        sequence: int
+        time_ns: int
+        is_deleted: bool
+        def __init__(self, subject: _Optional[str] = ..., sequence: _Optional[int] = ..., time_ns: _Optional[int] = ..., is_deleted: _Optional[bool] = ...) -> None: ...
+    FILTERS_FIELD_NUMBER: _ClassVar[int]
+    REVISIONS_FIELD_NUMBER: _ClassVar[int]
+    LAST_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
+    filters: _containers.RepeatedScalarFieldContainer[str]
+    revisions: _containers.RepeatedCompositeFieldContainer[KeyList.Revision]
+    last: int
+    more: bool
+    def __init__(self, filters: _Optional[_Iterable[str]] = ..., revisions: _Optional[_Iterable[_Union[KeyList.Revision, _Mapping]]] = ..., last: _Optional[int] = ..., more: _Optional[bool] = ...) -> None: ...
 
 class PackedRecords(_message.Message):
     __slots__ = ("count", "signing", "body", "plain_bytes")

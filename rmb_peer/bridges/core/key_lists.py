@@ -1,0 +1,75 @@
+"""Lists of a KV bucket's keys, and the differences between a bucket and its copy (spec bridge 5.4)."""
+
+from collections.abc import Mapping, Sequence
+from typing import Literal, NamedTuple
+
+from rmb_peer.bridges.core.headers import Headers, value_of
+from rmb_peer.bridges.core.stores import MARKER
+
+OPERATION = b"KV-Operation"
+
+Difference = Literal["deleted", "outdated", "changed here"]
+
+
+class Revision(NamedTuple):
+    """A message of the source bucket without its value. `time_ns` is 0 if it came from another site."""
+
+    subject: str
+    sequence: int
+    time_ns: int
+    is_deleted: bool
+
+
+class KeyPage(NamedTuple):
+    """A part of the source bucket's revisions, in order.
+
+    Attributes:
+        filters: the subjects that the reader may see. The list says nothing about others.
+        last: the bucket's last sequence, whatever its subject.
+        more: further revisions follow.
+    """
+
+    filters: tuple[str, ...]
+    revisions: Sequence[Revision]
+    last: int
+    more: bool
+
+
+class Held(NamedTuple):
+    """The latest message of a key in the copy.
+
+    Attributes:
+        sequence: its sequence in the copy.
+        time_ns: its timestamp at the source; 0 for the marker of a repair; `None` if another writer stored it.
+    """
+
+    sequence: int
+    time_ns: int | None
+    is_deleted: bool
+
+
+def is_marker(headers: Headers) -> bool:
+    """Return whether a message with these headers says that its key was deleted, purged or has expired."""
+    return value_of(headers, OPERATION) in (b"DEL", b"PURGE") or value_of(headers, MARKER) is not None
+
+
+def differences(
+    source: Mapping[str, Revision], copy: Mapping[str, Held], position: int, floor_ns: int
+) -> dict[str, Difference]:
+    """Compare the latest revisions of a complete list with a copy that has read the source up to `position`.
+
+    Revisions up to `floor_ns` precede the subscription's start, so the copy need not have them.
+    """
+    found: dict[str, Difference] = {
+        key: "deleted" for key, held in copy.items() if held.time_ns and not held.is_deleted and key not in source
+    }
+    for key, revision in source.items():
+        held = copy.get(key, Held(0, None, True))
+        is_equal = held.time_ns == revision.time_ns or (held.is_deleted and revision.is_deleted)
+        if (
+            not is_equal
+            and revision.sequence <= position
+            and revision.time_ns > (floor_ns if held.time_ns is None else 0)
+        ):
+            found[key] = "changed here" if held.time_ns is None else "outdated"
+    return found

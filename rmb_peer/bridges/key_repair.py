@@ -1,0 +1,114 @@
+"""One comparison of a KV bucket's copy with its source, and the repair of what the bridge wrote (spec bridge 5.4)."""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+
+from rmb_peer.bridges.core.errors import BadRecord
+from rmb_peer.bridges.core.headers import value_of
+from rmb_peer.bridges.core.key_lists import Held, KeyPage, Revision, differences, is_marker
+from rmb_peer.bridges.core.progress import Progress
+from rmb_peer.bridges.core.records import PUBLIC_KEY, Record, from_stored, why_unstorable
+from rmb_peer.bridges.core.subjects import matches
+from rmb_peer.bridges.nats.cursor import StreamMessage
+from rmb_peer.bridges.nats.keys import delete_key, headers_in, is_intact
+from rmb_peer.bridges.nats.target import NotStored, Placement, Target
+from rmb_peer.bridges.subscription import Subscription
+
+ABSENT_MAX = 10_000
+"""Maximum number of the source's keys that are remembered although the copy lacks them."""
+
+_REPAIR_GENERATIONS = 2**32
+"""Start of the counters in the message ids of repairs, which the target must not drop as duplicates."""
+
+AskKeys = Callable[[int, bool], Awaitable[tuple[KeyPage, list[tuple[Record, bytes]]]]]
+"""Callback `(after, with value)` that returns the source's next revisions, and the signed value if requested."""
+
+
+@dataclass
+class KeyRepair:
+    """Compares the keys within `filters` of the source `stream` with the local stream `bucket`, while copying pauses.
+
+    Attributes:
+        repaired: the number of keys that were deleted or written again.
+        differing: keys that were changed or removed at the target, or whose value it cannot store.
+        orphans: keys that the source has lost together with its bucket. The copy may be the last one, so they stay.
+    """
+
+    subscription: Subscription
+    stream: str
+    filters: tuple[str, ...]
+    progress: Progress
+    target: Target
+    bucket: str
+    ask: AskKeys
+    repaired: int = 0
+    differing: list[str] = field(default_factory=list)
+    orphans: list[str] = field(default_factory=list)
+
+    async def run(self) -> None:
+        """Compare and repair. Nothing is changed unless the source has listed all its keys."""
+        connection = self.target.connection
+        position = self.progress.position
+        copy = await headers_in(connection, self.bucket, self.subscription.target_filter, self._held)
+        source = await self._list(copy)
+        # NATS can move the creation time of a bucket that keeps its messages.
+        is_older = any(0 < revision.time_ns < position.incarnation_ns for revision in source.values())
+        for key, difference in differences(source, copy, position.sequence, self.progress.floor_ns).items():
+            if difference == "changed here" or not await is_intact(connection, self.bucket, key, copy[key]):
+                self.differing.append(key)
+            elif difference == "outdated":
+                await self._write_again(key, source[key], copy[key])
+            elif is_older or (copy[key].time_ns or 0) >= position.incarnation_ns:
+                await delete_key(connection, self.bucket, key, copy[key].sequence, self.subscription.author)
+                self.repaired += 1
+            else:
+                self.orphans.append(key)
+
+    def _key_of(self, subject: str) -> str | None:
+        """Return the target's subject for a subject of the source, or `None` if it is not compared."""
+        is_compared = self.subscription.takes(subject) and any(matches(filter_, subject) for filter_ in self.filters)
+        return self.subscription.target_of(subject) if is_compared else None
+
+    def _held(self, message: StreamMessage) -> Held:
+        is_deleted = is_marker(message.headers)
+        is_own = value_of(message.headers, PUBLIC_KEY) == self.subscription.author.hex().encode()
+        if (found := from_stored(message.subject, message.headers, b"")) is None:
+            return Held(message.sequence, 0 if is_own and is_deleted else None, is_deleted)
+        record = found[0]
+        is_own = is_own or record.incarnation_ns == self.progress.position.incarnation_ns  # under a former key
+        is_own = is_own and record.stream == self.stream and self._key_of(record.subject) == message.subject
+        return Held(message.sequence, record.timestamp_ns if is_own else None, is_deleted)
+
+    async def _list(self, copy: dict[str, Held]) -> dict[str, Revision]:
+        """Return the latest revision of each key. A key that changes meanwhile moves to the end, and is still seen."""
+        source: dict[str, Revision] = {}
+        after = 0
+        while True:
+            page, _ = await self.ask(after, False)
+            if page.filters != self.filters:
+                raise BadRecord("the publication changed during the comparison")
+            for revision in page.revisions:
+                key = self._key_of(revision.subject)
+                if key and (key in copy or key in source or len(source) < len(copy) + ABSENT_MAX):
+                    source[key] = revision
+            if not page.more:
+                return source
+            if not page.revisions or page.revisions[-1].sequence <= after:
+                raise BadRecord("the publisher's list of keys does not advance")
+            after = page.revisions[-1].sequence
+
+    async def _write_again(self, key: str, revision: Revision, held: Held) -> None:
+        _, values = await self.ask(revision.sequence - 1, True)
+        if [(record.subject, record.sequence) for record, _ in values] != [revision[:2]]:
+            raise BadRecord(f"{key} changed during the comparison")
+        if why_unstorable(*values[0], key) or revision.sequence in dict(self.progress.skipped):
+            self.differing.append(key)
+            return
+        placement = Placement(key, self.subscription.target_of, _REPAIR_GENERATIONS + held.sequence)
+        try:
+            async for _stored in self.target.store(values, placement):
+                self.repaired += 1
+        except NotStored as error:
+            if not error.is_oversized:
+                raise
+            self.differing.append(key)

@@ -1,0 +1,39 @@
+"""The publisher's part in comparing a KV bucket with its copy (spec bridge 5.4). It keeps no state."""
+
+from typing import TYPE_CHECKING
+
+from rmb_peer.bridges.core.key_lists import KeyPage, Revision, is_marker
+from rmb_peer.bridges.core.records import came_from_elsewhere
+from rmb_peer.bridges.core.requests import MessagesRequest, Reply
+from rmb_peer.bridges.nats.connection import NatsConnection
+from rmb_peer.bridges.nats.cursor import Cursor
+from rmb_peer.bridges.nats.stream import stream_facts
+from rmb_peer.bridges.sources import OwnStream
+
+if TYPE_CHECKING:
+    from nacl.signing import SigningKey
+
+PAGE_BYTES = 96 * 1024
+"""Maximum size of the subjects and headers that are read for one page of keys."""
+
+
+async def answer_keys(
+    connection: NatsConnection, key: "SigningKey", question: MessagesRequest, filters: tuple[str, ...]
+) -> Reply:
+    """Return the next revisions after `question.after` that match `filters`; with `key_value`, one and its record."""
+    facts = await stream_facts(connection, question.stream)
+    if facts.retention != "limits":  # no bucket, and a consumer would remove its messages
+        return Reply(facts.name, facts.incarnation_ns)
+    cursor = Cursor(connection, facts.name, filters, question.after, headers_only=not question.key_value)
+    await cursor.open()
+    try:
+        messages = await cursor.read(1 if question.key_value else PAGE_BYTES, 0)
+        more = bool(cursor.pending)
+    finally:
+        await cursor.close()
+    revisions = [
+        Revision(subject, sequence, 0 if came_from_elsewhere(headers) else time_ns, is_marker(headers))
+        for sequence, time_ns, subject, headers, *_ in messages
+    ]
+    records = OwnStream(question.network, key, facts).records(messages) if question.key_value else []
+    return Reply(facts.name, facts.incarnation_ns, records=records, keys=KeyPage(filters, revisions, facts.last, more))

@@ -1,0 +1,71 @@
+"""Reading and deleting the keys in the local copy of a KV bucket."""
+
+from collections.abc import Callable
+
+import orjson
+
+from rmb_peer.bridges.core.key_lists import OPERATION, Held
+from rmb_peer.bridges.core.records import PUBLIC_KEY, from_stored, is_unchanged
+from rmb_peer.bridges.core.signatures import Verifier
+from rmb_peer.bridges.core.stores import is_kv_stream
+from rmb_peer.bridges.nats.connection import ANSWER_S_MAX, NatsConnection
+from rmb_peer.bridges.nats.cursor import Cursor, StreamMessage
+from rmb_peer.bridges.nats.stamps import message_at
+from rmb_peer.bridges.nats.stream import streams_with
+from rmb_peer.bridges.nats.target import NotStored
+
+_SCAN_BYTES = 1024 * 1024
+
+
+async def bucket_with(connection: NatsConnection, filters: list[str]) -> str | None:
+    """Return the KV stream that stores these subjects unchanged, or `None` if they go elsewhere."""
+    names = await streams_with(connection, filters)
+    if len(names) != 1 or not is_kv_stream(names[0]):
+        return None
+    config = (await connection.api(f"STREAM.INFO.{names[0]}"))["config"]
+    return names[0] if config["retention"] == "limits" and not config.get("subject_transform") else None
+
+
+async def headers_in(
+    connection: NatsConnection, bucket: str, filter_: str, describe: Callable[[StreamMessage], Held]
+) -> dict[str, Held]:
+    """Return what `describe` makes of the latest message of each key, which it gets without the value."""
+    latest: dict[str, Held] = {}
+    cursor = Cursor(connection, bucket, (filter_,), 0, headers_only=True)
+    await cursor.open()
+    try:
+        while cursor.pending:
+            latest.update((message.subject, describe(message)) for message in await cursor.read(_SCAN_BYTES, 0))
+    finally:
+        await cursor.close()
+    return latest
+
+
+async def is_intact(connection: NatsConnection, bucket: str, key: str, held: Held) -> bool:
+    """Return whether a message is as the bridge wrote it. A program may have copied the bridge's headers."""
+    if not held.time_ns:
+        return True
+    message = await message_at(connection, bucket, held.sequence)
+    found = None if message is None else from_stored(key, message.headers, message.payload)
+    return found is not None and is_unchanged(*found, Verifier(found[0].author))
+
+
+async def delete_key(connection: NatsConnection, bucket: str, key: str, sequence: int, author: bytes) -> None:
+    """Write a key's delete marker, if `sequence` is still its latest. No bridge sends the marker on to other sites.
+
+    Raises:
+        NotStored: the bucket did not confirm it.
+    """
+    headers = {
+        OPERATION.decode(): "DEL",
+        "Nats-Expected-Last-Subject-Sequence": str(sequence),
+        PUBLIC_KEY.decode(): author.hex(),
+    }
+    subject = connection.publish_subject(key)
+    reply = await connection.calling(lambda client: client.request(subject, b"", timeout=ANSWER_S_MAX, headers=headers))
+    try:
+        ack = orjson.loads(reply.data)
+    except orjson.JSONDecodeError:
+        ack = None
+    if not isinstance(ack, dict) or ack.get("stream") != bucket or "error" in ack:
+        raise NotStored(f"cannot delete {key}: {reply.data[:200].decode(errors='replace')}")
