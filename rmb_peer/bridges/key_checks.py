@@ -63,7 +63,7 @@ class KeyChecks:
         self._next_s = 0.0
 
     def interrupted(self) -> None:
-        """Note that reading begins anew, so that the source may have changed unseen."""
+        """Note that reading begins again, so that the source may have changed unseen."""
         self._was_interrupted = True
         self._next_s = time.monotonic()
 
@@ -118,7 +118,7 @@ class KeyChecks:
         self._filters = page.filters
         self._compared_through = page.last
         self.warning = _about(repair.differing, "were changed or removed here, or cannot be stored")
-        self.error = _about(repair.orphans, "are not in the recreated source: put them there, or delete them here")
+        self.error = _about(repair.orphans, "are not in the emptied source: put them there, or delete them here")
 
     async def _ask_keys(self, after: int, with_value: bool) -> tuple[KeyPage, list[tuple[Record, bytes]]]:
         question = MessagesRequest(

@@ -8,6 +8,7 @@ from rmb_peer.bridges.core.headers import value_of
 from rmb_peer.bridges.core.key_lists import Held, KeyPage, Revision, differences, is_marker
 from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.records import PUBLIC_KEY, Record, from_stored, why_unstorable
+from rmb_peer.bridges.core.stores import ROLLUP
 from rmb_peer.bridges.core.subjects import matches
 from rmb_peer.bridges.nats.cursor import StreamMessage
 from rmb_peer.bridges.nats.keys import delete_key, headers_in, is_intact
@@ -31,7 +32,7 @@ class KeyRepair:
     Attributes:
         repaired: the number of keys that were deleted or written again.
         differing: keys that were changed or removed at the target, or whose value it cannot store.
-        orphans: keys that the source has lost together with its bucket. The copy may be the last one, so they stay.
+        orphans: keys that the source lost when it was recreated or rolled up. The copy keeps them.
     """
 
     subscription: Subscription
@@ -44,6 +45,7 @@ class KeyRepair:
     repaired: int = 0
     differing: list[str] = field(default_factory=list)
     orphans: list[str] = field(default_factory=list)
+    _rolled_up_ns: int = 0
 
     async def run(self) -> None:
         """Compare and repair. Nothing is changed unless the source has listed all its keys."""
@@ -53,12 +55,16 @@ class KeyRepair:
         source = await self._list(copy)
         # NATS can move the creation time of a bucket that keeps its messages.
         is_older = any(0 < revision.time_ns < position.incarnation_ns for revision in source.values())
+        emptied_ns = max(self._rolled_up_ns, 0 if is_older else position.incarnation_ns)
+        is_all_unread = min((revision.sequence for revision in source.values()), default=0) > position.sequence
         for key, difference in differences(source, copy, position.sequence, self.progress.floor_ns).items():
             if difference == "changed here" or not await is_intact(connection, self.bucket, key, copy[key]):
                 self.differing.append(key)
             elif difference == "outdated":
                 await self._write_again(key, source[key], copy[key])
-            elif is_older or (copy[key].time_ns or 0) >= position.incarnation_ns:
+            elif is_all_unread:  # it may begin with a rollup
+                raise BadRecord("the whole source changed during the comparison")
+            elif (copy[key].time_ns or 0) >= emptied_ns:
                 await delete_key(connection, self.bucket, key, copy[key].sequence, self.subscription.author)
                 self.repaired += 1
             else:
@@ -77,6 +83,8 @@ class KeyRepair:
         record = found[0]
         is_own = is_own or record.incarnation_ns == self.progress.position.incarnation_ns  # under a former key
         is_own = is_own and record.stream == self.stream and self._key_of(record.subject) == message.subject
+        if is_own and value_of(record.headers, ROLLUP) == b"all":
+            self._rolled_up_ns = record.timestamp_ns
         return Held(message.sequence, record.timestamp_ns if is_own else None, is_deleted)
 
     async def _list(self, copy: dict[str, Held]) -> dict[str, Revision]:

@@ -169,7 +169,7 @@ async def test_keys_follow_a_restored_source_but_outlive_a_lost_one(buckets):
     await source.connection.api("STREAM.DELETE.KV_b")
     await make_stream(source.connection, "KV_b", KEYS)
     async with target.following(source, KEYS) as follower:
-        await until(lambda: "not in the recreated source" in follower.last_error)
+        await until(lambda: "not in the emptied source" in follower.last_error)
         assert await values(target) == {"a": 1, "b": 1, "c": 1}
         await put(source, a=3, b=3, c=3)
         await until(lambda: not follower.last_error)
