@@ -193,7 +193,10 @@ class Campaign:
                     self._end.wait(10)
 
     def _operate(self, *words: str) -> None:
-        done = self._target.command(*words)
+        with self._target.process.in_use() as is_running:
+            if not is_running:
+                return  # the command would take the bridge's place, and keep it from starting
+            done = self._target.command(*words)
         self.report.commands[words[0]] += 1
         self._log(f"bridge {' '.join(words)}: exit {done.returncode}: {(done.stdout + done.stderr).strip()[-300:]!r}")
 

@@ -52,6 +52,8 @@ class Process:
         self._words = [str(word) for word in words]
         self._child: subprocess.Popen[bytes] | None = None
         self._holds = 0
+        self._users = 0
+        self._unused = threading.Condition()
         self._lock = threading.Lock()
 
     def supervise(self) -> None:
@@ -77,6 +79,9 @@ class Process:
         """End it and keep it offline."""
         with self._lock:
             self._holds += 1
+        with self._unused:
+            self._unused.wait_for(lambda: not self._users, 30)
+        with self._lock:
             child, self._child = self._child, None
             if child is not None:
                 self.signals.append((time.time(), number))
@@ -89,6 +94,18 @@ class Process:
                 with suppress(ProcessLookupError):
                     os.killpg(child.pid, signal.SIGKILL)  # its workers, too
                 child.wait()
+
+    @contextmanager
+    def in_use(self) -> Iterator[bool]:
+        """Yield whether it runs. A fault waits up to 30 s for the end of the block before it stops the process."""
+        with self._unused:
+            self._users += 1
+        try:
+            yield self._child is not None and not self._holds
+        finally:
+            with self._unused:
+                self._users -= 1
+                self._unused.notify_all()
 
     @contextmanager
     def may_end(self) -> Iterator[None]:
