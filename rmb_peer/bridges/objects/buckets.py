@@ -247,6 +247,9 @@ class Buckets:
         """Stop all publications and subscriptions, and close the S3 client and the databases."""
         with suppress(asyncio.CancelledError):
             await end_tasks(self._tasks.values())
+        self._publishers.clear()  # their status needs the databases
+        self._followers.clear()
+        self._errors = dict.fromkeys(self._tasks, "the bridge is stopping")
         self.server.close()
         await self._store.close()
         self._published.close()

@@ -108,6 +108,7 @@ async def subscriber(store, directory, respond, publish=()):
             assert len(json.dumps(buckets.status())) < 20_000
         finally:
             await buckets.close()
+    assert entry(buckets)["last_error"] == "the bridge is stopping", "/health is served a little longer"
     stored = [key async for page in store.pages("local") for key in page]
     assert await contents(store, "local", f"{name}/honest/") == {f"{name}/honest/a": b"honest"}
     for key in stored:
