@@ -42,7 +42,7 @@ from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import BadRequest, NoAnswer, RmbError
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.tasks import end_tasks, finish
 
 UNDER_WAY = 2
 """Minimum number of requests for a stream's messages that a subscriber keeps in flight.
@@ -99,6 +99,8 @@ DOUBLINGS_MAX = 4
 It doubles after each consecutive timeout, so that even a very large message arrives.
 """
 
+STORE_GRACE_S = 2.0
+"""How long a stop or reload waits for the target to confirm a batch, which a work queue would otherwise get again."""
 STREAMS_MAX = 256
 """Maximum number of source streams per subscription."""
 
@@ -376,7 +378,7 @@ class Follower:
                 copy.pass_expired(made)
                 self.pending[stream] = pending + len(made.records)
                 try:
-                    await copy.store(made, signatures, from_author=True)
+                    await finish(copy.store(made, signatures, from_author=True), STORE_GRACE_S)
                 except NotStored:
                     self.pending[stream] = pending + sum(one.sequence > copy.confirmed for one in made.records)
                     raise
@@ -436,7 +438,7 @@ class Follower:
                 try:
                     async with aclosing(self._steps(holder, stream, max(cursors[holder], progress.reached))) as steps:
                         async for made, signatures, pending in steps:
-                            await copy.store(made, signatures, from_author=False)
+                            await finish(copy.store(made, signatures, from_author=False), STORE_GRACE_S)
                             self.pending[stream] = pending
                             cursors[holder] = made.end
                             backoff.reset()

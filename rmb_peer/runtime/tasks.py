@@ -38,6 +38,25 @@ async def end_tasks(tasks: Iterable["asyncio.Task[Any]"]) -> None:
         _, left = await asyncio.wait(left, timeout=AGAIN_S)
 
 
+async def finish(work: Coroutine[Any, Any, None], grace_s: float) -> None:
+    """Await `work`. If the caller is cancelled, even repeatedly, the work still gets `grace_s` seconds to end."""
+    task = asyncio.create_task(work)
+    try:
+        await asyncio.wait([task])
+    except asyncio.CancelledError:
+        clock = asyncio.get_running_loop().time
+        deadline_s = clock() + grace_s
+        while not task.done():
+            if clock() >= deadline_s:
+                task.cancel()
+            with suppress(asyncio.CancelledError):
+                await asyncio.wait([task], timeout=AGAIN_S)
+        if not task.cancelled():
+            task.exception()  # the cancellation takes precedence
+        raise
+    task.result()
+
+
 async def is_set_within(flag: asyncio.Event | SingleWaiterEvent, timeout_s: float | None) -> bool:
     """Wait until an event is set, or for `timeout_s` seconds; return whether it is set."""
     with suppress(TimeoutError):

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from rmb_peer.runtime.tasks import Stopped, end_tasks, until_stopped
+from rmb_peer.runtime.tasks import Stopped, end_tasks, finish, until_stopped
 from tests.support.waiting import PATIENCE_S
 
 
@@ -67,3 +67,19 @@ async def test_a_task_that_swallows_a_cancellation_ends_all_the_same(monkeypatch
     assert swallowed == 3
     assert [task.cancelled() for task in tasks] == [True, True, False]
     await end_tasks([])
+
+
+@pytest.mark.parametrize(("grace_s", "is_finished"), [(3600, True), (0, False)])
+async def test_cancelled_work_may_finish_within_its_grace(grace_s, is_finished):
+    finished = asyncio.Event()
+
+    async def work():
+        for _ in range(10):
+            caller.cancel()
+            await asyncio.sleep(0)
+        finished.set()
+
+    caller = asyncio.create_task(finish(work(), grace_s))
+    await asyncio.wait([caller])
+    assert caller.cancelled()
+    assert finished.is_set() == is_finished
