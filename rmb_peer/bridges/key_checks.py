@@ -3,7 +3,7 @@
 import logging
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 
 from rmb_peer.bridges.core.errors import BadRecord
@@ -41,7 +41,6 @@ class KeyChecks:
     Attributes:
         ask: sends a request to the publisher.
         error: why the copy may hold a wrong value that the bridge wrote.
-        warning: other differences, or why the keys cannot be compared.
     """
 
     network: str
@@ -51,7 +50,6 @@ class KeyChecks:
     ask: Callable[[bytes], Awaitable[bytes]]
     counts: Counter[str]
     error: str = ""
-    warning: str = ""
 
     def __post_init__(self) -> None:
         self._position = Position()
@@ -61,6 +59,14 @@ class KeyChecks:
         self._was_interrupted = True
         self._was_behind = False
         self._next_s = 0.0
+        self._orphans: set[str] = set()
+        self._difference = ""
+
+    @property
+    def warning(self) -> str:
+        """The differences that the bridge does not repair, or why the keys cannot be compared."""
+        kept = _about(self._orphans, "are kept although the source lacks them: put them there, or delete them here")
+        return "; ".join(filter(None, (self._difference, kept)))
 
     def interrupted(self) -> None:
         """Note that reading begins again, so that the source may have changed unseen."""
@@ -75,6 +81,9 @@ class KeyChecks:
         # Who reads only some keys sees gaps all the time, but can miss a message only while it lags.
         if made.start != self._position or (has_gap and (sees_all or self._was_interrupted or self._was_behind)):
             self._is_due = True
+        if self._orphans:
+            subjects = filter(self.subscription.takes, (record.subject for record in made.records))
+            self._orphans.difference_update(map(self.subscription.target_of, subjects))
         self._position = made.end
         self._was_behind = bool(pending)
 
@@ -91,12 +100,12 @@ class KeyChecks:
             await self._compare(progress)
         except _Unsupported:
             self.error = ""
-            self.warning = f"the keys of {self.stream} are not compared, because its publisher is older than 0.6.0"
+            self._difference = f"the keys of {self.stream} are not compared, because its publisher is older than 0.6.0"
             self._filters = ()
         finally:
             self._next_s = time.monotonic() + PAUSE_S_MIN
         self._next_s += PAUSE_FACTOR * (time.monotonic() - began_s)
-        self._is_due = bool(self.error)
+        self._is_due = False
         self._was_interrupted = False
 
     async def _compare(self, progress: Progress) -> None:
@@ -117,8 +126,9 @@ class KeyChecks:
                 event(_LOG, logging.WARNING, "keys were repaired", stream=self.stream, count=repair.repaired)
         self._filters = page.filters
         self._compared_through = page.last
-        self.warning = _about(repair.differing, "were changed or removed here, or cannot be stored")
-        self.error = _about(repair.orphans, "are not in the emptied source: put them there, or delete them here")
+        self._orphans = set(repair.orphans)
+        self._difference = _about(repair.differing, "were changed or removed here, or cannot be stored")
+        self.error = ""
 
     async def _ask_keys(self, after: int, with_value: bool) -> tuple[KeyPage, list[tuple[Record, bytes]]]:
         question = MessagesRequest(
@@ -140,5 +150,5 @@ class KeyChecks:
         return reply.keys, [(record, signatures[record.sequence]) for record in response.records]
 
 
-def _about(keys: list[str], text: str) -> str:
+def _about(keys: Collection[str], text: str) -> str:
     return f"{len(keys)} keys, such as {short(', '.join(sorted(keys)[:3]))}, {text}" if keys else ""

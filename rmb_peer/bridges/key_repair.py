@@ -5,10 +5,10 @@ from dataclasses import dataclass, field
 
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.headers import value_of
-from rmb_peer.bridges.core.key_lists import Held, KeyPage, Revision, differences, is_marker
+from rmb_peer.bridges.core.key_lists import Held, KeyPage, Revision, differences, is_marker, was_deleted
 from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.records import PUBLIC_KEY, Record, from_stored, why_unstorable
-from rmb_peer.bridges.core.stores import ROLLUP
+from rmb_peer.bridges.core.stores import TTL
 from rmb_peer.bridges.core.subjects import matches
 from rmb_peer.bridges.nats.cursor import StreamMessage
 from rmb_peer.bridges.nats.keys import delete_key, headers_in, is_intact
@@ -32,7 +32,7 @@ class KeyRepair:
     Attributes:
         repaired: the number of keys that were deleted or written again.
         differing: keys that were changed or removed at the target, or whose value it cannot store.
-        orphans: keys that the source lost when it was recreated or rolled up. The copy keeps them.
+        orphans: keys that the source lacks, without evidence of a deletion. The copy keeps them.
     """
 
     subscription: Subscription
@@ -45,30 +45,29 @@ class KeyRepair:
     repaired: int = 0
     differing: list[str] = field(default_factory=list)
     orphans: list[str] = field(default_factory=list)
-    _rolled_up_ns: int = 0
 
     async def run(self) -> None:
         """Compare and repair. Nothing is changed unless the source has listed all its keys."""
         connection = self.target.connection
         position = self.progress.position
         copy = await headers_in(connection, self.bucket, self.subscription.target_filter, self._held)
-        source = await self._list(copy)
+        source, first, gap = await self._list(copy)
         # NATS can move the creation time of a bucket that keeps its messages.
         is_older = any(0 < revision.time_ns < position.incarnation_ns for revision in source.values())
-        emptied_ns = max(self._rolled_up_ns, 0 if is_older else position.incarnation_ns)
-        is_all_unread = min((revision.sequence for revision in source.values()), default=0) > position.sequence
+        created_ns = 0 if is_older else position.incarnation_ns
         for key, difference in differences(source, copy, position.sequence, self.progress.floor_ns).items():
-            if difference == "changed here" or not await is_intact(connection, self.bucket, key, copy[key]):
+            if difference == "absent" and (
+                (copy[key].time_ns or 0) < created_ns or not was_deleted(copy[key], first, gap)
+            ):
+                self.orphans.append(key)
+            elif difference == "changed here" or not await is_intact(connection, self.bucket, key, copy[key]):
                 self.differing.append(key)
             elif difference == "outdated":
                 await self._write_again(key, source[key], copy[key])
-            elif is_all_unread:  # it may begin with a rollup
-                raise BadRecord("the whole source changed during the comparison")
-            elif (copy[key].time_ns or 0) >= emptied_ns:
+            else:
                 await delete_key(connection, self.bucket, key, copy[key].sequence, self.subscription.author)
                 self.repaired += 1
-            else:
-                self.orphans.append(key)
+        self.progress.gap = 0
 
     def _key_of(self, subject: str) -> str | None:
         """Return the target's subject for a subject of the source, or `None` if it is not compared."""
@@ -83,12 +82,16 @@ class KeyRepair:
         record = found[0]
         is_own = is_own or record.incarnation_ns == self.progress.position.incarnation_ns  # under a former key
         is_own = is_own and record.stream == self.stream and self._key_of(record.subject) == message.subject
-        if is_own and value_of(record.headers, ROLLUP) == b"all":
-            self._rolled_up_ns = record.timestamp_ns
-        return Held(message.sequence, record.timestamp_ns if is_own else None, is_deleted)
+        revision = record.sequence if value_of(record.headers, TTL) in (None, b"never") else 0
+        return Held(message.sequence, record.timestamp_ns if is_own else None, is_deleted, revision)
 
-    async def _list(self, copy: dict[str, Held]) -> dict[str, Revision]:
-        """Return the latest revision of each key. A key that changes meanwhile moves to the end, and is still seen."""
+    async def _list(self, copy: dict[str, Held]) -> tuple[dict[str, Revision], int, int]:
+        """Return the latest revision of each key, and `first` and `gap` for `was_deleted`.
+
+        A key that changes meanwhile moves to the end, and is still seen.
+        """
+        position = self.progress.position.sequence
+        unread = 0
         source: dict[str, Revision] = {}
         after = 0
         while True:
@@ -96,11 +99,12 @@ class KeyRepair:
             if page.filters != self.filters:
                 raise BadRecord("the publication changed during the comparison")
             for revision in page.revisions:
+                unread += revision.sequence > position
                 key = self._key_of(revision.subject)
                 if key and (key in copy or key in source or len(source) < len(copy) + ABSENT_MAX):
                     source[key] = revision
             if not page.more:
-                return source
+                return source, page.first, max(self.progress.gap, page.last if position + unread < page.last else 0)
             if not page.revisions or page.revisions[-1].sequence <= after:
                 raise BadRecord("the publisher's list of keys does not advance")
             after = page.revisions[-1].sequence

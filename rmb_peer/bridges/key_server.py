@@ -36,4 +36,13 @@ async def answer_keys(
         for sequence, time_ns, subject, headers, *_ in messages
     ]
     records = OwnStream(question.network, key, facts).records(messages) if question.key_value else []
-    return Reply(facts.name, facts.incarnation_ns, records=records, keys=KeyPage(filters, revisions, facts.last, more))
+    page = KeyPage(filters, revisions, facts.last, more, 0 if more else await _first_kept(connection, facts.name))
+    return Reply(facts.name, facts.incarnation_ns, first=page.first, records=records, keys=page)
+
+
+async def _first_kept(connection: NatsConnection, bucket: str) -> int:
+    """Return `KeyPage.first`. It is read after the keys, so that it reflects a purge during the listing."""
+    info = await connection.api(f"STREAM.INFO.{bucket}")
+    if info["config"].get("max_age") and info["config"].get("allow_msg_ttl"):
+        return 0  # a message with `Nats-TTL: never` outlives newer ones
+    return int(info["state"]["first_seq"])

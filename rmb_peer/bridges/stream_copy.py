@@ -7,6 +7,7 @@ from contextlib import aclosing
 from dataclasses import replace
 from datetime import UTC, datetime
 
+from rmb_peer.bridges.core.key_lists import last_gap
 from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.records import Record, why_unstorable
@@ -247,6 +248,9 @@ class StreamCopy:
         progress = self.progress
         has_begun = progress.position != Position() or bool(progress.coverage.marks)
         progress.enter(made.start.incarnation_ns)
+        if is_kv_stream(self._stream):
+            sequences = (record.sequence for record in made.records)
+            progress.gap = max(progress.gap, last_gap(made.start.sequence, made.end.sequence, sequences))
         first = made.start.sequence + made.missed + 1
         after = max(progress.position.sequence, progress.coverage.reread_through)
         if not made.missed or not after + 1 < first <= NUMBER_MAX:

@@ -148,39 +148,61 @@ async def test_a_key_that_vanished_in_an_outage_is_deleted_and_local_changes_sta
         await until(lambda: not follower.last_error)
         source.reachable = False
         await until(lambda: follower.last_error)
-        await compact(source, "a")
+        await compact(source, "c")
         await put(target, b=7, local=7)
         source.reachable = True
         await until(lambda: not follower.last_error)
-        assert await values(target) == {"b": 7, "c": 1, "local": 7}
+        assert await values(target) == {"a": 1, "b": 7, "local": 7}
         assert "such as $KV.b.b, were changed" in follower.key_checks["KV_b"].warning
 
 
 async def test_keys_follow_a_restored_source_but_outlive_a_lost_one(buckets):
     source, target = buckets
     back_up(source)
-    await put(source, a=2, d=2)
+    await put(source, c=2, d=2)
     await compact(source, "b")
     await copy_through(source, target, 5, KEYS, "KV_b")
-    assert await values(target) == {"a": 2, "c": 1, "d": 2}
+    assert await values(target) == {"a": 1, "c": 2, "d": 2}
     await restore(source)
     await copy_through(source, target, 3, KEYS, "KV_b")
     assert await values(target) == {"a": 1, "b": 1, "c": 1}
     await source.connection.api("STREAM.DELETE.KV_b")
     await make_stream(source.connection, "KV_b", KEYS)
     async with target.following(source, KEYS) as follower:
-        await until(lambda: "not in the emptied source" in follower.last_error)
+        await until(lambda: not follower.last_error)
+        assert "3 keys" in follower.key_checks["KV_b"].warning
         assert await values(target) == {"a": 1, "b": 1, "c": 1}
         await put(source, a=3, b=3, c=3)
-        await until(lambda: not follower.last_error)
+        await until(lambda: not follower.key_checks["KV_b"].warning)
+
+
+@pytest.mark.parametrize("loss", ["max_age", "purge", "purge of the oldest", "purge of a subject"])
+async def test_keys_that_nobody_deleted_stay_with_a_warning(buckets, loss):
+    source, target = buckets
+    api = source.connection.api
+    if loss == "max_age":
+        config = (await api("STREAM.INFO.KV_b"))["config"]
+        await api("STREAM.UPDATE.KV_b", config | {"max_age": 10**8, "duplicate_window": 10**8})
+        await until(lambda: values(source), equals={})
+        await api("STREAM.UPDATE.KV_b", config)
+    elif loss == "purge of a subject":
+        await api("STREAM.PURGE.KV_b", {"filter": "$KV.b.b"})
+    else:
+        await api("STREAM.PURGE.KV_b", {"keep": int(loss != "purge")})
+    if loss != "purge of a subject":
+        await compact(source, "unrelated")
+    await put(source, d=1)
+    follower = await copy_through(source, target, 4, KEYS, "KV_b")
+    assert await values(target) == {"a": 1, "b": 1, "c": 1, "d": 1}
+    assert "are kept" in follower.key_checks["KV_b"].warning
 
 
 async def test_keys_that_are_no_longer_shared_stay(buckets):
     source, target = buckets
-    source.publish(Publication("$KV.b.a", "KV_b", None))
-    await compact(source, "a")
+    source.publish(Publication("$KV.b.b", "KV_b", None))
+    await compact(source, "b")
     await copy_through(source, target, 0, KEYS, "KV_b")
-    assert await values(target) == {"b": 1, "c": 1}
+    assert await values(target) == {"a": 1, "c": 1}
 
 
 @pytest.mark.parametrize("is_older", [False, True])
@@ -190,14 +212,17 @@ async def test_without_a_complete_list_no_key_is_deleted_and_copying_goes_on(buc
 
     async def without_list(twin, data):
         question = MessagesRequest.from_bytes(data)
-        if question.keys and question.after == 2:
+        if question.keys and question.after == 1:
             raise OriginAway("no second page")
         return await answer(twin, replace(question, keys=False).to_bytes() if is_older else data)
 
     monkeypatch.setattr(source.server, "answer", without_list)
-    await compact(source, "a")
+    await compact(source, "b")
     async with target.following(source, KEYS) as follower:
         await until(lambda: not follower.last_error if is_older else "cannot compare" in follower.last_error)
         assert ("older than" in follower.key_checks["KV_b"].warning) == is_older
         await put(source, d=1)
         await until(lambda: values(target), equals={"a": 1, "b": 1, "c": 1, "d": 1})
+    monkeypatch.setattr(source.server, "answer", answer)
+    await copy_through(source, target, 5, KEYS, "KV_b")
+    assert await values(target) == {"a": 1, "c": 1, "d": 1}

@@ -1,6 +1,6 @@
 """Lists of a KV bucket's keys, and the differences between a bucket and its copy (spec bridge 5.4)."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Literal, NamedTuple
 
 from rmb_peer.bridges.core.headers import Headers, value_of
@@ -8,7 +8,7 @@ from rmb_peer.bridges.core.stores import MARKER
 
 OPERATION = b"KV-Operation"
 
-Difference = Literal["deleted", "outdated", "changed here"]
+Difference = Literal["absent", "outdated", "changed here"]
 
 
 class Revision(NamedTuple):
@@ -27,12 +27,14 @@ class KeyPage(NamedTuple):
         filters: the subjects that the reader may see. The list says nothing about others.
         last: the bucket's last sequence, whatever its subject.
         more: further revisions follow.
+        first: a sequence from which on neither limits nor a purge of the stream have removed anything; 0 if unknown.
     """
 
     filters: tuple[str, ...]
     revisions: Sequence[Revision]
     last: int
     more: bool
+    first: int = 0
 
 
 class Held(NamedTuple):
@@ -41,16 +43,33 @@ class Held(NamedTuple):
     Attributes:
         sequence: its sequence in the copy.
         time_ns: its timestamp at the source; 0 for the marker of a repair; `None` if another writer stored it.
+        revision: its sequence at the source; 0 if it has none there, or can expire by its own TTL.
     """
 
     sequence: int
     time_ns: int | None
     is_deleted: bool
+    revision: int = 0
 
 
 def is_marker(headers: Headers) -> bool:
     """Return whether a message with these headers says that its key was deleted, purged or has expired."""
     return value_of(headers, OPERATION) in (b"DEL", b"PURGE") or value_of(headers, MARKER) is not None
+
+
+def last_gap(after: int, through: int, sequences: Iterable[int]) -> int:
+    """Return the highest sequence in a range that is not among `sequences`, or 0."""
+    present = set(sequences)
+    return next((sequence for sequence in range(through, after, -1) if sequence not in present), 0)
+
+
+def was_deleted(held: Held, first: int, gap: int) -> bool:
+    """Return whether a key that the source lacks was deleted there.
+
+    Limits and purges of the stream remove the oldest messages, so the source must still have an older one, `first`.
+    A deletion writes a marker, so the subscriber must have missed a later one, `gap`.
+    """
+    return 0 < first < held.revision < gap
 
 
 def differences(
@@ -61,7 +80,7 @@ def differences(
     Revisions up to `floor_ns` precede the subscription's start, so the copy need not have them.
     """
     found: dict[str, Difference] = {
-        key: "deleted" for key, held in copy.items() if held.time_ns and not held.is_deleted and key not in source
+        key: "absent" for key, held in copy.items() if held.time_ns and not held.is_deleted and key not in source
     }
     for key, revision in source.items():
         held = copy.get(key, Held(0, None, True))

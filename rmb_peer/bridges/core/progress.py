@@ -109,6 +109,7 @@ class Progress:
         skipped_total: the total number of skipped records.
         is_restored: this state comes from a backup, and has not been compared with the target yet.
         repeats: when and why a restore last made the bridge copy messages again.
+        gap: in a KV bucket, the highest sequence that was missed or undone since the keys were last compared.
         overflowed: `ahead` was too full for some stored records; reload the state before reading from another peer.
         coverage: the subjects that the position holds for, and how far others were copied.
     """
@@ -131,6 +132,7 @@ class Progress:
     coverage: Coverage = field(default_factory=Coverage)
     is_restored: bool = False
     repeats: str = ""
+    gap: int = 0
 
     def to_text(self) -> str:
         """Serialize, as JSON, how far the subscription has copied the source stream.
@@ -153,6 +155,7 @@ class Progress:
             "start": self.start,
             "floor_ns": self.floor_ns,
             "repeats": self.repeats,
+            "gap": self.gap,
             "lost": self.lost,
             "coverage": self.coverage.to_json(),
         }
@@ -187,6 +190,7 @@ class Progress:
             saved.get("lost", ""),
             is_restored=saved.get("restored", False),
             repeats=saved.get("repeats", ""),
+            gap=saved.get("gap", 0),
             written_ns=saved.get("written_ns", {}),
             coverage=Coverage.from_json(*saved.get("coverage", ())),
         )
@@ -277,7 +281,9 @@ class Progress:
         Moving backwards increments `generation`, a part of the copies' message ids, so that the target stream does not
         drop them as duplicates.
         """
-        self.generation += position.sequence < self.position.sequence
+        if position.sequence < self.position.sequence:
+            self.generation += 1
+            self.gap = max(self.gap, self.position.sequence + 1)
         if self.start != ALL:
             self.start = ALL
             self.floor_ns = self.floor_ns if self.coverage.marks else position.time_ns

@@ -272,7 +272,7 @@ class Reply:
             response.turn,
             response.held_us / 1e6,
             share,
-            keys=_key_page(response.keys) if response.HasField("keys") else None,
+            keys=_key_page(response.keys, response.first) if response.HasField("keys") else None,
         )
 
     def verified(self, question: MessagesRequest) -> tuple[VerifiedResponse, dict[int, bytes]]:
@@ -306,7 +306,7 @@ def _key_list(page: KeyPage) -> KeyList:
     return KeyList(filters=page.filters, revisions=revisions, last=page.last, more=page.more)
 
 
-def _key_page(keys: KeyList) -> KeyPage:
+def _key_page(keys: KeyList, first: int) -> KeyPage:
     try:
         filters = tuple(check_filter(filter_) for filter_ in keys.filters[:FILTERS_MAX])
     except BadSubject as error:
@@ -315,4 +315,4 @@ def _key_page(keys: KeyList) -> KeyPage:
         Revision(entry.subject[: SUBJECT_BYTES_MAX + 1], entry.sequence, entry.time_ns, entry.is_deleted)
         for entry in keys.revisions
     ]
-    return KeyPage(filters, revisions, keys.last, keys.more)
+    return KeyPage(filters, revisions, keys.last, keys.more, first)

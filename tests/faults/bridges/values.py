@@ -29,6 +29,8 @@ class ValueFlow(StreamFlow):
 
     def write(self, payload: bytes | None = None) -> None:
         with self.writing, suppress(Unavailable):
+            if not self.written:
+                self.put("oldest")  # without an older key, a compaction looks like a purge, which removes nothing
             key = f"key{self._random.randrange(8)}"
             if self._random.random() < 0.2:
                 self.remove(key, self._random.choice((_DELETE, _PURGE)))
