@@ -99,6 +99,7 @@ class Comparison:
     Attributes:
         listed: the number of objects listed by all comparisons so far.
         may_inspect: cleared while the database may be outdated; a comparison then waits after its listing.
+        on_returned: called by a repairing comparison with the keys that hold an object despite a tombstone.
     """
 
     def __init__(self, local: LocalObjects, notes: SubscribedBucket, lost: Callable[[int], None]) -> None:
@@ -113,6 +114,7 @@ class Comparison:
         self._intact: WeakSet[_RowSet] = WeakSet()  # one for each comparison in progress
         self._unknown: KeyFilter | None = None
         self.listed = 0
+        self.on_returned: Callable[[Sequence[str]], Awaitable[None]] | None = None
         self.may_inspect = asyncio.Event()
         self.may_inspect.set()
 
@@ -152,6 +154,7 @@ class Comparison:
         self._intact.add(intact := _RowSet())
         numbers = count(1)
         unknown = KeyFilter()
+        returned: list[str] = []
         async for page in self._local.store.pages(wanted.local, wanted.prefix, leave_out=PREFIX):
             etags = {key.removeprefix(wanted.prefix): version.etag for key, version in page.items()}
             known = await asyncio.to_thread(self._notes.etags_of, list(etags))
@@ -161,6 +164,8 @@ class Comparison:
                     intact.add(row)
                 else:
                     unknown.add(key)
+            if unrecorded := [key for key in etags if key not in known]:
+                returned += await asyncio.to_thread(self._notes.tombstones.among, unrecorded)
             self.listed += len(page)
             if after_page is not None:
                 await after_page(next(numbers))
@@ -173,6 +178,8 @@ class Comparison:
             for start in range(0, len(suspects), INSPECTORS):
                 async with self._inspecting:
                     await self._inspect(suspects[start : start + INSPECTORS], refetch, found)
+        if returned and inspect and refetch and self.on_returned is not None:
+            await self.on_returned(returned)
         return found
 
     async def _inspect(self, suspects: list[ReplicatedObject], refetch: tuple[str, ...], found: Differences) -> None:

@@ -121,6 +121,15 @@ class Ownership:
         there = await self._local.head(one.key)
         return there is not None and there[0].etag != one.held_etag and not await self._recognize(one.key, *there)
 
+    async def own_among(self, keys: Sequence[str]) -> list[tuple[str, str | None]]:
+        """Return the key and ETag of each own object at `keys`, which the database lacks."""
+        covered = [_Copy(key, None) for key in keys if not self._policy.refusal(key, 0)]
+        own = []
+        for start in range(0, len(covered), LOOKUPS):
+            lookups = (self._look_up(one, None) for one in covered[start : start + LOOKUPS])
+            own += [(copy.key, copy.etag) for copy in await asyncio.gather(*lookups) if copy is not None]
+        return own
+
     async def adopt_changes(self, changes: Sequence[Change]) -> None:
         """Correct the database for the keys of `changes`, which the caller records next."""
         await self._correct(changes, (_ADD, _SET_VERSION, _SET_COPY))

@@ -153,6 +153,7 @@ class BucketFollower:
             may_write=single_run is None or single_run.planned is None,
         )  # fmt: skip
         self.feed.before_recording = self._adopt_changes
+        self.comparison.on_returned = self._delete_again
         self._is_current = False  # whether the database has caught up with what happened before this start
         self._has_asked = asyncio.Event()
         medium = SMALL_BYTES + 1
@@ -306,6 +307,15 @@ class BucketFollower:
             await self._ownership.adopt_unlisted()
             if self._is_current:
                 self.audit.soon()
+
+    async def _delete_again(self, keys: Sequence[str]) -> None:
+        """Queue the deletion of the own objects at `keys`, which a restore of the local bucket has brought back."""
+        may_be_outdated = not self.feed.has_reached_end or self.notes.is_comparing
+        if self.subscription.deletes and not may_be_outdated and (copies := await self._ownership.own_among(keys)):
+            event(_LOG, logging.WARNING, "deleted objects are back", bucket=self.subscription.local, count=len(copies))
+            await asyncio.to_thread(self.notes.delete_again, copies)
+            await asyncio.to_thread(self.deletions.review, time.time())
+            self._wake()
 
     async def _changes(self) -> None:
         backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
@@ -552,6 +562,8 @@ class BucketFollower:
         """Delete the local copy of an object that the publisher deleted, unless another writer has replaced it."""
         policy = self.subscription
         key = policy.prefix + one.key
+        if policy.deletes and one.held_etag is not None:
+            await asyncio.to_thread(self.notes.tombstones.add, one.key)
         if await self._may_delete(one):
             await self._store.delete(policy.local, key)
             event(_LOG, logging.INFO, "object deleted", bucket=policy.local, key=printable(key), source=policy.source)

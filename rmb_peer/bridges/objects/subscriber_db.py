@@ -17,6 +17,7 @@ from rmb_peer.bridges.core.sidecars import Meta
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.objects.publisher_db import KEEP_GONE_S
 from rmb_peer.bridges.objects.repair_default import mark_earlier_subscriptions, repair_of
+from rmb_peer.bridges.objects.tombstones import Tombstones
 from rmb_peer.bridges.s3.store import Headers
 
 FILE = "subscribed.sqlite"
@@ -192,6 +193,7 @@ class SubscribedBucket:
                 rows.execute(
                     "UPDATE objects SET state = ? WHERE subscription = ? AND state = ?", (WANTED, self.id, LEFT)
                 )
+        self.tombstones = Tombstones(database, self.id)
 
     @property
     def is_comparing(self) -> bool:
@@ -409,6 +411,16 @@ class SubscribedBucket:
         with self._database.change() as rows:
             rows.execute("DELETE FROM objects WHERE id = ? AND root = ?", (one.id, GONE))
             rows.execute("UPDATE objects SET held_root = NULL, held_etag = NULL, held_size = 0 WHERE id = ?", (one.id,))
+
+    def delete_again(self, copies: Sequence[tuple[str, str | None]]) -> None:
+        """Queue the deletion of `copies`, each a key and an ETag, except at keys that have been announced since."""
+        with self._database.change() as rows:
+            rows.executemany(
+                "INSERT OR IGNORE INTO objects"
+                " (subscription, key, held_etag, root, state, number, round, size, headers, signature)"
+                " VALUES (?, ?, ?, ?, ?, (SELECT coalesce(max(id), 0) + 1 FROM objects), 0, 0, '[]', x'')",
+                [(self.id, key, etag, GONE, self._deleted_state) for key, etag in copies],
+            )
 
     def left(self, one: PendingObject, reason: str) -> None:
         """Record that this version of the S3 object `one` is deliberately not replicated, and the `reason`."""

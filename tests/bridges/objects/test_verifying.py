@@ -12,7 +12,7 @@ import pytest_asyncio
 
 from rmb_peer.bridges.bucket_settings import DeleteLimit
 from rmb_peer.bridges.core.object_requests import ARCHIVED
-from rmb_peer.bridges.core.sidecars import outboard_key
+from rmb_peer.bridges.core.sidecars import meta_key, outboard_key
 from rmb_peer.bridges.objects import audit, change_feed, subscriber
 from rmb_peer.bridges.objects import server as server_module
 from rmb_peer.bridges.objects.status import of_follower
@@ -237,6 +237,34 @@ async def settled_status(follower):
         await until(lambda before=follower.audit.verified_s: follower.audit.verified_s != before)
     await until(lambda: follower.is_complete)
     return of_follower("", follower)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_deleted_copies_that_a_restore_brings_back_are_deleted_again(pair, restarts):
+    """Within `max-delete`. An object without its sidecar stays, and so does a copy kept under `deletes = false`."""
+    a, b = pair
+    limit = DeleteLimit.parse("2") if restarts else None
+    async with a.publishing("out"), AsyncExitStack() as stack:
+        async with b.following(a, "out", "into", deletes=False) as follower:
+            await until(lambda: follower.is_complete)
+            await a.store.delete("out", "empty")
+            await until(lambda: follower.counts["deletions not applied"] and follower.is_complete)
+        backup = {key: (await b.store.read_whole("into", key, 10_000))[2] for key in ("b", "a", meta_key("a"))}
+        follower = await stack.enter_async_context(b.following(a, "out", "into", max_delete=limit))
+        for key in ("a", "b"):
+            await a.store.delete("out", key)
+        await until(lambda: follower.counts["removed"] == 2 and follower.is_complete)
+        if restarts:
+            await stack.aclose()
+        for key, content in backup.items():
+            await b.store.put("into", key, content)
+        if restarts:
+            follower = await stack.enter_async_context(b.following(a, "out", "into", max_delete=limit))
+            await until(lambda: follower.is_settled)
+            assert follower.deletions.confirm() == 1
+            follower.refresh()
+        await settled_status(follower)
+        assert (await contents(b.store, "into")).keys() == {"b", "dir/c", "empty"}
 
 
 async def test_a_subscription_of_an_earlier_release_repairs_only_if_told_to(pair, capsys):

@@ -42,10 +42,9 @@ def _restore(turn: Turn, side: Bridge) -> None:
     flow.change_copied_objects()
     turn.wait(NOTICE_S + min(turn.seconds, 10))
     with flow.writing, flow.removing(), turn.maybe_offline():
-        if side is turn.target:
-            with flow.lock:
-                flow.checker.restored |= {(key.removeprefix(prefix), one.digest) for key, one in snapshot.items()}
         retry(lambda: side.s3.restore(bucket, prefix, snapshot))
+        if side is turn.target:
+            retry(flow.note_lost_records)
 
 
 @contextmanager

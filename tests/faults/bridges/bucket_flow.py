@@ -99,17 +99,21 @@ class BucketFlow(Flow):
             self.put(f"once/{self._changes}")
 
     def note_lost_records(self) -> int:
-        """Let a restored subscriber disown the objects that have no sidecar yet, and return their number."""
+        """After a restore, let the subscriber disown the objects that have no sidecar, and return their number."""
         server = self.target.s3
         bucket, prefix = self.places[self.target]
         unmarked = set()
         with suppress(NotFound):
             names = [key for key in server.etags(bucket, ".rhio/") if key.endswith(".rhio.json")]
-            sidecars = [json.loads(server.get(bucket, name).body) for name in names]
+            sidecars = []
+            for name in names:
+                with suppress(NotFound):  # a running bridge may delete it
+                    sidecars.append(json.loads(server.get(bucket, name).body))
             marked = {(prefix + one["key"], one["etag"].strip('"')) for one in sidecars}
             for key, etag in server.etags(bucket, prefix).items():
                 if not key.startswith(".rhio/") and (key, etag.strip('"')) not in marked:
-                    unmarked.add((key.removeprefix(prefix), server.get(bucket, key).digest))
+                    with suppress(NotFound):
+                        unmarked.add((key.removeprefix(prefix), server.get(bucket, key).digest))
         with self.lock:
             self.checker.restored |= unmarked
         return len(unmarked)

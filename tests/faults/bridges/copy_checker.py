@@ -26,8 +26,7 @@ class CopyChecker(BucketChecker):
         removable: versions that may vanish from the target, because they were deleted or a fault removed them.
         is_removing: whether a fault is removing objects now.
         local: objects of the target's owner, which must stay as they are.
-        restored: versions that a restore put into the target, or left without a record and a sidecar. The bridge
-            may take them for the owner's.
+        restored: versions that a restore left without a matching sidecar. The bridge may take them for the owner's.
         withheld: versions written while the subscriber is no reader.
         unpublished, unsubscribed: the key prefixes that each side excludes at present.
     """
