@@ -12,10 +12,11 @@ from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.records import Record, why_unstorable
 from rmb_peer.bridges.core.requests import NUMBER_MAX
-from rmb_peer.bridges.core.start import ALL, Start
+from rmb_peer.bridges.core.start import ALL, NEW, Start
 from rmb_peer.bridges.core.stores import is_kv_stream
 from rmb_peer.bridges.core.subjects import why_reserved
 from rmb_peer.bridges.core.succession import change_share
+from rmb_peer.bridges.nats.keys import latest_copy
 from rmb_peer.bridges.nats.stamps import stamp_at
 from rmb_peer.bridges.nats.stream import StreamFacts, removed_after, stream_facts, streams_with
 from rmb_peer.bridges.nats.target import NotStored, Placement, StreamPosition, Target
@@ -60,6 +61,7 @@ class StreamCopy:
         self.progress = Progress()
         self.confirmed = 0
         self._gaps = 0
+        self._lacks_record = False
         self.blocked: tuple[Record, str] | None = None
         self.last_message_s = self.last_written_s = 0.0
 
@@ -88,10 +90,11 @@ class StreamCopy:
             self.progress = await self._record.load()
             self._saved = self.progress.to_text() if self._record.is_entered else ""
             self.confirmed = self.progress.position.sequence
+            self._lacks_record = not self.progress.is_used and self.progress.start != NEW
         progress = self.progress
         targets = await self._targets()
         went_back = [await self._check(facts) for facts in targets]
-        if progress.is_restored:
+        if progress.is_restored or self._lacks_record:
             await self._report_repeats(targets)
         progress.overflowed = False
         for facts in targets:
@@ -119,14 +122,18 @@ class StreamCopy:
                     yield record
 
     async def _report_repeats(self, targets: Sequence[StreamFacts]) -> None:
-        """Report the messages that the targets received after the bridge's backup, and that no search can find."""
+        """Report the messages that the targets received after the saved progress, and that no search can find."""
         local = self.progress.local
         names = [facts.name for facts in targets if not is_kv_stream(facts.name)]
         if count := sum([await removed_after(self._target.connection, name, local.get(name, 0)) for name in names]):
             self._counts["may be repeated"] += count
-            self._warn("messages may be repeated, because the bridge was restored", at_most=count)
-            self._note_repeats(f"the bridge was restored, and copies up to {count} finished messages")
+            cause = (
+                "the subscription is new or has lost its record" if self._lacks_record else "the bridge was restored"
+            )
+            self._warn(f"messages may be repeated, because {cause}", at_most=count)
+            self._note_repeats(f"{cause}, and may copy up to {count} finished messages")
         self.progress.is_restored = False
+        self._lacks_record = False
         self._saved = ""
 
     def _note_repeats(self, text: str) -> None:
@@ -286,7 +293,7 @@ class StreamCopy:
             wanted = self._admitted(progress.coverage.unmarked(new), signatures)
             if progress.generation != generation:  # message ids must be the same after a crash
                 await self.save()
-            while wanted:
+            while wanted := await self._without_outdated(wanted):
                 try:
                     await self._publish(wanted, from_author=from_author)
                     break
@@ -304,6 +311,24 @@ class StreamCopy:
                 progress.advance(made.end)
         finally:
             await self.save()
+
+    async def _without_outdated(self, wanted: list[tuple[Record, bytes]]) -> list[tuple[Record, bytes]]:
+        """Leave out the KV values that a later value of their key has overtaken, as after a rejection."""
+        progress = self.progress
+        if not progress.ahead.bounds or not any(map(is_kv_stream, progress.local)):
+            return wanted
+        authors = await self._record.authors()
+        newest: dict[str, int] = {}
+        for subject in {record.subject for record, _ in wanted if record.sequence < progress.ahead.bounds[-1]}:
+            held = await latest_copy(self._target.connection, self._subscription.target_of(subject))
+            if held and held.author in authors and held.stream == self._stream and progress.has(held):
+                newest[subject] = held.sequence if held.incarnation_ns == progress.ahead_incarnation_ns else 0
+        current = [
+            (record, signature) for record, signature in wanted if record.sequence > newest.get(record.subject, 0)
+        ]
+        if outdated := len(wanted) - len(current):
+            self._counts["outdated values"] += outdated
+        return current
 
     async def _publish(self, wanted: Sequence[tuple[Record, bytes]], *, from_author: bool) -> None:
         progress = self.progress

@@ -56,7 +56,8 @@ async def test_messages_that_expired_unread_stay_in_the_status(pair, caplog, kep
     assert caplog.text.count("messages left the source") == 1
 
 
-async def test_no_value_overtakes_a_rejected_value_of_its_key(pair, monkeypatch):
+@pytest.mark.parametrize("is_record_lost", [False, True])
+async def test_a_retried_value_does_not_replace_a_newer_one(pair, monkeypatch, is_record_lost):
     source, target = pair
     await make_stream(source.connection, "KV_b", "$KV.b.>")
     await make_stream(target.connection, "KV_b", "$KV.b.>", max_msg_size=2000)
@@ -66,7 +67,13 @@ async def test_no_value_overtakes_a_rejected_value_of_its_key(pair, monkeypatch)
         await write(source, [number], "$KV.b.key", padding)
     async with target.following(source, "$KV.b.>") as follower:
         await until(follower.blocked)
-        await holds(target, [0], "KV_b")
+    if is_record_lost:
+        (target.folder / "positions.json").unlink()
+    config = (await target.connection.api("STREAM.INFO.KV_b"))["config"]
+    await target.connection.api("STREAM.UPDATE.KV_b", config | {"max_msg_size": -1})
+    follower = await copy_through(source, target, 3, "$KV.b.>", "KV_b")
+    await holds(target, [0, 2], "KV_b")
+    assert follower.counts["outdated values"] == 1
 
 
 async def test_a_restored_queue_is_reported_although_others_have_passed_its_end(pair):
@@ -96,6 +103,17 @@ async def test_a_restored_bridge_says_once_what_it_repeats(pair, caplog):
         positions.write_bytes(files["bridge.json"].read())
     for _ in range(2):
         assert "up to 2 finished" in (await copy_through(source, target, 4)).copies["S"].progress.repeats
+    assert caplog.text.count("may be repeated") == 1
+
+
+async def test_a_bridge_that_lost_its_record_says_once_what_it_repeats(pair, caplog):
+    source, target = pair
+    await write(source, range(3))
+    assert not (await copy_through(source, target, 3)).copies["S"].progress.repeats
+    await target.connection.api("STREAM.PURGE.S")
+    (target.folder / "positions.json").unlink()
+    for _ in range(2):
+        assert "up to 3 finished" in (await copy_through(source, target, 3)).copies["S"].progress.repeats
     assert caplog.text.count("may be repeated") == 1
 
 

@@ -32,6 +32,11 @@ class ObjectInfo(NamedTuple):
     is_deleted: bool
 
 
+def keeps_subjects(config: Mapping[str, Any]) -> bool:
+    """Return whether a stream's messages can be looked up later, by the subjects on which they were published."""
+    return config["retention"] == "limits" and not config.get("subject_transform")
+
+
 def is_kv_stream(name: str) -> bool:
     """Return whether NATS clients treat the stream with this name as a KV bucket."""
     return name.startswith("KV_")

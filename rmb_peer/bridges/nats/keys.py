@@ -5,9 +5,9 @@ from collections.abc import Callable
 import orjson
 
 from rmb_peer.bridges.core.key_lists import OPERATION, Held
-from rmb_peer.bridges.core.records import PUBLIC_KEY, from_stored, is_unchanged
+from rmb_peer.bridges.core.records import PUBLIC_KEY, Record, from_stored, is_unchanged
 from rmb_peer.bridges.core.signatures import Verifier
-from rmb_peer.bridges.core.stores import is_kv_stream
+from rmb_peer.bridges.core.stores import is_kv_stream, keeps_subjects
 from rmb_peer.bridges.nats.connection import ANSWER_S_MAX, NatsConnection
 from rmb_peer.bridges.nats.cursor import Cursor, StreamMessage
 from rmb_peer.bridges.nats.stamps import message_at
@@ -23,7 +23,7 @@ async def bucket_with(connection: NatsConnection, filters: list[str]) -> str | N
     if len(names) != 1 or not is_kv_stream(names[0]):
         return None
     config = (await connection.api(f"STREAM.INFO.{names[0]}"))["config"]
-    return names[0] if config["retention"] == "limits" and not config.get("subject_transform") else None
+    return names[0] if keeps_subjects(config) else None
 
 
 async def headers_in(
@@ -39,6 +39,14 @@ async def headers_in(
     finally:
         await cursor.close()
     return latest
+
+
+async def latest_copy(connection: NatsConnection, key: str) -> Record | None:
+    """Return the record of which a local key's latest message is a copy, if it is one."""
+    bucket = await bucket_with(connection, [key])
+    message = None if bucket is None else await message_at(connection, bucket, key)
+    found = None if message is None else from_stored(key, message.headers, message.payload)
+    return None if found is None else found[0]
 
 
 async def is_intact(connection: NatsConnection, bucket: str, key: str, held: Held) -> bool:

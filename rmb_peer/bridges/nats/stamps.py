@@ -29,14 +29,15 @@ async def stamp_at(connection: NatsConnection, stream: str, sequence: int) -> St
     return Stamp((message if copied is None else copied[0]).timestamp_ns, message.timestamp_ns)
 
 
-async def message_at(connection: NatsConnection, stream: str, sequence: int) -> StreamMessage | None:
-    """Return the message at `sequence`, or `None` if the stream has none there."""
+async def message_at(connection: NatsConnection, stream: str, place: int | str) -> StreamMessage | None:
+    """Return the message at a sequence or the last one on a subject, or `None` if the stream has none there."""
+    request = {"seq" if isinstance(place, int) else "last_by_subj": place}
     try:
-        message = (await connection.api(f"STREAM.MSG.GET.{stream}", {"seq": sequence}))["message"]
+        message = (await connection.api(f"STREAM.MSG.GET.{stream}", request))["message"]
     except JetStreamRefused as error:
         if error.code == NO_MESSAGE:
             return None
         raise
     headers = parse_stored(base64.b64decode(message.get("hdrs", "")))
     payload = base64.b64decode(message.get("data", ""))
-    return StreamMessage(sequence, nanoseconds(message["time"]), message["subject"], headers, payload, 0)
+    return StreamMessage(message["seq"], nanoseconds(message["time"]), message["subject"], headers, payload, 0)

@@ -25,7 +25,7 @@ from rmb_peer.bridges.core.limits import Limits
 from rmb_peer.bridges.core.positions import WINDOW
 from rmb_peer.bridges.core.records import Record, block_at_target, from_stored, is_unchanged
 from rmb_peer.bridges.core.signatures import Verifier
-from rmb_peer.bridges.core.stores import control_headers, ignored_header, is_kv_stream, is_object_info
+from rmb_peer.bridges.core.stores import control_headers, ignored_header, is_kv_stream, is_object_info, keeps_subjects
 from rmb_peer.bridges.core.subjects import matches
 from rmb_peer.bridges.nats.connection import ANSWER_S_MAX, NO_STREAM, JetStreamRefused, NatsConnection, Raw
 from rmb_peer.bridges.nats.peeker import reader
@@ -285,11 +285,11 @@ class Target:
             message = _Message(record, subject, block, stream.name, may_fail)
             if failure := self._certain_rejection(message, size_bytes, stream.limits):
                 return failure
-            # A key's value must not overtake the one before it, and `free_replaced` needs all earlier records.
+            # A key's value may overtake another only where a retry can see that. `free_replaced` needs earlier records.
             if subject in keys_in_flight or (batch.messages and is_object_info(subject)):
                 batch.messages[-1].may_fail = True
                 keys_in_flight.clear()
-            if is_kv_stream(stream.name):
+            if is_kv_stream(stream.name) and not keeps_subjects(stream.config):
                 keys_in_flight.add(subject)
             batch.messages.append(message)
         return None
