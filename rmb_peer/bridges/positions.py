@@ -50,6 +50,11 @@ class Positions(Protocol):
         ...
 
 
+async def load_all(positions: Positions) -> dict[str, str]:
+    """Return all saved values by name. The method is optional for a store: without it, return none."""
+    return await positions.load_all() if hasattr(positions, "load_all") else {}
+
+
 @asynccontextmanager
 async def open_positions(redis_url: str | None, data: Path, fence: "Fence | None" = None) -> AsyncIterator[Positions]:
     """Open the position store in Redis, or in a file in the directory `data` if `redis_url` is `None`.
@@ -90,6 +95,10 @@ class RedisPositions:
         value = await self._redis.hget(KEY, name)
         return None if value is None else value.decode()
 
+    async def load_all(self) -> dict[str, str]:
+        """Return all fields of the hash."""
+        return {name.decode(): value.decode() for name, value in (await self._redis.hgetall(KEY)).items()}
+
     async def save(self, name: str, text: str) -> None:
         """Save a subscription's replication progress, `text`, in the field `name` of the Redis hash."""
         await self._redis.hset(KEY, name, text)
@@ -122,6 +131,10 @@ class FilePositions:
     async def load(self, name: str) -> str | None:
         """Return the value saved under `name`, or `None`."""
         return self._all.get(name)
+
+    async def load_all(self) -> dict[str, str]:
+        """Return all saved values by name."""
+        return self._all.copy()
 
     async def save(self, name: str, text: str) -> None:
         """Save `text` under `name` and rewrite the file."""

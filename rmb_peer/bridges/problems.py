@@ -37,6 +37,10 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
         for reader in entry.get("durable", {}).get("absent_readers", ()):
             cause = f"messages on {_name(entry)} wait for {peer_name(reader)}, which is not reading them"
             yield Problem("reader_absent", Severity.WARNING, cause, "start its bridge, or remove it from `readers`")
+        for name in entry.get("durable", {}).get("unused_consumers", ()):
+            cause = f"stream {entry['stream']} grows, because no bridge reads its consumer {name}"
+            remedy = f"unless another site's bridge uses it, run `nats consumer rm {entry['stream']} {name}`"
+            yield Problem("consumer_unused", Severity.WARNING, cause, remedy)
     for entry in (*status["subscribed"], *status["buckets"]["subscribed"]):
         if cause := entry["last_error"]:
             yield Problem("subscription_failing", Severity.ERROR, cause, f"check the subscription {_name(entry)}")

@@ -19,7 +19,7 @@ from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.lease import NatsLease
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.objects import publisher_db
-from rmb_peer.bridges.positions import LEASE_KEY, STATUS, STATUS_EVERY_S, Positions, open_positions
+from rmb_peer.bridges.positions import LEASE_KEY, STATUS, STATUS_EVERY_S, Positions, load_all, open_positions
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.endpoint.candidate import Candidate
 from rmb_peer.protocol.errors import OtherError
@@ -248,6 +248,10 @@ class _NatsPositions:
     async def load(self, name: str) -> str | None:
         text = await self._shared.load(name)
         return await self._local.load(name) if text is None and name != TERM else text
+
+    async def load_all(self) -> dict[str, str]:
+        """Return the current values of the names in the local copy; NATS has only hashes of the names."""
+        return {name: text for name in await load_all(self._local) if (text := await self.load(name)) is not None}
 
     async def save(self, name: str, text: str) -> None:
         if name != STATUS:

@@ -16,6 +16,7 @@ from rmb_peer.bridges.core.start import ALL, NEW, Start
 from rmb_peer.bridges.core.stores import is_kv_stream
 from rmb_peer.bridges.core.subjects import why_reserved
 from rmb_peer.bridges.core.succession import change_share
+from rmb_peer.bridges.earlier_filters import Sample
 from rmb_peer.bridges.nats.keys import latest_copy
 from rmb_peer.bridges.nats.stamps import stamp_at
 from rmb_peer.bridges.nats.stream import StreamFacts, removed_after, stream_facts, streams_with
@@ -81,13 +82,17 @@ class StreamCopy:
             f"{self._stream}: run `bridge rewind --to all` to copy them again, or `bridge skip` to do without them"
         )
 
-    async def load(self) -> None:
+    async def load(self, sample: Sample | None = None) -> None:
         """Load the saved progress of copying the remote stream, and bring it up to date.
 
         Search the local NATS streams for messages that were stored after the last save, and mark them as copied.
+        With `sample`, also find what an earlier release has copied with another filter.
         """
         if self._saved is None:
-            self.progress = await self._record.load()
+            self.progress = await self._record.load([facts.name for facts in await self._targets()], sample)
+            if self._record.may_lack_predecessor:
+                self._warn("an earlier release left a position with an unknown filter; beginning at `start`")
+                self._note_repeats("an earlier release used an unknown filter: the bridge may skip or copy messages")
             self._saved = self.progress.to_text() if self._record.is_entered else ""
             self.confirmed = self.progress.position.sequence
             self._lacks_record = not self.progress.is_used and self.progress.start != NEW

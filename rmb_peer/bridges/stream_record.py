@@ -7,13 +7,14 @@ releases look for it; the record changes only with the settings and keys.
 
 import asyncio
 import json
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.succession import Scope, inherited
+from rmb_peer.bridges.earlier_filters import Sample, identify, unconverted
 from rmb_peer.bridges.earlier_keys import earlier_keys
 from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.subscription import Subscription
@@ -36,6 +37,7 @@ class StreamRecord:
     Attributes:
         is_entered: whether the record lists this subscription as current.
         unsearched: until then, `Progress.local` of each predecessor, which may have stored more after its last save.
+        may_lack_predecessor: an earlier release has copied this stream with a filter that could not be found.
     """
 
     def __init__(self, positions: Positions, subscription: Subscription, stream: str) -> None:
@@ -46,8 +48,9 @@ class StreamRecord:
         self._own = self._entry_of(subscription)
         self.is_entered = False
         self.unsearched: list[dict[str, int]] = []
+        self.may_lack_predecessor = False
 
-    async def load(self) -> Progress:
+    async def load(self, targets: Collection[str], sample: Sample | None) -> Progress:
         """Return the subscription's saved progress, or the one that it inherits from its predecessors."""
         entries = await self._entries()
         self.is_entered = self._own in entries
@@ -58,6 +61,8 @@ class StreamRecord:
         earlier = [(entry, Progress.from_text(text)) for entry, text in texts if text is not None]
         if [entry for entry, _ in earlier] == [self._own]:
             return earlier[0][1]
+        if sample is not None and all(entry.scope.subject != self._own.scope.subject for entry, _ in earlier):
+            earlier = [*await self._edited(targets, sample), *earlier]
         self.unsearched = [one.local for entry, one in earlier if entry.is_current]
         start = self._subscription.options.start
         return inherited(self._own.scope, start, [(entry.scope, one) for entry, one in earlier])
@@ -71,7 +76,8 @@ class StreamRecord:
             entries = [
                 entry._replace(is_current=False) if self._takes_over(entry) else entry
                 for entry in await self._entries()
-                if not (self._takes_over(entry) and self._own.scope.includes(entry.scope))  # its marks were inherited
+                if entry.name != self._own.name
+                and not (self._takes_over(entry) and self._own.scope.includes(entry.scope))  # its marks were inherited
             ]
             await self._positions.save(self._name, json.dumps([*entries, self._own]))
         self.is_entered = True
@@ -91,21 +97,22 @@ class StreamRecord:
         ]
 
     async def _unlisted(self, entries: Sequence[_Entry]) -> list[_Entry]:
-        """Return where releases without a record saved this subscription's progress.
-
-        They left a message to the overlapping filter that sorts first, whatever its target.
-        """
+        """Return where releases without a record saved this subscription's progress."""
         own = self._subscription
         if any(entry.scope.subject == own.subject for entry in entries):
             return [] if any(entry.name == self._own.name for entry in entries) else [self._own]
+        return [self._entry_of(replace(own, author=author)) for author in await self.authors()]
+
+    async def _edited(self, targets: Collection[str], sample: Sample) -> list[tuple[_Entry, Progress]]:
+        """Return the predecessors with other filters that releases without a record have left, the latest last."""
         authors = await self.authors()
-        first = tuple(one.subject for one in own.overlapping if one.subject < own.subject) or own.left_to_others
-        possible = dict.fromkeys(
-            self._entry_of(replace(own, author=author, left_to_others=left))
-            for author in authors
-            for left in (first, own.left_to_others)
-        )
-        return list(possible)
+        if not (saved := await unconverted(self._positions, authors, targets)):
+            return []
+        scopes, unknown = await identify(self._subscription, self._stream, saved, sample)
+        if unknown:  # unchanged subscriptions have converted theirs meanwhile
+            self.may_lack_predecessor = not unknown.isdisjoint(await unconverted(self._positions, authors, targets))
+        names = sorted(scopes, key=lambda name: saved[name].position)
+        return [(_Entry(name, scopes[name]), saved[name]) for name in names]
 
     def _entry_of(self, subscription: Subscription) -> _Entry:
         return _Entry(subscription.position_name(self._stream), subscription.scope)

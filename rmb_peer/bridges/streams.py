@@ -255,6 +255,7 @@ class Streams:
                 "consumer": durable.name,
                 "waiting": durable.waiting,
                 "absent_readers": durable.absent_readers,
+                "unused_consumers": durable.unused_consumers,
             }
             status["last_error"] = status["last_error"] or durable.last_error
         return status

@@ -104,6 +104,9 @@ STORE_GRACE_S = 2.0
 STREAMS_MAX = 256
 """Maximum number of source streams per subscription."""
 
+SAMPLE_BYTES = 128 * 1024
+"""Size of a response that is requested only for its subjects."""
+
 _PEER_ERRORS = (RmbError, TimeoutError)
 _TARGET_ERRORS = (NotStored, NatsUnavailable, StreamGone, JetStreamRefused)
 _LISTING = ""
@@ -282,6 +285,17 @@ class Follower:
     async def _ask_author(self, payload: bytes) -> bytes:
         return await self._ask(self.subscription.twins[0], MESSAGES, payload, WAIT_S + RESPONSE_TIMEOUT_S)
 
+    async def _sample(self, stream: str, after: int) -> tuple[int, list[str]]:
+        """Return the stream's creation time and some subjects after `after`. These messages do not count as sent."""
+        question = self._first_request(stream, Position(0, after))
+        question = replace(question, wait_s=0, bytes_max=SAMPLE_BYTES, share_digest=share_digest(("no share",)))
+        reply = Reply.from_bytes(await self._ask_author(question.to_bytes()))
+        if reply.moved:  # the publisher adds the time to a position that has none
+            question = replace(question, after=reply.through, after_time_ns=reply.through_time_ns)
+            reply = Reply.from_bytes(await self._ask_author(question.to_bytes()))
+        answer, _ = await asyncio.to_thread(reply.verified, question)
+        return reply.incarnation_ns, [record.subject for record in answer.records]
+
     async def _list_streams(self, twin: int) -> Sequence[str]:
         """Ask the bridge of `twin` for the names of the streams that match this subscription's subject filter.
 
@@ -340,7 +354,7 @@ class Follower:
         backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
             try:
-                await self.copies[stream].load()
+                await self.copies[stream].load(partial(self._sample, stream))
                 try:
                     await self._read_author(stream, backoff)
                 except _PEER_ERRORS as error:

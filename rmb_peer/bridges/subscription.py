@@ -109,7 +109,8 @@ class Subscription:
 
         The key depends on the filter and the author's key. After a change, `StreamRecord` finds the earlier progress.
         """
-        text = " ".join((stream, self.subject, *sorted(self.left_to_others)))  # none of them contains a space
+        earlier = {*self.left_to_others, *(one.subject for one in self.overlapping if one.subject < self.subject)}
+        text = " ".join((stream, self.subject, *sorted(earlier)))  # none of them contains a space
         return f"{self.author.hex()}:{hashlib.blake2s(text.encode(), digest_size=8).hexdigest()}"
 
     def takes(self, subject: str) -> bool:

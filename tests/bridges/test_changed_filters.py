@@ -213,7 +213,8 @@ async def test_a_further_publication_deletes_no_waiting_job(sites, knows_shares)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("sites", ["workqueue"], indirect=True)
-async def test_a_job_before_the_start_stays_queued_when_the_stream_is_read_again(sites):
+async def test_a_job_before_the_start_stays_queued_when_the_stream_is_read_again(sites, monkeypatch):
+    monkeypatch.setattr("rmb_peer.bridges.nats.durable.ACK_WAIT_S", 0.2)
     await sites.say("a0", "b0")
     async with sites.following("s.a", start=NEW):
         await sites.say("a1")
@@ -222,6 +223,8 @@ async def test_a_job_before_the_start_stays_queued_when_the_stream_is_read_again
         await sites.take("b0")
         await until_left(sites.there.connection, 1)
         await until(lambda: "message 1 on 's.a' stays queued" in durable.last_error)
+        await sites.there.connection.api("STREAM.PURGE.S")
+        await until(lambda: not durable.last_error and not durable.waiting)
 
 
 async def test_what_a_reader_passed_without_its_share_stays_unsent_after_a_restart():

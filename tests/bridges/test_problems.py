@@ -55,6 +55,12 @@ def reader_absent(bridge, patch):
     patch.setattr(bridge._streams, "status", lambda now_s: {"published": [entry], "subscribed": []})
 
 
+def consumer_unused(bridge, patch):
+    entry = {"subject": "a", "stream": "A", "readers": [7], "last_error": ""}
+    entry["durable"] = {"consumer": "rmb-bridge-0", "waiting": 0, "unused_consumers": ["rmb-bridge-1"]}
+    patch.setattr(bridge._streams, "status", lambda now_s: {"published": [entry], "subscribed": []})
+
+
 def subscription_failing(bridge, patch):
     bridge.reload(replace(bridge.settings, subscribe=(SubscriptionSettings("a", "A", bytes(32)),)))
 
@@ -119,6 +125,7 @@ SEVERITIES = {
     partner_call_denied: "warning",
     keys_unequal: "warning",
     reader_absent: "warning",
+    consumer_unused: "warning",
 }
 
 

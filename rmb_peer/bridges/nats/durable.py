@@ -6,6 +6,7 @@ reader (`Peeker`) that can read from any position, so a lost response or a resta
 
 import asyncio
 import logging
+import math
 import random
 from collections.abc import Iterable
 
@@ -41,6 +42,9 @@ Those messages are then acknowledged to JetStream.
 ACK_WAIT_S = 10
 """The consumer's `ack_wait`: after a bridge restart, unacknowledged messages are redelivered within this time."""
 
+CHECK_OTHERS_EVERY_S = 10.0
+"""Seconds between checks of the consumers that a former key may have left, while there are any."""
+
 _NOT_UNIQUE = 10100
 _PULL_MESSAGES = 1000
 _PULL_BYTES = 256 * 1024
@@ -55,6 +59,7 @@ class Durable:
     Attributes:
         name: the consumer name.
         last_error: why messages are not retained or not acknowledged; empty otherwise.
+        unused_consumers: other consumers of a bridge that hold these messages, and that no bridge reads.
     """
 
     def __init__(
@@ -76,11 +81,15 @@ class Durable:
         self._names = names
         self.name = names.new(subject)
         self.last_error = "the durable consumer is not created yet"
+        self.unused_consumers: list[str] = []
+        self._check_others_s = 0.0
         self._readers = tuple(readers)
         self._confirmations = Confirmations(self._readers)
         self._deliveries = deliveries
         self._passed_over = ""
         self._held: dict[int, tuple[str, str, AckMetadata]] = {}
+        self._not_redelivered: set[int] = set()
+        self._forget_s = 0.0
         self._undelivered = 0
         self._has_changed = False
 
@@ -151,7 +160,7 @@ class Durable:
             "filter_subject": self._subject,
             "deliver_policy": "all",
             "ack_policy": "explicit",
-            "ack_wait": ACK_WAIT_S * 1_000_000_000,
+            "ack_wait": int(ACK_WAIT_S * 1_000_000_000),
             "headers_only": True,
         }
         request = {"stream_name": self._stream, "config": config}
@@ -162,6 +171,7 @@ class Durable:
             await self._deliveries.adopt(self._subject, self._readers, facts.last if was_used else 0)
         await pulls.subscribe()
         pulls.use(info)
+        self._check_others_s = 0.0 if facts.retention == "interest" else math.inf
 
     async def _serve(self, pulls: Pulls) -> None:
         client = await self._connection.client()
@@ -179,6 +189,8 @@ class Durable:
                 if not pulls.is_open:
                     await pulls.request(_PULL_MESSAGES, _PULL_BYTES, _PULL_S)
                 await pulls.wait(ACK_EVERY_S)
+                await self._check_others()
+                self._forget_removed()
                 if self._has_changed:
                     self._has_changed = False
                     if acks := self._take_confirmed():
@@ -190,9 +202,28 @@ class Durable:
         finally:
             client.on_denied.discard(on_denied)
 
+    async def _check_others(self) -> None:
+        now_s = asyncio.get_running_loop().time()
+        if now_s >= self._check_others_s:
+            others = await self._names.others(self._connection, self._stream, self._subject, self.name)
+            self.unused_consumers = [name for name, is_unused in others.items() if is_unused]
+            self._check_others_s = now_s + CHECK_OTHERS_EVERY_S if others else math.inf
+
+    def _forget_removed(self) -> None:
+        """Stop tracking messages that NATS no longer redelivers, as after a purge. One that still exists comes back."""
+        now_s = asyncio.get_running_loop().time()
+        if now_s >= self._forget_s:
+            self._held = {
+                sequence: one for sequence, one in self._held.items() if sequence not in self._not_redelivered
+            }
+            self._has_changed |= bool(self._not_redelivered)
+            self._not_redelivered = set(self._held)
+            self._forget_s = now_s + 2 * ACK_WAIT_S
+
     def _hold(self, message: Raw) -> None:
         metadata = place_of(message.reply)
         self._held[metadata.sequence] = (message.subject, message.reply, metadata)
+        self._not_redelivered.discard(metadata.sequence)
         self._undelivered = metadata.pending
         self._has_changed = True
 

@@ -5,17 +5,14 @@ the twin id would not be unique, because sites of two networks can publish one s
 """
 
 import hashlib
-import logging
 from collections.abc import AsyncIterator, Iterable
 from contextlib import suppress
 from typing import Any
 
 from rmb_peer.bridges.nats.connection import NatsConnection, NatsDenied
 from rmb_peer.bridges.positions import Positions
-from rmb_peer.runtime.logs import event, get_logger
 
 _PURPOSE = "Holds messages until the subscribers of an rmb-peer bridge have stored them"
-_LOG = get_logger("bridge")
 
 
 class DurableNames:
@@ -41,28 +38,37 @@ class DurableNames:
         entry = f"durable {self._owner} {stream} {subject}"
         if (name := await self._positions.load(entry)) is None:
             name = self.new(subject)
-            async for config in _consumers(connection, stream):
-                if config.get("filter_subject") != subject:
-                    continue
-                if config.get("description") == self.description:
-                    name = str(config["durable_name"])
-                elif config.get("description", "").startswith(_PURPOSE) and config["durable_name"] != name:
-                    text = "another bridge's consumer also holds these messages: remove it if that bridge is gone"
-                    event(_LOG, logging.WARNING, text, stream=stream, consumer=config["durable_name"])
+            async for consumer in _consumers(connection, stream, subject, at_least=1):
+                if consumer["config"].get("description") == self.description:
+                    name = str(consumer["name"])
             await self._positions.save(entry, name)
         return name
 
+    async def others(self, connection: NatsConnection, stream: str, subject: str, own: str) -> dict[str, bool]:
+        """Return the consumers that may be from a former key, and whether each holds messages that nobody asks for.
 
-async def _consumers(connection: NatsConnection, stream: str) -> AsyncIterator[dict[str, Any]]:
-    """Yield the configuration of each consumer of a stream, if the NATS user may list them."""
-    if not (await connection.api(f"STREAM.INFO.{stream}"))["state"]["consumer_count"]:
+        Releases before 0.6.0 do not name their site, so such a consumer may also be that of another bridge.
+        """
+        return {
+            one["name"]: not one["num_waiting"] and one["num_pending"] + one["num_ack_pending"] > 0
+            async for one in _consumers(connection, stream, subject, at_least=2)
+            if one["name"] != own and one["config"].get("description", "").startswith(_PURPOSE)
+        }
+
+
+async def _consumers(
+    connection: NatsConnection, stream: str, subject: str, at_least: int
+) -> AsyncIterator[dict[str, Any]]:
+    """Yield the consumers of `subject`, if the stream has `at_least` so many in all and the NATS user may list them."""
+    if (await connection.api(f"STREAM.INFO.{stream}"))["state"]["consumer_count"] < at_least:
         return  # the server would log a violation for a user without the optional permission
     offset = 0
     with suppress(NatsDenied):
         while True:
             page = await connection.api(f"CONSUMER.LIST.{stream}", {"offset": offset})
             for consumer in page["consumers"] or ():
-                yield consumer["config"]
+                if consumer["config"].get("filter_subject") == subject:
+                    yield consumer
             offset += page["limit"]
             if not page["consumers"] or offset >= page["total"]:
                 return
