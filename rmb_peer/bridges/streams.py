@@ -126,11 +126,12 @@ class Streams:
         self._server.durables = {
             one: Durable(
                 self._nats,
-                names,
+                self._server.author,
                 one.stream,
                 one.subject,
                 one.readers or (),
                 deliveries=self._server.deliveries(one.stream),
+                names=names,
             )
             for one in settings.publish
             if one.durable

@@ -20,7 +20,6 @@ from rmb_peer.bridges.deliveries import Deliveries, Span
 from rmb_peer.bridges.earlier_keys import add_earlier_key
 from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.durable import Durable
-from rmb_peer.bridges.nats.durable_names import DurableNames
 from rmb_peer.bridges.nats.target import Target
 from rmb_peer.bridges.settings import SubscriptionSettings
 from rmb_peer.bridges.stream_commands import rewind
@@ -88,8 +87,7 @@ class Sites:
 
     def durable(self, subject):
         server = self.there.server
-        names = DurableNames(SavedPositions(), server.author, 1, ())
-        durable = Durable(self.there.connection, names, "S", subject, [2], server.deliveries("S"))
+        durable = Durable(self.there.connection, server.author, "S", subject, [2], server.deliveries("S"))
         server.durables[Publication(subject, "S")] = durable
         return durable
 

@@ -118,13 +118,15 @@ async def test_a_durable_consumer_is_taken_over_and_drains(sites, writes, monkey
     connection = sites.there.connection
     name = await earlier_consumer(sites, sites.there.author)
     await copied_by_earlier_release(sites, "s.a")
-    async with running(Durable(connection, DurableNames(Listed(), sites.there.author, 1, ()), "S", "s.a", [2])) as old:
+    async with running(Durable(connection, sites.there.author, "S", "s.a", [2])) as old:
         await until(lambda: len(old._held) == 2)
 
     def durable(saved):
         server = sites.there.server
         server._deliveries["S"] = deliveries = Deliveries(saved, "S")
-        made = Durable(connection, DurableNames(saved, server.author, 1, ()), "S", "s.a", [2], deliveries)
+        made = Durable(
+            connection, server.author, "S", "s.a", [2], deliveries, DurableNames(saved, server.author, 1, ())
+        )
         server.durables[server.publications[0]] = made
         return made
 

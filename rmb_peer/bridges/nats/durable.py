@@ -65,21 +65,23 @@ class Durable:
     def __init__(
         self,
         connection: NatsConnection,
-        names: DurableNames,
+        author: bytes,
         stream: str,
         subject: str,
         readers: Iterable[int],
         deliveries: Deliveries | None = None,
+        names: DurableNames | None = None,
     ) -> None:
         """Prepare a JetStream consumer that keeps the messages on `subject` in `stream` until all `readers` have them.
 
         `readers` are the subscribers' twin ids. With `deliveries`, a confirmation counts only for what was sent.
+        Without `names`, the consumer is named after the key `author`, and that name is not saved.
         """
         self._connection = connection
         self._stream = stream
         self._subject = subject
-        self._names = names
-        self.name = names.new(subject)
+        self._names = names or DurableNames(None, author, None, ())
+        self.name = self._names.new(subject)
         self.last_error = "the durable consumer is not created yet"
         self.unused_consumers: list[str] = []
         self._check_others_s = 0.0

@@ -22,7 +22,7 @@ class DurableNames:
         description: the description of these consumers, by which a bridge without its saved state recognises them.
     """
 
-    def __init__(self, positions: Positions, author: bytes, twin: int | None, network: Iterable[str]) -> None:
+    def __init__(self, positions: Positions | None, author: bytes, twin: int | None, network: Iterable[str]) -> None:
         """Prepare the names for the bridge of `twin`. `network` has the addresses of its registry and relays."""
         self._positions = positions
         self._author = author
@@ -35,6 +35,8 @@ class DurableNames:
 
     async def find(self, connection: NatsConnection, stream: str, subject: str) -> str:
         """Return the name of a publication's consumer, and save it at the first call."""
+        if self._positions is None:
+            return self.new(subject)
         entry = f"durable {self._owner} {stream} {subject}"
         if (name := await self._positions.load(entry)) is None:
             name = self.new(subject)

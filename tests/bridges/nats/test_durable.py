@@ -34,7 +34,7 @@ class Saved(dict):
 
 @asynccontextmanager
 async def running(connection, readers=(7,), names=None):
-    durable = Durable(connection, names or DurableNames(Saved(), bytes(32), 1, ()), "S", "s.>", readers)
+    durable = Durable(connection, bytes(32), "S", "s.>", readers, names=names)
     task, before = asyncio.create_task(durable.run()), durable.last_error
     try:
         await until(lambda: durable.last_error != before)
