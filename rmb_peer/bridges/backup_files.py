@@ -8,7 +8,7 @@ import json
 import os
 import sqlite3
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -18,7 +18,6 @@ from rmb_peer.bridges.positions import FILE, KEY, OWNER, STATUS
 from rmb_peer.runtime.directory_owner import as_owner
 from rmb_peer.runtime.output_files import make_directory, replacing
 from rmb_peer.store.archive import BackupBad, file_parts
-from rmb_peer.store.backup import BackupFailed
 
 FILES = (FILE, "known-twins.db", "objects/subscribed.sqlite")
 
@@ -26,11 +25,13 @@ _JOURNALS = ("-wal", "-shm", "-journal")
 
 
 @contextmanager
-def snapshots(data: Path) -> Iterator[dict[str, BinaryIO]]:
+def snapshots(data: Path, failed: Callable[[str], None]) -> Iterator[dict[str, BinaryIO]]:
     """Yield a consistent copy of each file that `data` has, by name. The bridge may be running.
 
+    A file that is damaged or cannot be copied is left out, and `failed` gets the reason.
+
     Raises:
-        BackupFailed, OSError: a file is damaged, or cannot be copied.
+        OSError: the directory cannot be read.
     """
     with ExitStack() as stack:
         copies = {}
@@ -42,9 +43,9 @@ def snapshots(data: Path) -> Iterator[dict[str, BinaryIO]]:
                     continue
                 try:
                     copies[name] = stack.enter_context((_positions if name == FILE else _database)(data / name))
-                except (ValueError, TypeError, sqlite3.Error) as error:
-                    advice = "if it is damaged, move it away; if the disk is full, set TMPDIR"
-                    raise BackupFailed(f"cannot copy {data / name} ({error}): {advice}") from None
+                except (OSError, ValueError, TypeError, sqlite3.Error) as error:
+                    advice = "if it is damaged, move it away; if there is no room for a temporary copy, set TMPDIR"
+                    failed(f"cannot copy {data / name} ({error}): {advice}")
         yield copies
 
 

@@ -34,7 +34,7 @@ from rmb_peer.runtime.settings import path_type
 from rmb_peer.runtime.site_files import named_config, read_config_file, read_tunnel_tables, with_service_data
 from rmb_peer.sdk.site_redis import EmbeddedUrl
 from rmb_peer.store.archive import strings_of
-from rmb_peer.store.backup import BackupScope, back_up_files
+from rmb_peer.store.backup import BackupFailed, BackupScope, back_up_files
 from rmb_peer.store.data_format import COMPACT_FORMAT
 from rmb_peer.store.fenced_lease import lease_keys
 from rmb_peer.store.url import DATA_DEFAULT
@@ -106,23 +106,29 @@ def main(argv: list[str]) -> int:
 def _back_up(arguments: argparse.Namespace) -> int:
     url, data = place_of(arguments)
     scope = GATEWAY
-    line = ""
+    lines = []
+    failures: list[str] = []
     with ExitStack() as stack:
         try:
-            if (bridge := bridge_data(arguments)) and (files := stack.enter_context(snapshots(bridge))):
+            if (bridge := bridge_data(arguments)) is None:
+                lines.append("if this site has a bridge, its files are not in the backup: use --config to include them")
+            elif files := stack.enter_context(snapshots(bridge, failures.append)):
                 other_site = partial(_other_site, bridge_record=own_record(files))
                 scope = replace(GATEWAY, files=files, other_identity=other_site)
-                line = f"it has the bridge's {', '.join(files)} from {bridge.absolute()}"
-        except (PermissionError, BadRequest) as error:  # access to Redis is enough for a gateway's backup
-            line = f"warning: if this site has a bridge, its files are not in the backup: {error}"
-        if scope.files and url is None and not (data / STORE_FOLDER).is_dir():
+                lines.append(f"it has the bridge's {', '.join(files)} from {bridge.absolute()}")
+        except (OSError, BadRequest) as error:  # access to Redis is enough for a gateway's backup
+            lines.append(f"warning: if this site has a bridge, its files are not in the backup: {error}")
+        if (scope.files or failures) and url is None and not (data / STORE_FOLDER).is_dir():
+            if failures:
+                raise BackupFailed(failures[0])
             back_up_files(scope, arguments.file, partial(other_site, None))
             print(printable(f"{arguments.file}: a bridge, written and verified; no gateway has data in {data}"))
         else:
             note = partial(_tables_note, arguments.site_file or named_config(arguments.config))
             if code := back_up_command(PROG, scope, arguments, url, data, note=note):
                 return code
-    if line:
+    lines += [f"warning: a file of the bridge is not in the backup: {failure}" for failure in failures]
+    for line in lines:
         print(printable(line))
     return EXIT_OK
 

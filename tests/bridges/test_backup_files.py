@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from redis import Redis
 
+from rmb_peer.bridges.backup_files import names_in
 from rmb_peer.bridges.objects import subscriber_db
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.commands import backup, restore
@@ -79,6 +80,26 @@ def test_a_bridge_beside_a_gateway(data: Path, tmp_path: Path, store_of_worker: 
         assert restore.main(flags) == 0
         assert sorted(redis.keys()) == [b"answers", b"rmb:format"]
     assert_restored(data)
+
+
+def test_a_gateway_is_backed_up_with_what_its_bridge_can_give(
+    data: Path, tmp_path: Path, store_of_worker: str, capsys, monkeypatch
+) -> None:
+    def saved_with(*flags: str) -> list[str]:
+        assert backup.main([str(tmp_path / "backup"), "--pause-s", "30", *flags]) == 0
+        assert "not in the backup" in capsys.readouterr().out
+        return names_in(tmp_path / "backup")
+
+    (config := tmp_path / "gateway.toml").write_text(f'redis = "{store_of_worker}"\ndata = "{data}"\n')
+    with Redis.from_url(store_of_worker) as redis:
+        redis.flushall()
+        redis.rpush("answers", "x")
+    with monkeypatch.context() as patch:
+        patch.setattr("tempfile.tempdir", str(tmp_path / "missing"))
+        assert saved_with("--config", str(config)) == ["bridge.json"]
+    (data / "bridge.json").write_text("damaged")
+    assert saved_with("--config", str(config)) == list(DATABASES)
+    assert saved_with("--redis", store_of_worker) == []
 
 
 @pytest.mark.parametrize("name", ["bridge.json", known_twins.FILE])
