@@ -44,6 +44,10 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
     for entry in (*status["subscribed"], *status["buckets"]["subscribed"]):
         if cause := entry["last_error"]:
             yield Problem("subscription_failing", Severity.ERROR, cause, f"check the subscription {_name(entry)}")
+        if count := entry.get("outdated"):
+            cause = f"{count} objects have outgrown `largest`, so {entry['local_bucket']} keeps older versions"
+            remedy = "raise `largest`, or delete those copies and restart the bridge"
+            yield Problem("copy_outdated", Severity.WARNING, cause, remedy)
         for cause in entry.get("key_warnings", ()):
             remedy = "upgrade an older publisher; `bridge rewind --to all` copies the source's values again"
             yield Problem("keys_unequal", Severity.WARNING, cause, remedy)

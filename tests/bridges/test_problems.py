@@ -10,9 +10,11 @@ from types import SimpleNamespace
 import pytest
 
 from rmb_peer.bridges import app, standby, toml_settings
+from rmb_peer.bridges.bucket_settings import BucketSubscription
 from rmb_peer.bridges.health import health, metrics, problems
 from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
+from rmb_peer.bridges.objects.status import of_unknown
 from rmb_peer.bridges.runner import RunningBridge
 from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.commands.bridge_status import EXIT_TROUBLE, running_status, show_status
@@ -59,6 +61,11 @@ def consumer_unused(bridge, patch):
     entry = {"subject": "a", "stream": "A", "readers": [7], "last_error": ""}
     entry["durable"] = {"consumer": "rmb-bridge-0", "waiting": 0, "unused_consumers": ["rmb-bridge-1"]}
     patch.setattr(bridge._streams, "status", lambda now_s: {"published": [entry], "subscribed": []})
+
+
+def copy_outdated(bridge, patch):
+    entry = of_unknown(BucketSubscription("out", "into", twin=7), "") | {"outdated": 1}
+    patch.setattr(bridge, "_buckets", SimpleNamespace(status=lambda path_to: {"published": [], "subscribed": [entry]}))
 
 
 def subscription_failing(bridge, patch):
@@ -126,6 +133,7 @@ SEVERITIES = {
     keys_unequal: "warning",
     reader_absent: "warning",
     consumer_unused: "warning",
+    copy_outdated: "warning",
 }
 
 

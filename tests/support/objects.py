@@ -33,6 +33,8 @@ class Side:
         self.key = SigningKey(bytes([twin]) * 32)
         self.author = bytes(self.key.verify_key)
         self.server = ObjectServer(NETWORK, self.key, store)
+        self.earlier_keys: list[bytes] = []
+        self.has_standbys = False
         self.sides: dict[int, Side] = {}
         self.is_reachable, self.is_direct = True, True
         self.cut_off: set[int] = set()  # twins that this side does not reach
@@ -87,7 +89,7 @@ class Side:
         follower = BucketFollower(
             NETWORK, other.author, (other.twin, *also), BucketSubscription(remote, local, **more), self.store,
             database, self.folder / "fetching", self.ask, lambda twin: self.sides[twin].is_direct, locate,
-            self._coming,
+            self._coming, earlier_keys=other.earlier_keys, has_standbys=self.has_standbys,
         )  # fmt: skip
         self.server.holders = (*self.server.holders, follower)
         async with _running(follower.run()):

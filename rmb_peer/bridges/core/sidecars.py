@@ -63,6 +63,8 @@ class Meta:
         author, signature: the publisher's key and its signature on the announcement of this version; `None` for objects
             published here.
         etag: the ETag of the described version; rhio, another bridge implementation, does not write it.
+        is_owned: whether the copy follows its source; false once it was kept after a deletion there. Publishers and
+            releases before 0.6.0 do not write it.
     """
 
     root: bytes
@@ -73,6 +75,7 @@ class Meta:
     author: bytes | None = None
     signature: bytes | None = None
     etag: str | None = None
+    is_owned: bool | None = None
 
     def to_json(self) -> bytes:
         """Serialize the object's hash and metadata as the JSON file (sidecar) that is stored in its bucket.
@@ -90,6 +93,8 @@ class Meta:
             document |= {"public_key": self.author.hex(), "signature": self.signature.hex()}
         if self.etag is not None:
             document["etag"] = self.etag
+        if self.is_owned is not None:
+            document["owned"] = self.is_owned
         return json.dumps(document, indent=2, ensure_ascii=False).encode()
 
     @classmethod
@@ -109,6 +114,6 @@ class Meta:
                 author = bytes.fromhex(document["public_key"])
                 signature = bytes.fromhex(document["signature"])
                 meta = replace(meta, author=author, signature=signature)
-            return replace(meta, etag=document.get("etag")) if len(root) == 32 else None
+            return replace(meta, etag=document.get("etag"), is_owned=document.get("owned")) if len(root) == 32 else None
         except (ValueError, KeyError, TypeError, AttributeError):
             return None

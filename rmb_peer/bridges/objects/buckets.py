@@ -139,7 +139,7 @@ class Buckets:
             self._network, author, (*peers, *wanted.also), wanted, store, self._subscribed,
             self._folder / "fetching", self._ask, self._is_direct, self._locate, self._fetching_roots,
             self._common_pace, self.settings.single_run, compression=self._compression, metered=self._metered,
-            earlier_keys=earlier_keys,
+            earlier_keys=earlier_keys, has_standbys=self._has_standbys,
         )  # fmt: skip
         follower.failures.feed = self._errors.pop(wanted, follower.failures.feed)  # until the author responds
         if self._has_standbys and follower.notes.repair_origin == EARLIER_RELEASE:

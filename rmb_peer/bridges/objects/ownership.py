@@ -7,14 +7,16 @@ database is corrected for a key before its change is recorded, so `overwrite`, `
 
 import asyncio
 import json
+import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import NamedTuple
 
 from rmb_peer.bridges.core.changes import GONE, Change
-from rmb_peer.bridges.core.sidecars import META_BYTES_MAX, PREFIX, Meta, meta_key
-from rmb_peer.bridges.objects.audit import KeyFilter
+from rmb_peer.bridges.core.sidecars import META_BYTES_MAX, META_TYPE, PREFIX, Meta, meta_key
+from rmb_peer.bridges.objects.audit import KEYS_MAX, KeyFilter
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.objects.local import LocalObjects
 from rmb_peer.bridges.objects.subscriber_db import HELD, WANTED, PendingObject, SubscribedBucket
@@ -28,6 +30,10 @@ from rmb_peer.bridges.s3.store import (
     StoreError,
     Version,
 )
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.printable import printable
+
+_LOG = get_logger("bridge")
 
 LOOKUPS = 16
 """Number of objects that are looked up in the local bucket concurrently."""
@@ -83,12 +89,13 @@ class Ownership:
 
     def __init__(
         self, authors: Collection[bytes], local: LocalObjects, database: Database, notes: SubscribedBucket,
-        may_be_unknown: Callable[[str], bool], counts: Counter[str], *, may_write: bool,
+        may_be_unknown: Callable[[str], bool], counts: Counter[str], *, may_write: bool, has_standbys: bool,
     ) -> None:  # fmt: skip
         """`may_be_unknown(key)` is false if a listing showed no unrecorded object there, which saves a lookup.
 
         `authors` are the current and earlier keys of the publisher.
         With `may_write`, the hash tree of an object that is recognized by its content is written to the bucket.
+        With `has_standbys`, a sidecar without `owned` counts too, since a process of 0.5.0 may have been active.
         """
         self._authors = authors
         self._local = local
@@ -98,6 +105,8 @@ class Ownership:
         self._may_be_unknown = may_be_unknown
         self._counts = counts
         self._may_write = may_write
+        self._has_standbys = has_standbys
+        self._logged: set[str] = set()
         with database.change() as rows:
             for statement in _INTENTS:
                 rows.execute(statement)
@@ -119,7 +128,14 @@ class Ownership:
     async def is_foreign(self, one: PendingObject) -> bool:
         """Return whether the key of `one` holds an object that the subscription is not known to have written."""
         there = await self._local.head(one.key)
-        return there is not None and there[0].etag != one.held_etag and not await self._recognize(one.key, *there)
+        return there is not None and there[0].etag != one.held_etag and not await self._recognize(one, *there)
+
+    async def give_up(self, key: str, etag: str) -> None:
+        """Note in its sidecar that a copy outlives its source, so that no later comparison deletes it."""
+        if meta := await self._sidecar(key, etag):
+            data = replace(meta, is_owned=False).to_json()
+            with suppress(AccessDenied):  # an archive may forbid every change to what it has stored
+                await self._local.store.put(self._policy.local, meta_key(self._policy.prefix + key), data, META_TYPE)
 
     async def own_among(self, keys: Sequence[str]) -> list[tuple[str, str | None]]:
         """Return the key and ETag of each own object at `keys`, which the database lacks."""
@@ -196,23 +212,40 @@ class Ownership:
         may_adopt = (
             policy.overwrite and held_etag is not None and one.root != GONE
         )  # a standby's sidecar may be missing
-        return await self._recognize(one.key, version, headers, [(one.root, one.size)] if may_adopt else [])
+        return await self._recognize(one, version, headers, [(one.root, one.size)] if may_adopt else [])
 
-    async def _recognize(
-        self, key: str, version: Version, headers: Headers, contents: Sequence[tuple[bytes, int]] = ()
-    ) -> _Copy | None:
-        """Describe this version of `key` if it is the subscription's own, or has a hash and size in `contents`."""
+    async def _sidecar(self, key: str, etag: str) -> Meta | None:
+        """Return the sidecar of this version of `key`, if the subscription has written one."""
         policy = self._policy
         with suppress(ObjectGone, ObjectChanged, ObjectArchived, AccessDenied):
             _, _, data = await self._local.store.read_whole(policy.local, meta_key(policy.prefix + key), META_BYTES_MAX)
             meta = Meta.from_json(data)
-            own = policy.remote, key, version.etag
+            own = policy.remote, key, etag
             if meta is not None and meta.author in self._authors and (meta.bucket, meta.key, meta.etag) == own:
-                return _Copy(key, version.etag, meta.root, meta.size, headers)
+                return meta
+        return None
+
+    async def _recognize(
+        self, one: _Object, version: Version, headers: Headers, contents: Sequence[tuple[bytes, int]] = ()
+    ) -> _Copy | None:
+        """Describe this version of `one` if it is the subscription's own, or has a hash and size in `contents`."""
+        key = one.key
+        if meta := await self._sidecar(key, version.etag):
+            is_owned = self._has_standbys if meta.is_owned is None else meta.is_owned
+            if is_owned or (meta.root == one.root and (self._policy.overwrite or meta.is_owned is None)):
+                return _Copy(key, version.etag, meta.root, meta.size, headers, needs_sidecar=meta.is_owned is False)
+            if meta.is_owned is None and one.root == GONE and self._policy.deletes:
+                self._log_kept(key)
         for root, size in {*contents, *await asyncio.to_thread(self.intents, key)}:
             if await self._local.has_content(key, version, root, size, store_tree=self._may_write):
                 return _Copy(key, version.etag, root, size, headers, needs_sidecar=True)
         return None
+
+    def _log_kept(self, key: str) -> None:
+        if key not in self._logged and len(self._logged) < KEYS_MAX:
+            self._logged.add(key)
+            text = "kept an earlier release's copy of a deleted object: delete it unless you need it"
+            event(_LOG, logging.WARNING, text, bucket=self._policy.local, key=printable(self._policy.prefix + key))
 
     def _record(self, copies: Sequence[_Copy], held: dict[str, str | None], statements: Sequence[str]) -> None:
         common = {"id": self._notes.id, "held": HELD, "wanted": WANTED}

@@ -86,6 +86,8 @@ class Sidecars:
         self._bucket = bucket
         self._failed = failed
         self._waiting: dict[str, tuple[int, Meta]] = {}
+        self._batch: set[str] = set()
+        self._writing = asyncio.Lock()
         self._is_due = asyncio.Event()
         self._found: set[str] = set()
         self.is_idle = False
@@ -104,7 +106,9 @@ class Sidecars:
                 after = batch[-1][0]
                 written = list[tuple[int, Meta]]()
                 self._waiting = {prefix + meta.key: (number, meta) for number, meta in batch}
-                await asyncio.gather(*(self._write(written, errors) for _ in range(1 if is_busy() else WRITERS)))
+                self._batch = set(self._waiting)
+                async with self._writing:
+                    await asyncio.gather(*(self._write(written, errors) for _ in range(1 if is_busy() else WRITERS)))
                 await asyncio.to_thread(objects.note_sidecars, written)
                 self.written += len(written)
                 if len(errors) >= BATCH or self.is_read_only:
@@ -157,6 +161,12 @@ class Sidecars:
         """Wake the background task that writes sidecars (hash metadata files), because more objects need one."""
         self.is_idle = False
         self._is_due.set()
+
+    async def written_for(self, key: str) -> None:
+        """Wait until no write of the sidecar of `key` is in progress."""
+        if key in self._batch:
+            async with self._writing:
+                pass
 
     async def remove(self, key: str) -> None:
         """Delete the files that hold a deleted object's hash and hash tree, unless the bucket is read-only."""

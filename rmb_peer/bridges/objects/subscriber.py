@@ -39,7 +39,7 @@ from rmb_peer.bridges.objects.ownership import Ownership
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter, Rate
 from rmb_peer.bridges.objects.sidecars import Sidecars
 from rmb_peer.bridges.objects.sources import Archived, Ask, NotFetched, NotThere, Sources
-from rmb_peer.bridges.objects.subscriber_db import PendingObject, SubscribedBucket
+from rmb_peer.bridges.objects.subscriber_db import OUTDATED, PendingObject, SubscribedBucket
 from rmb_peer.bridges.objects.transfer import BATCH_BYTES, TransferContext
 from rmb_peer.bridges.restarts import short, unexpected
 from rmb_peer.bridges.s3.headers import has_headers
@@ -107,6 +107,7 @@ class BucketFollower:
         database: Database, folder: Path, ask: Ask, is_direct: Callable[[int], bool], locate: Locate,
         coming: set[bytes], pace: ByteRateLimiter | None = None, single_run: SingleRun | None = None,
         *, compression: bool = True, metered: bool = False, earlier_keys: Sequence[bytes] = (),
+        has_standbys: bool = False,
     ) -> None:  # fmt: skip
         """Set up the replication of the remote bucket that `wanted` describes into the local S3 server `store`.
 
@@ -150,7 +151,7 @@ class BucketFollower:
         self.audit = Audit(self.comparison, replace(wanted, repair=notes.repairs))
         self._ownership = Ownership(
             {author, *earlier_keys}, self.local, database, notes, self.comparison.may_be_unknown, self.counts,
-            may_write=single_run is None or single_run.planned is None,
+            may_write=single_run is None or single_run.planned is None, has_standbys=has_standbys,
         )  # fmt: skip
         self.feed.before_recording = self._adopt_changes
         self.comparison.on_returned = self._delete_again
@@ -500,7 +501,7 @@ class BucketFollower:
         policy = self.subscription
         has_grown = 0 < policy.bytes_max < one.size and one.held_root not in (None, one.root)
         if has_grown and await self.local.head(one.key) is not None:
-            why += "; the local bucket keeps an older version: raise `largest`, or delete it there"
+            why += OUTDATED
             self.failures.outdated(one, why)
         self.counts["left out"] += 1
         await asyncio.to_thread(self.notes.left, one, why)
@@ -570,6 +571,9 @@ class BucketFollower:
             await self.sidecars.remove(key)
             self.counts["removed"] += 1
         else:
+            if one.held_etag is not None and not policy.deletes:
+                await self.sidecars.written_for(key)
+                await self._ownership.give_up(one.key, one.held_etag)
             self.counts["deletions not applied"] += 1
         await asyncio.to_thread(self.notes.removed, one)
 

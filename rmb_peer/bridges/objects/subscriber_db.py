@@ -35,6 +35,11 @@ The copy is deleted once the `max-delete` limit allows it, or an operator confir
 
 SCAN_ROWS = 1000
 
+OUTDATED = "; the local bucket keeps an older version"
+"""The end of the reason for skipping an object that has outgrown `largest`."""
+
+_IS_OUTDATED = f"state = {LEFT} AND reason LIKE '%{OUTDATED}'"
+
 _VERSION_1 = """
 CREATE TABLE subscriptions (
     id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE, incarnation_ns INTEGER NOT NULL DEFAULT 0,
@@ -184,6 +189,7 @@ class SubscribedBucket:
                 "SELECT id, incarnation_ns, number, round, compares FROM subscriptions WHERE name = ?", (name,)
             ).fetchone()
             rows.execute("CREATE TABLE IF NOT EXISTS runs (subscription INTEGER PRIMARY KEY, run INTEGER)")
+            rows.execute(f"CREATE INDEX IF NOT EXISTS outdated ON objects (subscription) WHERE {_IS_OUTDATED}")
             stored = rows.execute("SELECT run FROM runs WHERE subscription = ?", (self.id,)).fetchone()
             self.run: int = stored[0] if stored else 0
             self.repairs, self.repair_origin = repair_of(rows, name_after_author(wanted), wanted.repair)
@@ -388,7 +394,7 @@ class SubscribedBucket:
         """
         with self._database.look() as rows:
             return [
-                (id_, Meta(root, size, key, self._bucket, True, self._author, signature, etag))
+                (id_, Meta(root, size, key, self._bucket, True, self._author, signature, etag, is_owned=True))
                 for id_, root, size, key, signature, etag in rows.execute(
                     "SELECT id, root, size, key, signature, held_etag FROM objects INDEXED BY objects_without_sidecar"
                     " WHERE subscription = ? AND id > ? AND needs_sidecar AND state = ? ORDER BY id LIMIT ?",
@@ -520,6 +526,12 @@ class SubscribedBucket:
                 "SELECT key, reason FROM objects WHERE subscription = ? AND state = ? ORDER BY number LIMIT ?",
                 (self.id, state, count),
             ).fetchall()
+
+    def outdated(self) -> int:
+        """Count the skipped objects of which the local bucket keeps an older version."""
+        query = f"SELECT count(*) FROM objects INDEXED BY outdated WHERE subscription = ? AND {_IS_OUTDATED}"  # noqa: S608
+        with self._database.look() as rows:
+            return int(rows.execute(query, (self.id,)).fetchone()[0])
 
     def totals(self) -> Totals:
         """Return the counts and sizes of the subscription's pending, stored and skipped objects."""

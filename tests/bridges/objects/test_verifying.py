@@ -1,6 +1,7 @@
 """A subscription is healthy only for what it has verified, and deletes no more than it may. On a real S3 server."""
 
 import asyncio
+import json
 import logging
 import random
 import sqlite3
@@ -12,7 +13,7 @@ import pytest_asyncio
 
 from rmb_peer.bridges.bucket_settings import DeleteLimit
 from rmb_peer.bridges.core.object_requests import ARCHIVED
-from rmb_peer.bridges.core.sidecars import meta_key, outboard_key
+from rmb_peer.bridges.core.sidecars import META_BYTES_MAX, meta_key, outboard_key
 from rmb_peer.bridges.objects import audit, change_feed, subscriber
 from rmb_peer.bridges.objects import server as server_module
 from rmb_peer.bridges.objects.status import of_follower
@@ -364,3 +365,49 @@ async def test_objects_that_outgrow_the_limit_or_change_too_fast_are_named(pair,
         assert "its own key (object restless)" in follower.last_error
         assert "keeps an older version" in of_follower("", follower)["problems"][1]["reason"]
         assert "a copy is outdated" in caplog.text
+        assert of_follower("", follower)["outdated"] == 1
+        await a.store.put("out", "a", b"small again")
+        await until(lambda: not of_follower("", follower)["outdated"])
+
+
+async def edit_sidecars(side, **fields):
+    """Set fields in the sidecars of `a` and `b`; `None` removes a field."""
+    for key in map(meta_key, "ab"):
+        document = json.loads((await side.store.read_whole("into", key, META_BYTES_MAX))[2]) | fields
+        edited = {name: value for name, value in document.items() if value is not None}
+        await side.store.put("into", key, json.dumps(edited).encode())
+
+
+@pytest.mark.parametrize("by_earlier_release", [True, False])
+async def test_a_copy_that_was_kept_is_neither_deleted_nor_overwritten_later(pair, by_earlier_release):
+    a, b = pair
+    async with a.publishing("out"), b.following(a, "out", "into", deletes=False) as follower:
+        await until(lambda: follower.is_complete)
+        for key in "ab":
+            await a.store.delete("out", key)
+        await until(lambda: follower.counts["deletions not applied"] == 2 and follower.is_complete)
+    if by_earlier_release:
+        await edit_sidecars(b, owned=None)
+    await a.store.put("out", "a", b"another object")
+    a.folder /= "new"
+    async with a.publishing("out"), b.following(a, "out", "into", overwrite=False) as follower:
+        await until(lambda: follower.is_complete)
+        assert await contents(b.store, "into") == OBJECTS
+
+
+@pytest.mark.parametrize("writer", ["earlier key", "other publisher", "standby of an earlier release"])
+async def test_whose_sidecars_prove_ownership(pair, writer):
+    a, b = pair
+    async with a.publishing("out"), b.following(a, "out", "into") as follower:
+        await until(lambda: follower.is_complete)
+    b.has_standbys = writer.startswith("standby")
+    await (edit_sidecars(b, owned=None) if b.has_standbys else edit_sidecars(b, public_key=bytes(32).hex()))
+    a.earlier_keys = [bytes(32)] if writer == "earlier key" else []
+    await a.store.put("out", "a", b"new")
+    await a.store.delete("out", "b")
+    a.folder /= "new"
+    b.folder /= "new"
+    async with a.publishing("out"), b.following(a, "out", "into", overwrite=False) as follower:
+        await until(lambda: follower.is_complete)
+    expected = OBJECTS if writer == "other publisher" else await contents(a.store, "out")
+    assert await contents(b.store, "into") == expected
