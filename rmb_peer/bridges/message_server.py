@@ -93,6 +93,7 @@ class _Flow:
     batching: Batching = field(default_factory=Batching)
     used_s: float = field(default_factory=time.monotonic)
     busy: asyncio.Lock = field(default_factory=asyncio.Lock)
+    why_removed: str = "too many are open"
 
     async def close(self) -> None:
         cursor, self.cursor = self.cursor, None
@@ -267,7 +268,7 @@ class MessageServer:
             except (NatsUnavailable, StreamGone):
                 await flow.close()  # the next request opens a new cursor
                 if self._flows.get(key) is not flow:  # not a fault of the stream
-                    raise OriginAway("the cursor was closed because too many are open: try again") from None
+                    raise OriginAway(f"the cursor was closed because {flow.why_removed}: try again") from None
                 raise
             finally:
                 if self._flows.get(key) is not flow:  # evicted during this request
@@ -361,6 +362,8 @@ class MessageServer:
         were evicted, which the caller must close.
         """
         evicted = [self._flows.pop(key)] if key in self._flows else []
+        for replaced in evicted:
+            replaced.why_removed = "the shared subjects have changed"
         flow = self._flows[key] = _Flow(filters)
         alike = [one for one, other in self._flows.items() if one[:3] == key[:3] and other.filters == filters]
         unused = [one for one, other in self._flows.items() if flow.used_s - other.used_s > UNUSED_S_MAX]
@@ -448,4 +451,6 @@ class MessageServer:
     async def close(self) -> None:
         """Close the stream cursors that are kept open between subscribers' requests."""
         while self._flows:
-            await self._flows.popitem()[1].close()
+            _, flow = self._flows.popitem()
+            flow.why_removed = "the publisher is stopping"
+            await flow.close()

@@ -32,6 +32,7 @@ async def skip(follower: Follower, stream: str, sequence: int | None) -> int | N
                 raise BadRequest(f"message {record.sequence} blocks stream {stream}, not message {sequence}")
             sequence = record.sequence
             copy.skip(record, f"skipped by the operator: {reason}")
+            copy.progress.note_rejected(record)
         elif copy.progress.lost and sequence is None:
             copy.progress.lost = ""
         else:

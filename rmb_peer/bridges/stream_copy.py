@@ -309,6 +309,7 @@ class StreamCopy:
                         self.blocked = error.record, short(str(error))
                         raise
                     self.skip(error.record, str(error))
+                    progress.note_rejected(error.record)
                     wanted = [one for one in wanted if one[0].sequence > error.record.sequence]
                     wanted = [one for one in wanted if not progress.has(one[0])]
             self.blocked = None

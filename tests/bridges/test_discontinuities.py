@@ -1,5 +1,6 @@
 """After a gap or a restore, a stream's copy is repaired, or the status says what it lacks."""
 
+import asyncio
 from dataclasses import replace
 
 import pytest
@@ -10,7 +11,8 @@ from rmb_peer.bridges.core.key_lists import is_marker
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.errors import OriginAway
 from rmb_peer.bridges.message_server import Publication
-from tests.bridges.test_replication import back_up, holds, pair, recreate, restore, short_pauses, write
+from rmb_peer.bridges.stream_commands import skip
+from tests.bridges.test_replication import back_up, holds, pair, recreate, restore, short_pauses, update, write
 from tests.support.bridges import NETWORK
 from tests.support.nats import make_stream
 from tests.support.waiting import until
@@ -40,6 +42,38 @@ async def test_a_restored_target_is_filled_although_another_writer_has_passed_it
     await write(source, [3])
     async with target.following(source, "s.>"):
         await holds(target, [0, 10, 11, 12, 1, 2, 3])
+
+
+@pytest.mark.parametrize("by_setting", [False, True])
+async def test_a_restored_target_gets_no_skipped_message_after_later_ones(pair, by_setting):
+    source, target = pair
+    await update(target, max_msg_size=2000)
+    await write(source, [0], padding=3000)
+    await write(source, [1])
+    async with target.following(source, "s.>", skip_oversized=by_setting) as follower:
+        if not by_setting:
+            await until(follower.blocked)
+            await skip(follower, "S", None)
+        await holds(target, [1])
+    await update(target)
+    back_up(target)
+    await write(source, [2])
+    await copy_through(source, target, 3)
+    await restore(target)
+    async with target.following(source, "s.>"):
+        await holds(target, [1, 2])
+    await make_stream(target.connection, "OTHER", "other")  # NATS removes an empty account directory in the background
+    await recreate(target)
+    async with target.following(source, "s.>"):
+        await holds(target, [0, 1, 2])
+
+
+async def test_a_stopping_publisher_gives_that_as_the_reason(pair):
+    source, _ = pair
+    question = MessagesRequest(NETWORK, source.author, ("s.>",), "S").to_bytes()
+    await source.server.answer(2, question)
+    with pytest.raises(OriginAway, match="is stopping"):
+        await asyncio.gather(source.server.answer(2, question), source.server.close())
 
 
 @pytest.mark.parametrize("kept", [0, 1])

@@ -31,6 +31,9 @@ sequence. Messages that do not fit in the list are looked up in the target strea
 SKIPPED_MAX = 20
 """Number of most recently skipped messages that are listed per stream. All skipped messages are counted."""
 
+REJECTED_MAX = 256
+"""Number of messages per stream that are remembered as skipped after the target had rejected them."""
+
 _TIME_MAX = 2**64 - 1
 
 
@@ -107,6 +110,7 @@ class Progress:
         lost: name of a target stream that has lost messages, until the operator runs `bridge rewind` or `bridge skip`.
         skipped: sequence and reason of the latest skipped records.
         skipped_total: the total number of skipped records.
+        rejected: sequence and timestamp of the latest records that were skipped because the target rejected them.
         is_restored: this state comes from a backup, and has not been compared with the target yet.
         repeats: when and why a restore last made the bridge copy messages again.
         gap: in a KV bucket, the highest sequence that was missed or undone since the keys were last compared.
@@ -133,6 +137,7 @@ class Progress:
     is_restored: bool = False
     repeats: str = ""
     gap: int = 0
+    rejected: list[tuple[int, int]] = field(default_factory=list)
 
     def to_text(self) -> str:
         """Serialize, as JSON, how far the subscription has copied the source stream.
@@ -156,6 +161,7 @@ class Progress:
             "floor_ns": self.floor_ns,
             "repeats": self.repeats,
             "gap": self.gap,
+            "rejected": self.rejected,
             "lost": self.lost,
             "coverage": self.coverage.to_json(),
         }
@@ -191,6 +197,7 @@ class Progress:
             is_restored=saved.get("restored", False),
             repeats=saved.get("repeats", ""),
             gap=saved.get("gap", 0),
+            rejected=[(sequence, time_ns) for sequence, time_ns in saved.get("rejected", ())],
             written_ns=saved.get("written_ns", {}),
             coverage=Coverage.from_json(*saved.get("coverage", ())),
         )
@@ -223,7 +230,12 @@ class Progress:
 
         Messages up to `position` are not covered. The publisher has confirmed that none of those is missing.
         """
-        return record.sequence in self.ahead and record.timestamp_ns <= self.ahead_ns
+        return (record.sequence in self.ahead and record.timestamp_ns <= self.ahead_ns) or self._stays_skipped(record)
+
+    def _stays_skipped(self, record: Record) -> bool:
+        """Return whether this message was skipped earlier, and a restored target still has later ones."""
+        is_overtaken = bool(self.ahead.bounds) and record.timestamp_ns <= self.ahead_ns
+        return is_overtaken and (record.sequence, record.timestamp_ns) in self.rejected
 
     def new_of_author(self, records: Sequence[Record]) -> Sequence[Record]:
         """Return the messages in `records` that still have to be stored in the target stream.
@@ -253,7 +265,10 @@ class Progress:
         return [
             record
             for record in records
-            if record.sequence not in self.ahead and not self._is_passed(record) and record.timestamp_ns >= oldest_ns
+            if record.sequence not in self.ahead
+            and not self._is_passed(record)
+            and record.timestamp_ns >= oldest_ns
+            and not self._stays_skipped(record)
         ]
 
     def _is_passed(self, record: Record) -> bool:
@@ -302,6 +317,7 @@ class Progress:
         if is_repeat:
             self.floor_ns = 0
             self.lost = ""
+            self.rejected = []
 
     def advance(self, position: Position) -> None:
         """Record that the publisher has confirmed that no message of the source stream is missing up to `position`.
@@ -344,6 +360,10 @@ class Progress:
         """Record that a message of the source stream will never be copied, and why."""
         self.add(record)
         self.list_skipped(record.sequence, reason, 1)
+
+    def note_rejected(self, record: Record) -> None:
+        """Remember a skipped message that the target might accept if the stream is read again."""
+        self.rejected = [*self.rejected, (record.sequence, record.timestamp_ns)][-REJECTED_MAX:]
 
     def list_skipped(self, sequence: int, reason: str, count: int) -> None:
         """Add one entry to the list of skipped messages, for `count` messages from `sequence` on."""
