@@ -230,6 +230,8 @@ class Bridge:
         """Stop the publications and subscriptions, unless that is already done."""
         if self._streams is not None and not self._is_closed:
             self._is_closed = True
+            if self._buckets is not None:
+                self._buckets.server.end_polls()
             await self._streams.close()
             if self._buckets is not None:
                 await self._buckets.close()

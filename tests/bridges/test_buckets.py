@@ -61,6 +61,10 @@ async def test_an_object_crosses_a_relay(tmp_path, relay):
                     reader.status()
                 )
                 assert health(author.status())[1]["stores"]["published"][0]["bucket"] == "out"
+                await until(lambda: author._buckets.server.offers["out"].publisher.news._waiters)
+                author.stop()
+                await until(lambda: entry()["last_error"])
+                assert "is stopping" in entry()["last_error"]
 
 
 WRONG = {

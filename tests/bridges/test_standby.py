@@ -174,7 +174,8 @@ async def test_a_request_for_a_bucket_during_shutdown_is_told_so():
         return await store.read("bucket", "key", "etag", 0, 1)
 
     bridge._streams = SimpleNamespace(close=partial(asyncio.sleep, 0))
-    bridge._buckets = SimpleNamespace(commands=[BYTES], answer=answer, close=store.close)
+    server = SimpleNamespace(end_polls=lambda: None)
+    bridge._buckets = SimpleNamespace(commands=[BYTES], answer=answer, close=store.close, server=server)
     for _ in ("in progress", "new"):
         with pytest.raises(ErrorAnswer, match="is stopping"):
             await bridge._handle_request(2, BYTES, b"")

@@ -134,6 +134,13 @@ class ObjectServer:
         self._turns: WeakValueDictionary[int, asyncio.Semaphore] = WeakValueDictionary()
         self._ahead = ReadAhead(store)
         self._finding = asyncio.Lock()  # keeps the reads in request order
+        self._is_stopping = False
+
+    def end_polls(self) -> None:
+        """Fail the waiting requests for changes, so that subscribers learn of a stop without a timeout."""
+        self._is_stopping = True
+        for offer in self.offers.values():
+            offer.publisher.news.set()
 
     def close(self) -> None:
         """Close the S3 GET requests that are kept open for sequential reads."""
@@ -166,6 +173,8 @@ class ObjectServer:
         has_news = bucket.last > after or is_awaited or question.seen_revision not in (0, listing.revision)
         if question.wait_s and not has_news:
             await is_set_within(publisher.news, question.wait_s)
+        if self._is_stopping:
+            raise OriginAway("the publisher is stopping")
         listing = publisher.listing(since_s)
         is_whole = bucket.is_whole
         last = bucket.last
