@@ -133,7 +133,7 @@ async def test_a_restored_bridge_says_once_what_it_repeats(pair, caplog):
     await write(source, [1, 2, 3])
     await copy_through(source, target, 4)
     await target.connection.api("STREAM.PURGE.S", {"keep": 1})
-    with snapshots(target.folder) as files:
+    with snapshots(target.folder, pytest.fail) as files:
         positions.write_bytes(files["bridge.json"].read())
     for _ in range(2):
         assert "up to 2 finished" in (await copy_through(source, target, 4)).copies["S"].progress.repeats
