@@ -81,7 +81,9 @@ class NatsServer:
             "jetstream": {"store_dir": str(self._store)},
             "authorization": {"users": users, "timeout": 30},
         }
-        self._file.write_text(json.dumps(configuration, indent=1))
+        new = self._file.with_suffix(".new")  # with an empty file, a starting server would listen on all addresses
+        new.write_text(json.dumps(configuration, indent=1))
+        new.replace(self._file)
 
     @contextmanager
     def _subscribed(self, subject: bytes) -> Iterator[tuple[socket.socket, BinaryIO]]:
