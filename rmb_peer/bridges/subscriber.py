@@ -576,23 +576,26 @@ class Follower:
         """Wait for the publishing bridge's next response. Return true if the response counts as lost.
 
         When the response is overdue after a long poll of `wait_s`, send a test request. If the test request is answered
-        first, the response counts as lost. This happens after that bridge restarts.
+        first, the response counts as lost. This happens after that bridge restarts. The loss is reported as an error,
+        because the repeated request starts a new wait of `SILENCE_S`.
 
         A slow link can look the same. So after one lost response, the next one is awaited without a test request.
         """
         if await requests.wait(wait_s + OVERDUE_S):
             return False
+        peer = peer_name(self.subscription.twins[0])
         silence_s = SILENCE_S + wait_s - WAIT_S
         probes = [] if stream in self._gave_up else [asyncio.create_task(self._probe_author(stream))]
         try:
             for timeout_s in (silence_s - wait_s - OVERDUE_S, None):
                 if await requests.wait(timeout_s, *probes):
                     break
-                self._report(stream, f"{peer_name(self.subscription.twins[0])} has not responded for {silence_s:.0f} s")
+                self._report(stream, f"{peer} has not responded for {silence_s:.0f} s")
         finally:
             await end_tasks(probes)
         if not requests.is_ready:
             self._gave_up.add(stream)
+            self._report(stream, f"a response of {peer} is overdue; requesting it again")
         return not requests.is_ready
 
     def _failed(self, stream: str, error: Exception) -> None:

@@ -313,6 +313,33 @@ async def test_a_silent_publisher_is_reported_and_a_lost_request_is_repeated(pai
 
 
 @pytest.mark.slow
+async def test_a_lost_response_is_reported_until_copying_resumes(pair, monkeypatch):
+    source, target = pair
+    monkeypatch.setattr(subscriber, "OVERDUE_S", 0.2)
+    monkeypatch.setattr(subscriber, "SILENCE_S", 3600)
+    answer = source.server.answer
+    resumed = asyncio.Event()
+    flows = set()
+
+    async def answer_only_probes(twin, data):
+        request = MessagesRequest.from_bytes(data)
+        if request.bytes_max != 1:
+            flows.add(request.flow)
+            await resumed.wait()
+        return await answer(twin, data)
+
+    async with target.following(source, "s.>") as follower:
+        await until(lambda: not follower.last_error)
+        source.server.answer = answer_only_probes
+        await until(lambda: len(flows) > 1 or follower.last_error)
+        assert "is overdue" in follower.last_error
+        await write(source, [0])
+        resumed.set()
+        await holds(target, [0])
+        await until(lambda: not follower.last_error)
+
+
+@pytest.mark.slow
 async def test_publications_are_checked_without_a_reader(pair):
     a, _ = pair
     good, no_stream, no_subject = Publication("s.a", "S"), Publication("t.>", "T"), Publication("typo.>", "S")
