@@ -1,5 +1,6 @@
 """Replication of one source stream into the target NATS server, with saved progress (spec bridge 5)."""
 
+import asyncio
 import logging
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
@@ -281,12 +282,14 @@ class StreamCopy:
         if self._gaps.bit_count() == 1:  # an author must not flood the log
             self._warn("messages left the source before they were read", sequence=sequence, at_most=count)
 
-    async def store(self, made: Step, signatures: Mapping[int, bytes], *, from_author: bool) -> None:
+    async def store(
+        self, made: Step, signatures: Mapping[int, bytes], *, from_author: bool, stop: asyncio.Event | None = None
+    ) -> None:
         """Publish the new messages of a verified response (`made`) to the local NATS server, and save the progress.
 
         `signatures` holds the publisher's signatures by sequence. `from_author` says that the response came from the
         publisher itself. Only then does the position advance past sequences that the response omits. Another bridge's
-        copy may lack messages.
+        copy may lack messages. Once `stop` is set, no further message is published.
 
         Raises:
             NotStored: the local server did not store a message; the position stays before that message.
@@ -300,7 +303,7 @@ class StreamCopy:
                 await self.save()
             while wanted := await self._without_outdated(wanted):
                 try:
-                    await self._publish(wanted, from_author=from_author)
+                    await self._publish(wanted, stop, from_author=from_author)
                     break
                 except NotStored as error:
                     if error.record is None:
@@ -336,7 +339,9 @@ class StreamCopy:
             self._counts["outdated values"] += outdated
         return current
 
-    async def _publish(self, wanted: Sequence[tuple[Record, bytes]], *, from_author: bool) -> None:
+    async def _publish(
+        self, wanted: Sequence[tuple[Record, bytes]], stop: asyncio.Event | None, *, from_author: bool
+    ) -> None:
         progress = self.progress
         subscription = self._subscription
         done = 0
@@ -349,6 +354,7 @@ class StreamCopy:
                 subscription.options.max_in_flight,
                 self._expect,
             ),
+            stop,
         )
         async with aclosing(storing) as stored:
             async for confirmed in stored:

@@ -100,7 +100,7 @@ It doubles after each consecutive timeout, so that even a very large message arr
 """
 
 STORE_GRACE_S = 2.0
-"""How long a stop or reload waits for the target to confirm a batch, which a work queue would otherwise get again."""
+"""How long a stop or reload waits for the messages in flight, which a work queue would otherwise get again."""
 STREAMS_MAX = 256
 """Maximum number of source streams per subscription."""
 
@@ -392,7 +392,7 @@ class Follower:
                 copy.pass_expired(made)
                 self.pending[stream] = pending + len(made.records)
                 try:
-                    await finish(copy.store(made, signatures, from_author=True), STORE_GRACE_S)
+                    await _store(copy, made, signatures, from_author=True)
                 except NotStored:
                     self.pending[stream] = pending + sum(one.sequence > copy.confirmed for one in made.records)
                     raise
@@ -452,7 +452,7 @@ class Follower:
                 try:
                     async with aclosing(self._steps(holder, stream, max(cursors[holder], progress.reached))) as steps:
                         async for made, signatures, pending in steps:
-                            await finish(copy.store(made, signatures, from_author=False), STORE_GRACE_S)
+                            await _store(copy, made, signatures, from_author=False)
                             self.pending[stream] = pending
                             cursors[holder] = made.end
                             backoff.reset()
@@ -618,6 +618,12 @@ class Follower:
         self._errors.pop(stream, None)
         if why:
             self._errors[stream] = why
+
+
+async def _store(copy: StreamCopy, made: Step, signatures: Mapping[int, bytes], *, from_author: bool) -> None:
+    """Store a response. If cancelled, publish no more of it, but await the confirmations and save the progress."""
+    stop = asyncio.Event()
+    await finish(copy.store(made, signatures, from_author=from_author, stop=stop), STORE_GRACE_S, stop)
 
 
 def _reason(error: Exception) -> str:

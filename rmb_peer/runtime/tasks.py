@@ -38,12 +38,17 @@ async def end_tasks(tasks: Iterable["asyncio.Task[Any]"]) -> None:
         _, left = await asyncio.wait(left, timeout=AGAIN_S)
 
 
-async def finish(work: Coroutine[Any, Any, None], grace_s: float) -> None:
-    """Await `work`. If the caller is cancelled, even repeatedly, the work still gets `grace_s` seconds to end."""
+async def finish(work: Coroutine[Any, Any, None], grace_s: float, stop: asyncio.Event | None = None) -> None:
+    """Await `work`. If the caller is cancelled, even repeatedly, the work still gets `grace_s` seconds to end.
+
+    `stop` is set when these seconds begin.
+    """
     task = asyncio.create_task(work)
     try:
         await asyncio.wait([task])
     except asyncio.CancelledError:
+        if stop is not None:
+            stop.set()
         clock = asyncio.get_running_loop().time
         deadline_s = clock() + grace_s
         while not task.done():

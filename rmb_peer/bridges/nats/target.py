@@ -182,16 +182,18 @@ class Target:
         self,
         records: Sequence[tuple[Record, bytes]],
         placement: Placement = _UNCHANGED,
+        stop: asyncio.Event | None = None,
     ) -> AsyncGenerator[Sequence[tuple[Record, StreamPosition]], None]:
         """Publish replicated messages to the local JetStream.
 
         `records` pairs each message with its author's signature; `placement` holds the publishing options.
+        Once `stop` is set, only the messages in flight are completed.
 
         Yield the stored messages in order, in batches. Each comes with its local stream and sequence. After an
         unexpected rejection, the last batch holds the later messages that were already in flight and were stored.
 
         Raises:
-            NotStored: the server rejected a message; the earlier ones are stored.
+            NotStored: the server rejected a message, or `stop` kept it back; the earlier ones are stored.
             NatsUnavailable: the server is unreachable.
         """
         batch = _Batch(next(self._numbers))
@@ -203,6 +205,10 @@ class Target:
                 if batch.changed_stream and sent < len(batch.messages):
                     del batch.messages[sent:]
                     failure = NotStored(f"the target stream {batch.changed_stream} was changed")
+                    continue
+                if stop is not None and stop.is_set() and sent < len(batch.messages):
+                    del batch.messages[sent:]
+                    failure = NotStored("the subscription is stopping")
                     continue
                 if indexes := batch.sendable(sent, done, placement.window):
                     first = batch.messages[sent]
@@ -230,6 +236,9 @@ class Target:
             if failure is not None:
                 raise failure
         except BaseException:
+            if stop is not None and stop.is_set() and batch.sent > done:
+                text = "messages may be repeated, because the target did not confirm them before a stop"
+                event(_LOG, logging.WARNING, text, target=batch.messages[done].stream, at_most=batch.sent - done)
             self._routes = {}
             self._proven = set()
             raise
