@@ -19,6 +19,7 @@ from tests.support.ports import server_port
 PASSWORD = "secret"
 STREAM_NOT_FOUND = 10059
 MESSAGE_NOT_FOUND = 10037
+READ_AT_ONCE = 32
 _OPTIONS = {
     "user": "admin",
     "pass": PASSWORD,
@@ -136,33 +137,43 @@ class NatsServer:
         state = self.state(stream)
         messages = [one for one in known if state["first_seq"] <= one.sequence <= state["last_seq"]]
         first = messages[-1].sequence + 1 if messages else max(1, state["first_seq"])
-        found = (self._get(stream, seq=sequence) for sequence in range(first, state["last_seq"] + 1))
-        return [*messages, *filter(None, found)]
+        questions = [{"seq": sequence} for sequence in range(first, state["last_seq"] + 1)]
+        return [*messages, *self._get(stream, questions)]
 
     def scan(self, stream: str, subject: str, known: list[Message]) -> list[Message]:
         """The `known` messages, and all later ones that match a filter."""
         messages = list(known)
-        while found := self._get(stream, seq=messages[-1].sequence + 1 if messages else 1, next_by_subj=subject):
-            messages.append(found)
+        question = {"seq": messages[-1].sequence + 1 if messages else 1, "next_by_subj": subject}
+        while found := self._get(stream, [question]):
+            messages += found
+            question["seq"] = messages[-1].sequence + 1
         return messages
 
     def latest(self, stream: str) -> list[Message]:
         """The last message of each subject."""
         state = self.state(stream, subjects_filter=">")
         if self._latest[0] != state:
-            found = (self._get(stream, last_by_subj=subject) for subject in state.get("subjects", ()))
-            self._latest = (state, list(filter(None, found)))
+            questions = [{"last_by_subj": subject} for subject in state.get("subjects", ())]
+            self._latest = (state, self._get(stream, questions))
         return self._latest[1]
 
-    def _get(self, stream: str, **question: object) -> Message | None:
-        try:
-            stored = self.api(f"STREAM.MSG.GET.{stream}", question)["message"]
-        except Rejected as error:
-            if error.code == MESSAGE_NOT_FOUND:
-                return None
-            raise
-        block, payload = (base64.b64decode(stored.get(part, "")) for part in ("hdrs", "data"))
-        return message_of(stored["seq"], stored["subject"].encode(), block, payload)
+    def _get(self, stream: str, questions: list[dict[str, Any]]) -> list[Message]:
+        """The messages that exist, in order. One connection asks for several, or a long stream would take minutes."""
+        messages = []
+        for start in range(0, len(questions), READ_AT_ONCE):
+            bodies = [json.dumps(question) for question in questions[start : start + READ_AT_ONCE]]
+            inbox = f"_INBOX.reader.{secrets.token_hex(8)}"
+            requests = [f"PUB $JS.API.STREAM.MSG.GET.{stream} {inbox} {len(body)}\r\n{body}\r\n" for body in bodies]
+            with self._subscribed(inbox.encode()) as (connection, reader):
+                connection.sendall("".join(requests).encode())
+                responses = [json.loads(_receive(connection, reader)[2].decode(errors="replace")) for _ in bodies]
+            for response in responses:
+                if stored := response.get("message"):
+                    block, payload = (base64.b64decode(stored.get(part, "")) for part in ("hdrs", "data"))
+                    messages.append(message_of(stored["seq"], stored["subject"].encode(), block, payload))
+                elif response["error"].get("err_code") != MESSAGE_NOT_FOUND:
+                    raise Rejected(response["error"])
+        return sorted(messages, key=lambda message: message.sequence)
 
     def work(self, stream: str, consumer: str) -> Iterator[Run]:
         """Take the waiting jobs from a consumer, and acknowledge each after the caller has seen it."""
