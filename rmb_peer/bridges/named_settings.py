@@ -200,6 +200,8 @@ class NamedSettings:
                 if (pinned := names.pinned_id(name)) is not None:
                     self._earlier_ids.setdefault(name, pinned)
         self._earlier_ids |= self._configured.ids
+        if self.outline()[1] != wanted:  # the file was edited during the lookups
+            return await self.resolve() or changed
         return changed
 
     async def id_of(self, name: str) -> int:
