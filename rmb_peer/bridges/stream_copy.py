@@ -63,6 +63,7 @@ class StreamCopy:
         self.progress = Progress()
         self.confirmed = 0
         self._gaps = 0
+        self._was_restored = False
         self._lacks_record = False
         self.blocked: tuple[Record, str] | None = None
         self.last_message_s = self.last_written_s = 0.0
@@ -100,6 +101,7 @@ class StreamCopy:
         progress = self.progress
         targets = await self._targets()
         went_back = [await self._check(facts) for facts in targets]
+        self._was_restored |= progress.is_restored
         if progress.is_restored or self._lacks_record:
             await self._report_repeats(targets)
         progress.overflowed = False
@@ -361,6 +363,8 @@ class StreamCopy:
                 last = confirmed[-1][0]
                 done += len(confirmed)
                 in_order = wanted[done - 1][0] is last
+                if in_order and self._was_restored and progress.ahead.bounds:
+                    self._report_late([record for record, _ in confirmed])
                 if in_order and from_author:
                     progress.advance(replace(progress.position, sequence=last.sequence, time_ns=last.timestamp_ns))
                 else:
@@ -376,6 +380,12 @@ class StreamCopy:
                 self._counts["stored"] += len(confirmed)
                 self.last_message_s = self._wall_clock()
                 self.last_written_s = last.timestamp_ns / 1e9
+
+    def _report_late(self, stored: Sequence[Record]) -> None:
+        """Report the messages that came after later ones, as happens when a restore has undone their skip."""
+        if late := [record for record in stored if record.sequence < self.progress.ahead.bounds[-1]]:
+            self._counts["stored out of order"] += len(late)
+            self._warn("messages were stored after later ones", first=late[0].sequence)
 
     def _expect(self, stream: str, created_ns: int) -> None:
         """Raise `NotStored` if the local NATS `stream` was recreated: its creation time `created_ns` is not the saved

@@ -140,6 +140,27 @@ async def test_a_restored_bridge_says_once_what_it_repeats(pair, caplog):
     assert caplog.text.count("may be repeated") == 1
 
 
+async def test_a_restored_bridge_reports_the_late_copy_of_a_message_whose_skip_it_forgot(pair, caplog):
+    source, target = pair
+    await write(source, [0])
+    await copy_through(source, target, 1)
+    positions = target.folder / "positions.json"
+    (target.folder / "bridge.json").write_bytes(positions.read_bytes())
+    await update(target, max_msg_size=2000)
+    await write(source, [1], padding=3000)
+    await write(source, [2])
+    async with target.following(source, "s.>", skip_oversized=True):
+        await holds(target, [0, 2])
+    await update(target)
+    await write(source, [3])
+    with snapshots(target.folder, pytest.fail) as files:
+        positions.write_bytes(files["bridge.json"].read())
+    follower = await copy_through(source, target, 4)
+    await holds(target, [0, 2, 1, 3])
+    assert follower.counts["stored out of order"] == 1
+    assert "stored after later ones" in caplog.text
+
+
 async def test_a_bridge_that_lost_its_record_says_once_what_it_repeats(pair, caplog):
     source, target = pair
     await write(source, range(3))

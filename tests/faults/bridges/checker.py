@@ -150,9 +150,11 @@ class StreamChecker(Checker):
     Attributes:
         published: every message that was sent to the origin, by serial number. The target may keep those that the
             origin has lost since.
+        undone_skips: the messages that a restored subscriber had skipped after its backup. They may arrive late.
     """
 
     published: dict[int, Message] = field(default_factory=dict)
+    undone_skips: set[Hashable] = field(default_factory=set)
     _verified: set[Message] = field(default_factory=set)
     _status: Status = Status()
 
@@ -165,7 +167,7 @@ class StreamChecker(Checker):
             serial = message.serial
             if serial in seen:
                 repeated.append(serial)
-            elif serial < newest:
+            elif serial < newest and serial not in self.undone_skips:
                 late.append(serial)
             seen.add(serial)
             newest = max(newest, serial)

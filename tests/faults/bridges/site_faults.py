@@ -6,6 +6,7 @@ import time
 
 from tests.faults.bridges.bridge import Bridge
 from tests.faults.bridges.bucket_flow import BucketFlow
+from tests.faults.bridges.checker import StreamChecker
 from tests.faults.bridges.faults import Fault, Turn
 from tests.faults.bridges.processes import retry
 
@@ -41,6 +42,8 @@ def _move(turn: Turn, site: Bridge) -> None:
 def _roll_back(turn: Turn, site: Bridge) -> None:
     """The bridge runs during the backup, and goes on working after it."""
     began_s = time.time()
+    checkers = [flow.checker for flow in turn.flows.values() if site is flow.target]
+    skipped_before = [(checker, set(checker.skipped)) for checker in checkers if isinstance(checker, StreamChecker)]
     _run(turn, site, "backup")
     _change_buckets(turn)
     turn.wait(min(turn.seconds, 10) + 8)
@@ -48,6 +51,8 @@ def _roll_back(turn: Turn, site: Bridge) -> None:
         for flow in turn.flows.values():
             if isinstance(flow, BucketFlow) and site is flow.target:
                 turn.log(f"{retry(flow.note_lost_records)} objects of {flow.name} have no sidecar")
+        for checker, before in skipped_before:
+            checker.undone_skips |= set(checker.skipped) - before
         site.rollbacks.append((began_s, time.time()))
         _restore(turn, site)
 

@@ -67,6 +67,14 @@ def test_messages_arrive_once_and_in_order(target, expected):
 
 
 @pytest.mark.parametrize(
+    ("undone", "target", "expected"), [(2, (1, 3, 2), []), (1, (1, 3, 2), ["order"]), (2, (1, 2, 3, 2), ["duplicate"])]
+)
+def test_a_skipped_message_may_be_late_only_if_a_restore_undid_its_skip(undone, target, expected):
+    checking = replace(stream_checker(), skipped={2: "too large"}, undone_skips={undone})
+    assert verdict(checking, origin(1, 2, 3), stored(*target)) == expected
+
+
+@pytest.mark.parametrize(
     "change",
     [
         {"payload_digest": "other"},
