@@ -371,7 +371,7 @@ class Follower:
         response.
 
         Return when reading must restart: a response was lost, the publisher told this bridge to continue from another
-        position, or the local stream may have lost messages.
+        position, the local server was down, or its stream may have lost messages.
         """
         copy = self.copies[stream]
         clock = asyncio.get_running_loop().time
@@ -383,6 +383,10 @@ class Follower:
             keys.interrupted()
         async with aclosing(self._steps(self.subscription.twins[0], stream, progress.position)) as steps:
             async for made, signatures, pending in steps:
+                if not connection.up.is_set():  # after the outage, this response will say nothing about the publisher
+                    await connection.client()
+                    self._errors.setdefault(stream, "the publisher has not responded since NATS came back")
+                    return
                 # Before writing, which replaces the evidence of a restore.
                 if clock() - checked_s >= CHECK_TARGET_EVERY_S or not connection.is_current(client):
                     checked_s = clock()

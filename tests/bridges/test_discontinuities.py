@@ -62,7 +62,6 @@ async def test_a_restored_target_gets_no_skipped_message_after_later_ones(pair, 
     await restore(target)
     async with target.following(source, "s.>"):
         await holds(target, [1, 2])
-    await make_stream(target.connection, "OTHER", "other")  # NATS removes an empty account directory in the background
     await recreate(target)
     async with target.following(source, "s.>"):
         await holds(target, [0, 1, 2])

@@ -2,7 +2,7 @@
 
 import asyncio
 import shutil
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 
 import pytest
 
@@ -73,7 +73,8 @@ async def update(side, *subjects, **config):
 
 
 def back_up(side):
-    shutil.copytree(side.nats.folder / "jetstream", side.folder / "backup")
+    deleted = shutil.ignore_patterns(".*")  # NATS renames a deleted stream, and removes it in the background
+    shutil.copytree(side.nats.folder / "jetstream", side.folder / "backup", ignore=deleted)
 
 
 async def restore(side):
@@ -335,6 +336,40 @@ async def test_a_lost_response_is_reported_until_copying_resumes(pair, monkeypat
         assert "is overdue" in follower.last_error
         await write(source, [0])
         resumed.set()
+        await holds(target, [0])
+        await until(lambda: not follower.last_error)
+
+
+async def test_a_response_from_before_the_targets_outage_does_not_prove_health(pair, monkeypatch):
+    source, target = pair
+    monkeypatch.setattr(subscriber, "WAIT_S", 5)
+    answer = source.server.answer
+    online = asyncio.Event()
+    has_arrived = asyncio.Event()
+    steps = subscriber.Follower._steps
+
+    async def answer_while_online(twin, data):
+        await online.wait()
+        return await answer(twin, data)
+
+    async def steps_with_an_outage(*arguments):
+        async with aclosing(steps(*arguments)) as responses:
+            async for response in responses:
+                if response[0].records and not has_arrived.is_set():
+                    source.server.answer = answer_while_online
+                    target.connection.up.clear()
+                    has_arrived.set()
+                yield response
+
+    monkeypatch.setattr(subscriber.Follower, "_steps", steps_with_an_outage)
+    async with target.following(source, "s.>") as follower:
+        await until(lambda: not follower.last_error)
+        await write(source, [0])
+        await has_arrived.wait()
+        target.connection.up.set()
+        await until(lambda: follower.last_error or follower.counts["stored"])
+        assert "since NATS came back" in follower.last_error
+        online.set()
         await holds(target, [0])
         await until(lambda: not follower.last_error)
 

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
-from rmb_peer.bridges.nats.connection import NatsConnection
+from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.embedded.nats import EmbeddedNats
 from tests.support.waiting import PATIENCE_S
@@ -37,7 +37,12 @@ async def nats_server(folder: Path, settings: str = "", domain: str = "") -> Asy
 
 
 async def make_stream(connection: NatsConnection, name: str, *subjects: str, **config: object) -> None:
-    """A stream in memory unless `config` says otherwise."""
-    await connection.api(
-        f"STREAM.CREATE.{name}", {"name": name, "subjects": list(subjects), "storage": "file"} | config
-    )
+    """A stream in files unless `config` says otherwise."""
+    request = {"name": name, "subjects": list(subjects), "storage": "file"} | config
+    for attempts_left in (2, 1, 0):
+        try:
+            await connection.api(f"STREAM.CREATE.{name}", request)
+            return
+        except JetStreamRefused as error:  # after the last stream's deletion, NATS removes two directories late
+            if "error creating store" not in str(error) or not attempts_left:
+                raise
