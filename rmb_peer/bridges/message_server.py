@@ -258,6 +258,8 @@ class MessageServer:
                 after = flow.through
                 records, packed = await self._gather(cursor, source, flow.batching, question, arrived_s)
                 flow.through = source.through(cursor)
+                if flow.through > after and self._flows.get(key, flow).filters != filters:
+                    raise StreamGone("replaced")  # the earlier filters may have passed over a newly shared message
                 flow.turn = flow.turn + 1
                 if flow.unproven is not None and flow.through > flow.unproven.after:
                     flow.proofs.append(flow.through)
