@@ -37,7 +37,7 @@ def test_commands_print_errors_without_the_prefix(capsys: pytest.CaptureFixture[
 def test_a_gateway_that_cannot_start_prints_no_prefix(monkeypatch, capsys) -> None:
     """The gateway does not print its last line through `complain`."""
 
-    def fail(*_: object) -> None:
+    def fail(*_: object, **_options: object) -> None:
         raise OtherError("another gateway uses this Redis")
 
     monkeypatch.setattr("rmb_peer.runtime.server.run_until_signalled", fail)
