@@ -62,6 +62,7 @@ async def script_loaded_once(site):
 
 
 async def backlog_in_order(site):
+    await site.settle()  # a failed check may have left a request
     await site.kill_worker()
     jobs = [f"backlog-{number}" for number in range(20)]
     for job in jobs:
