@@ -21,6 +21,12 @@ assert client.call(7, "x", 1).json() == 1
 """
 
 FORK_IN_C = """
+import pathlib, threading
+(thread,) = (one for one in threading.enumerate() if one.name == "rmb-client")
+task = pathlib.Path(f"/proc/self/task/{thread.native_id}")
+# The child's interpreter deadlocks if this thread is waiting for the GIL at such a fork.
+while task.exists() and (") S " not in (task / "stat").read_text() or "futex" in (task / "wchan").read_text()):
+    os.sched_yield()
 if (child := ctypes.PyDLL(None).fork()) == 0:  # as in uWSGI, which runs no handlers of os.register_at_fork
     os._exit(client.call(7, "x", 42, timeout_s=20).json())
 assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 42
