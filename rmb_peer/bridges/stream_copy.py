@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -20,7 +20,7 @@ from rmb_peer.bridges.core.succession import change_share
 from rmb_peer.bridges.earlier_filters import Sample
 from rmb_peer.bridges.nats.keys import latest_copy
 from rmb_peer.bridges.nats.stamps import stamp_at
-from rmb_peer.bridges.nats.stream import StreamFacts, removed_after, stream_facts, streams_with
+from rmb_peer.bridges.nats.stream import StreamFacts, dated_facts, removed_after, streams_with
 from rmb_peer.bridges.nats.target import NotStored, Placement, StreamPosition, Target
 from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.restarts import short
@@ -60,6 +60,7 @@ class StreamCopy:
         self._record = StreamRecord(positions, subscription, stream)
         self._writers = TargetWriters(positions, subscription.position_name(stream), target.connection)
         self._saved: str | None = None
+        self._checked: object = None
         self.progress = Progress()
         self.confirmed = 0
         self._gaps = 0
@@ -129,7 +130,7 @@ class StreamCopy:
                 async for record in records:
                     yield record
 
-    async def _report_repeats(self, targets: Sequence[StreamFacts]) -> None:
+    async def _report_repeats(self, targets: Iterable[StreamFacts]) -> None:
         """Report the messages that the targets received after the saved progress, and that no search can find."""
         local = self.progress.local
         names = [facts.name for facts in targets if not is_kv_stream(facts.name)]
@@ -148,17 +149,23 @@ class StreamCopy:
         now = datetime.fromtimestamp(self._wall_clock(), UTC)
         self.progress.repeats = f"{now:%Y-%m-%d %H:%M} UTC: {text} of {self._stream} again"
 
-    async def _targets(self) -> list[StreamFacts]:
+    async def _targets(self) -> dict[StreamFacts, str]:
+        """Return the target streams, each with the time of its last write."""
         connection = self._target.connection
         names = await streams_with(connection, (self._subscription.target_filter,))
-        return [await stream_facts(connection, name) for name in names]
+        return dict([await dated_facts(connection, name) for name in names])
 
     async def is_target_changed(self) -> bool:
         """Return whether a local NATS stream may have lost messages that were copied into it.
 
         If so, the saved record of which messages are copied must be loaded again.
         """
-        return any([await self._went_back(facts) for facts in await self._targets()])
+        targets = await self._targets()
+        state = (await self._target.connection.client(), targets, dict(self.progress.written))
+        if state != self._checked and any([await self._went_back(facts) for facts in targets]):
+            return True
+        self._checked = state  # the check reads a whole message, which an idle bridge must not repeat
+        return False
 
     async def _check(self, facts: StreamFacts) -> bool:
         """Detect and handle the loss of copied messages from the local NATS stream that `facts` describes.

@@ -387,3 +387,20 @@ async def test_publications_are_checked_without_a_reader(pair):
         await until(lambda: not checks.error_of(no_stream))
     finally:
         await end_tasks([running])
+
+
+async def test_an_idle_subscriber_does_not_read_its_last_message_at_each_check(pair, monkeypatch):
+    a, b = pair
+    await write(a, [0])
+    api = b.connection.api
+    calls = []
+
+    async def counted(name, *request):
+        calls.append(name)
+        return await api(name, *request)
+
+    async with b.following(a, "s.>"):
+        await holds(b, [0])
+        monkeypatch.setattr(b.connection, "api", counted)
+        await until(lambda: calls.count("STREAM.INFO.S") >= 6)
+    assert calls.count("STREAM.MSG.GET.S") <= 1

@@ -34,15 +34,19 @@ async def stream_facts(connection: NatsConnection, name: str) -> StreamFacts:
         NatsUnavailable: the server is unreachable.
         StreamGone: the stream does not exist.
     """
+    return (await dated_facts(connection, name))[0]
+
+
+async def dated_facts(connection: NatsConnection, name: str) -> tuple[StreamFacts, str]:
+    """Return `stream_facts`, and the time of the last write, which differs if a restored stream has grown again."""
     try:
         response = await connection.api(f"STREAM.INFO.{name}")
     except JetStreamRefused as error:
         raise StreamGone(f"stream {name}: {error.text}") from None
     state = response["state"]
     first = state["first_seq"] if state["messages"] else 0
-    return StreamFacts(
-        name, nanoseconds(response["created"]), first, state["last_seq"], response["config"]["retention"]
-    )
+    created_ns = nanoseconds(response["created"])
+    return StreamFacts(name, created_ns, first, state["last_seq"], response["config"]["retention"]), state["last_ts"]
 
 
 async def removed_after(connection: NatsConnection, name: str, sequence: int) -> int:
