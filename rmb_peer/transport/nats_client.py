@@ -16,6 +16,7 @@ import nats.errors
 from nats.aio.client import Client as LibraryClient
 from nats.aio.msg import Msg
 from nats.aio.subscription import Subscription
+from nats.aio.transport import TcpTransport
 from nats.protocol.parser import Parser
 
 from rmb_peer.runtime.tasks import TaskSet
@@ -81,6 +82,8 @@ class SingleUseClient(TlsEnforcingClient):
     The automatic reconnection of nats-py is disabled, because it hides rejected logins and lost commands.
     """
 
+    _is_in_use = False
+
     async def open(self, on_error: Callable[[Exception], None], on_closed: Callable[[], None], **options: Any) -> None:
         """Make one attempt to connect and authenticate, and raise its first error; see `CONNECT_ERRORS`.
 
@@ -103,8 +106,29 @@ class SingleUseClient(TlsEnforcingClient):
             nonlocal is_open
             await self.connect(allow_reconnect=False, error_cb=error_cb, closed_cb=closed_cb, **options)
             is_open = True
+            self._is_in_use = True
 
         await cancellable(connect())
+
+    async def close(self) -> None:
+        """Write pending messages and close the connection."""
+        self._is_in_use = False
+        await super().close()
+
+    async def _close(self, status: int, do_cbs: bool = True) -> None:
+        transport: Any = self._transport
+        if transport is None or not self._is_in_use:
+            await super()._close(status, do_cbs)
+            return
+        # nats-py also writes pending commands to a lost connection. If that fails or blocks, it never reports the end.
+        self._transport = None
+        if isinstance(transport, TcpTransport) and transport._io_writer is not None:
+            transport._io_writer.transport.abort()
+        else:
+            transport.close()
+        await super()._close(status, do_cbs)
+        with suppress(OSError):
+            await transport.wait_closed()
 
     async def close_within(self, timeout_s: float) -> None:
         """Write pending messages and close the connection, or give up after `timeout_s`. Idempotent."""
