@@ -9,7 +9,7 @@ import re
 
 from rmb_peer.protocol.errors import BadRequest, Displaced
 from rmb_peer.protocol.forgery import MEDIA_KINDS, PLAINTEXT_TAG, REPLY_TAG
-from rmb_peer.protocol.names import BUILTIN_PREFIX, normalize_relay
+from rmb_peer.protocol.names import BUILTIN_PREFIX, normalize_relay, split_relays
 from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 _WORD = r"[\w!#$%&'*+.^`|~-]+"
@@ -31,7 +31,6 @@ It detects a signed error whose text an attacker has moved into the content type
 """
 
 _EMPTY_CIPHER_BYTES = 28
-_BETWEEN_RELAYS = "_"  # tfchain's separator for relay names (spec rmb 7.2)
 
 
 def check_boundaries(envelope: Envelope, *, any_schema: bool = False, sealed: bool = False) -> None:
@@ -51,7 +50,7 @@ def check_boundaries(envelope: Envelope, *, any_schema: bool = False, sealed: bo
     is_request = envelope.WhichOneof("message") == "request"
     if envelope.schema and is_request and not any_schema and not _MEDIA_TYPE.fullmatch(envelope.schema):
         raise Displaced("its content type (`shm`) is not a media type such as application/json")
-    if envelope.federation and not all(map(_is_relay, envelope.federation.split(_BETWEEN_RELAYS))):
+    if envelope.federation and not _is_relay_list(envelope.federation):
         raise Displaced("`federation` is not a valid relay name")
     if envelope.relays and not all(map(_is_relay, envelope.relays)):
         raise Displaced("`relays` contains an invalid relay name")
@@ -77,6 +76,11 @@ def _check_ciphertext(envelope: Envelope) -> None:
 def _text_fields(envelope: Envelope) -> str:
     sessions = envelope.source.connection + envelope.destination.connection
     return envelope.uid + envelope.tags + sessions + envelope.request.command + envelope.schema + envelope.federation
+
+
+def _is_relay_list(text: str) -> bool:
+    names = split_relays(text)
+    return bool(names) and all(map(_is_relay, names))
 
 
 def _is_relay(name: str) -> bool:

@@ -49,6 +49,17 @@ def test_what_programs_of_all_makes_send_is_taken(schema: str) -> None:
     check_boundaries(envelope)
 
 
+@pytest.mark.parametrize("record", ["relay.example.com_", "_a.test", "a.test__B.test"])
+def test_a_record_with_empty_parts_may_be_copied_into_federation(record: str) -> None:
+    check_boundaries(request("calc.add", federation=record))
+
+
+@pytest.mark.parametrize("moved", ["_", "a.test_rm -rf _"])
+def test_separators_hide_no_moved_bytes(moved: str) -> None:
+    with pytest.raises(Displaced, match="federation"):
+        check_boundaries(request("calc.add", federation=moved))
+
+
 def test_answers_may_say_what_they_like_of_their_content() -> None:
     """They have no command that could have been cut."""
     envelope = Envelope(uid="u", plain=b"x", schema="my own")
