@@ -34,6 +34,7 @@ from relay.federation.address_policy import AddressPolicy
 from relay.federation.expected_responses import ExpectedResponses
 from relay.federation.identity import RelayIdentity
 from relay.federation.inbound.factory import open_gate, open_identity
+from relay.federation.inbound.foreign_responses import ForeignResponses
 from relay.federation.inbound.gate import PostGate
 from relay.federation.outbound.factory import open_federation
 from relay.federation.outbound.federation import Federation
@@ -318,6 +319,7 @@ class RelayApp:
             connect_s_max=config.federation.connect_s_max,
             domains=up.domains,
             awaited=awaited,
+            foreign=ForeignResponses(lookup, up.domains) if sign_in.network is None else None,
             metrics=self.metrics,
             now_s=self._now_s,
         )

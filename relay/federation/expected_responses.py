@@ -1,9 +1,10 @@
 """Tracks requests posted to other relays, so that their responses can be accepted without a relay signature.
 
-Other relay implementations cannot sign their posts. By default their responses to this relay's requests are accepted,
-and nothing else. A response must match the request's uid (known only along its path) and its caller, and arrive before
-the request expires. The source address is not checked, because many relays send from a different address than they
-listen on. Requests are recorded in Redis, since any process of this relay may receive the response.
+Other relay implementations cannot sign their posts. By default only their responses are accepted: here those to this
+relay's requests, and others in `inbound/foreign_responses.py`. A response must match the request's uid (known only
+along its path) and its caller, and arrive before the request expires. The source address is not checked, because many
+relays send from a different address than they listen on. Requests are recorded in Redis, since any process of this
+relay may receive the response.
 
 The frames of a streamed response count as responses. A stream can outlive its request, so each frame that the caller
 sends (an acknowledgement, at least every 10 s) extends the request's record to that frame's expiry. Nothing that
@@ -92,18 +93,21 @@ class ExpectedResponses:
         """Return whether any request forwarded to another relay is still recorded in Redis as awaiting a response."""
         return bool(await self._query("zcount", AWAITED, str(int(self._now_s())), "+inf"))
 
-    async def answered_by(self, body: bytes) -> bool:
-        """Return whether the envelope in `body` answers a request that this relay forwarded.
+    async def answered_by(self, body: bytes) -> bool | None:
+        """Return whether the envelope in `body` answers a request that this relay forwarded; `None` if Redis fails.
 
         The envelope must be a response, a stream's frame or an error, and the request's record must not have expired.
         """
-        envelope = _read(body)
-        if envelope is None or envelope.WhichOneof("message") not in ("response", "error"):
+        envelope = read_response(body)
+        if envelope is None:
             return False
         until_s = await self._query("zscore", AWAITED, _request_digest(envelope.uid, destination_of(envelope).twin))
+        if until_s is False:
+            return None
         return until_s is not None and float(until_s) >= int(self._now_s())
 
     async def _query(self, command: str, *arguments: str | bytes) -> Any:
+        """Return the result of a Redis command, or `False` if it fails."""
         try:
             async with self._calls:
                 return await unless_shard_hangs(
@@ -111,7 +115,13 @@ class ExpectedResponses:
                 )
         except STORE_ERRORS as error:
             event(_LOG, logging.WARNING, "cannot read the expected responses from Redis", reason=str(error))
-            return None
+            return False
+
+
+def read_response(body: bytes) -> Envelope | None:
+    """Return the envelope in `body` if it is a response, a stream's frame or an error."""
+    envelope = _read(body)
+    return envelope if envelope is not None and envelope.WhichOneof("message") in ("response", "error") else None
 
 
 def _read(data: bytes) -> Envelope | None:

@@ -30,10 +30,11 @@ async def is_forged(lookup: TwinLookup, envelope: Envelope) -> bool:
         twin = await lookup.get(envelope.source.twin)
     except RegistryUnavailable:
         return False
-    return twin is not None and not await asyncio.to_thread(_has_signed, twin, envelope)
+    return twin is not None and not await asyncio.to_thread(has_signed, twin, envelope)
 
 
-def _has_signed(twin: Twin, envelope: Envelope) -> bool:
+def has_signed(twin: Twin, envelope: Envelope) -> bool:
+    """Return whether one of the twin's keys verifies the envelope's signature."""
     for key in (twin.account, *(working.key for working in twin.keys), *(root.account for root in twin.roots)):
         with suppress(InvalidSignature):
             verify_envelope(envelope, key)

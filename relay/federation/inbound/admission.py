@@ -6,6 +6,7 @@
 | invalid signature | 401, regardless of other settings |
 | unsigned, from the address of a listed relay | accepted as that relay |
 | unsigned response or stream frame for a request that this relay posted | accepted, see `expected_responses` |
+| unsigned post of a response for a twin that has other relays too | accepted or 503, see `foreign_responses` |
 | any other unsigned post | accepted with `--federation-open`, else 401 |
 
 A signature authenticates a name but does not make it trustworthy, since anyone can own a domain. It lets limits and
@@ -86,8 +87,8 @@ def admit_signed(claim: SignedPost) -> Caller:
 def admit_unsigned(address: str, listed: str | None, open_to_all: bool) -> Caller | None:
     """Identify the relay that sent an unsigned HTTP POST.
 
-    Return `None` if the relay is not listed and federation is not open to all. In that case it may post only responses
-    to requests that this relay forwarded.
+    Return `None` if the relay is not listed and federation is not open to all. In that case it may post only
+    responses.
 
     Args:
         address: the source address.
@@ -107,6 +108,11 @@ def unsigned(address: str) -> Refusal:
         f"that cannot: rmb-relay --federation-from NAME={address}",
         UNAUTHORIZED,
     )
+
+
+UNVERIFIED_RESPONSE = Refusal(
+    "relay_unsigned", "this relay cannot verify the response: try the twin's other relays, or later", UNAVAILABLE, 1000
+)
 
 
 def outside_network(name: str, network: str) -> Refusal:

@@ -11,6 +11,7 @@ from relay.federation.expected_responses import ExpectedResponses
 from relay.federation.identity import IdentityFailed, RelayIdentity, identity_in_file, identity_in_store
 from relay.federation.inbound.allowlist import ListedRelays
 from relay.federation.inbound.dedup import PostDeduplicator
+from relay.federation.inbound.foreign_responses import ForeignResponses
 from relay.federation.inbound.gate import PostGate
 from relay.federation.inbound.key_store import StoredKeys
 from relay.federation.inbound.settings import InboundSettings
@@ -47,6 +48,7 @@ async def open_gate(
     metrics: Metrics,
     now_s: Callable[[], float],
     clock: Callable[[], float] = time.monotonic,
+    foreign: ForeignResponses | None = None,
 ) -> AsyncIterator[PostGate]:
     """Yield the `PostGate`, which decides whether to accept HTTP posts and connections from other relays.
 
@@ -63,6 +65,7 @@ async def open_gate(
         metrics: counts rejections.
         now_s: returns Unix seconds.
         clock: returns monotonic seconds.
+        foreign: judges responses to requests that other relays forwarded; `None` rejects them.
     """
     outside = copy(places)
     outside.network = None  # keys are fetched only for the relays outside a named network that the gate admits
@@ -80,6 +83,7 @@ async def open_gate(
             now_s=now_s,
             clock=clock,
             places=places,
+            foreign=foreign,
         )
     finally:
         await keys.close()

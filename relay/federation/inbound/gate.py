@@ -15,6 +15,7 @@ from relay.federation.inbound.admission import (
     ACCEPTED,
     NO_PARTNER,
     TOO_MANY,
+    UNVERIFIED_RESPONSE,
     Caller,
     PostAnswer,
     admit_signed,
@@ -30,6 +31,7 @@ from relay.federation.inbound.admission import (
 )
 from relay.federation.inbound.allowlist import ListedRelays
 from relay.federation.inbound.dedup import DeduplicationFailed, PostDeduplicator, Seen, post_of
+from relay.federation.inbound.foreign_responses import ForeignResponses
 from relay.federation.inbound.settings import InboundSettings
 from relay.federation.link_signature import parse_nonce
 from relay.federation.peers import KeyUnknown, RelayKeys
@@ -69,7 +71,7 @@ class AdmittedRelay:
         caller: the relay's identity. For a signed post, trust it only after verifying the signature.
         claim: the parsed signature header; `None` for an unsigned post.
         key: the public key to verify the signature with.
-        answers_only: whether the remote relay may post only responses to requests that the local relay has forwarded.
+        answers_only: whether the remote relay may post only responses.
     """
 
     address: str
@@ -98,6 +100,7 @@ class PostGate:
         now_s: Callable[[], float],
         clock: Callable[[], float],
         places: AddressPolicy | None = None,
+        foreign: ForeignResponses | None = None,
     ) -> None:
         """Create the admission check for HTTP posts and WebSocket connections from other relays.
 
@@ -112,6 +115,7 @@ class PostGate:
             now_s: returns Unix seconds.
             clock: returns monotonic seconds.
             places: has the relays of this relay's named network, if it is in one.
+            foreign: judges responses to requests that other relays forwarded; `None` rejects them.
         """
         self._places = places
         self._network = None if places is None else places.network
@@ -122,6 +126,7 @@ class PostGate:
         self._listed = listed
         self._repeats = repeats
         self._awaited = awaited
+        self._foreign = foreign
         self._metrics = metrics
         self._now_s = now_s
         self._clock = clock
@@ -178,8 +183,8 @@ class PostGate:
             refusal = self._too_fast(caller, len(body))
         elif refusal is None:  # the post was counted in `enter`; only its bytes remain
             self._bytes.charge(caller.budget, len(body), self._clock())
-        if refusal is None and entrant.answers_only and not await self._awaited.answered_by(body):
-            refusal = unsigned(entrant.address)
+        if refusal is None and entrant.answers_only:
+            refusal = await self._refuse_unexpected(body, entrant.address)
         if refusal is not None:
             return self._refuse(refusal, entrant.address)
         post = post_of(caller.budget, body, entrant.claim.signature if entrant.claim else b"")
@@ -266,11 +271,21 @@ class PostGate:
         admitted = admit_unsigned(address, await self._listed.named(address), self._settings.open_to_all)
         caller = admitted or Caller(address, False, address)
         refusal = self._too_fast(caller)
-        if refusal is None and admitted is None and not await self._awaited.any():
+        if refusal is None and admitted is None and self._foreign is None and not await self._awaited.any():
             refusal = unsigned(address)
         if refusal is not None:
             return self._refuse(refusal, address)
         return AdmittedRelay(address, caller, answers_only=admitted is None)
+
+    async def _refuse_unexpected(self, body: bytes, address: str) -> Refusal | None:
+        """Reject an unknown relay's post unless it is an acceptable response. In doubt, the rejection is temporary."""
+        is_awaited = await self._awaited.answered_by(body)
+        if is_awaited:
+            return None
+        is_accepted = self._foreign is not None and await self._foreign.accepts(body)
+        if is_accepted:
+            return None
+        return UNVERIFIED_RESPONSE if is_awaited is None or is_accepted is None else unsigned(address)
 
     async def _refuse_signature(self, entrant: AdmittedRelay, body: bytes, purpose: bytes = POST) -> Refusal | None:
         """Verify another relay's signature of `body`; return a rejection if it is invalid, `None` if valid or absent.

@@ -8,10 +8,11 @@ import aiohttp
 import pytest
 
 from relay.federation.expected_responses import ExpectedResponses
+from relay.store.keys import AWAITED
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope, relay_error
+from rmb_peer.protocol.envelope import Envelope, challenge, relay_error
 from tests.support.federation import Node, nodes
-from tests.support.relay import receive, request, response, send
+from tests.support.relay import receive, request, response, send, signer
 from tests.support.rmb_rs_relay import RmbRsRelay, rmb_rs_relay
 from tests.support.waiting import until
 
@@ -47,6 +48,34 @@ async def test_what_nobody_waits_for(tmp_path: Path) -> None:
         assert await post(ours, response(9, 8, "q")) == 401
         assert await post(ours, request(9, 7, "q")) == 401
         assert await ours.store.exists("stream:7", "stream:8") == 0
+
+
+def signed(envelope: Envelope, twin: int = 9) -> Envelope:
+    envelope.signature = signer(str(twin)).sign(challenge(envelope))
+    return envelope
+
+
+@pytest.mark.slow
+async def test_a_response_to_a_request_that_another_relay_forwarded(tmp_path: Path) -> None:
+    """rmb-rs picks any relay of the caller. After a 503 it tries the next one, and after a 401 none."""
+    async with nodes(tmp_path, 1) as [ours]:
+        ours.directory.add(6, relays=("second.test", "third.test"))
+        ours.directory.add(7, relays=(ours.name, "second.test"))
+        ours.directory.add(8, relays=(ours.name,))
+        ours.directory.add(9, relays=("rust.test",))
+        for unverified in (response(9, 7), signed(response(9, 7), 8), signed(response(5, 7), 5)):
+            assert await post(ours, unverified) == 503
+        for unwanted in (request(9, 7), response(9, 8), response(9, 6), response(9, 5)):
+            assert await post(ours, signed(unwanted)) == 401
+        assert await ours.store.keys("stream:[5-8]") == []
+        assert await post(ours, signed(response(9, 7, "q"))) == 202
+        async with ours.client(7) as caller:
+            assert (await receive(caller)).uid == "q"
+
+        ours.directory.failing[7] = "no response"
+        assert await post(ours, signed(response(9, 7))) == 503
+        await ours.store.set(AWAITED, "Redis cannot read this as a sorted set")
+        assert await post(ours, response(9, 8)) == 503
 
 
 async def _ask(ours: Node, other: RmbRsRelay, *uids: str) -> None:

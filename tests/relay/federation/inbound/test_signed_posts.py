@@ -104,7 +104,7 @@ async def test_a_signed_post(pair: Pair) -> None:
 
 
 async def test_nobody_signs(pair: Pair) -> None:
-    """401 by default, with what to do; nothing is stored, nor read: the body is not even an envelope."""
+    """401 by default, with what to do; nothing is stored, and the body need not be an envelope."""
     for headers in ({}, {"Authorization": "Bearer x"}):
         status, text = await pair.post(b"\xff", headers)
         assert (status, text) == (
