@@ -318,6 +318,7 @@ class AcceptedConnection(asyncio.Protocol):
         else:
             self._refusal = too_many_connections(site, self._settings)
             self._listener.refuse(self._refusal.reason)
+            self._listener.metrics.untrusted_proxies.note_rejection(self._address)
 
     # --- closing ------------------------------------------------------------------------------------------------------
 

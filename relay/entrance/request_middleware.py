@@ -4,7 +4,6 @@ Clients behind a trusted proxy share its address. Their per-address limit is the
 session counts as the request that started it), and `request.remote` and `request.scheme` are set to the client's.
 """
 
-import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
 
@@ -13,16 +12,13 @@ from aiohttp import web
 from relay.connections.upgrade import Upgraded
 from relay.entrance.http_refusal import refusal_headers
 from relay.entrance.listener import RETRY_S, AcceptedConnection, too_many_connections
-from relay.limits.client_address import LOOPBACK, Client, client_of, read_address, site_of, within
+from relay.limits.client_address import Client, client_of, read_address, site_of, within
 from relay.limits.occupancy import Occupancy
 from relay.limits.settings import LimitSettings
 from relay.monitoring.metrics import Metrics
-from rmb_peer.runtime.logs import event, get_logger
 
 FORWARDED_FOR = "X-Forwarded-For"
 FORWARDED_PROTO = "X-Forwarded-Proto"
-
-_LOG = get_logger("relay")
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -41,7 +37,6 @@ class RequestMiddleware:
         self._settings = settings
         self._metrics = metrics
         self._occupancy = occupancy
-        self._warned = False
 
     def add_to(self, app: web.Application) -> None:
         """Install this middleware in `app`, before all others."""
@@ -84,14 +79,8 @@ class RequestMiddleware:
         peer = request.remote or ""
         forwarded_for = request.headers.getall(FORWARDED_FOR, [])
         trusted = self._settings.trusted_proxies
-        if forwarded_for and not trusted and not self._warned and within(read_address(peer), LOOPBACK):
-            self._warned = True
-            event(
-                _LOG,
-                logging.WARNING,
-                "ignoring X-Forwarded-For from an untrusted proxy on this machine: set --trusted-proxy",
-                proxy=peer,
-            )
+        if forwarded_for and not within(read_address(peer), trusted):
+            self._metrics.untrusted_proxies.note_header(peer)
         return client_of(peer, request.secure, forwarded_for, request.headers.getall(FORWARDED_PROTO, []), trusted)
 
 

@@ -14,6 +14,7 @@ import prometheus_client  # noqa: F401 - else the first scrape would import it, 
 from relay.mailboxes.base import StorageUsage, Why
 from relay.monitoring.histogram import Histogram
 from relay.monitoring.problems import Notice, Total
+from relay.monitoring.untrusted_proxies import UntrustedProxies
 from relay.throttling import Throttling
 from rmb_peer.monitoring.prometheus import Family, Sample, family, head, text_of
 from rmb_peer.protocol.link.outcomes import OutcomeCode
@@ -58,6 +59,7 @@ class Metrics:
         dropped: envelopes dropped after being stored, by reason; see `expiring`.
         stored: the total storage usage, a few seconds old.
         store_may_evict: whether Redis may evict mailboxes when its memory is full.
+        untrusted_proxies: the reverse proxies that `--trusted-proxy` does not list.
         shards_unavailable: returns the number of unavailable shards of a Redis cluster.
         repeats: duplicate posts from other relays.
         told: error replies about dropped envelopes, by outcome; see `delivery.error_replies`.
@@ -137,6 +139,7 @@ class Metrics:
     shards_unavailable: Callable[[], int] = _none
     registry_copy: Callable[[], Iterable[tuple[str, str, float]]] | None = None
     registry_copy_rejected: int = 0
+    untrusted_proxies: UntrustedProxies = field(default_factory=UntrustedProxies, init=False, compare=False)
     directory_forged: int | None = field(default=None, kw_only=True)
     directory_foreign: int = field(default=0, kw_only=True)
     network: Callable[[], Iterable[tuple[str, str, float]]] = field(default=tuple, kw_only=True)
@@ -181,6 +184,8 @@ class Metrics:
         evicts = "1 if Redis may evict mailboxes when its memory is full."
         yield _gauge("relay_store_may_evict", evicts, int(self.store_may_evict))
         yield _gauge("relay_store_shards_unavailable", "Unavailable shards of a cluster.", self.shards_unavailable())
+        proxy = "1 if requests come through an untrusted proxy, 2 if its clients are rejected."
+        yield _gauge("relay_untrusted_proxy", proxy, self.untrusted_proxies.state().value)
         yield _counter("relay_posts_repeated_total", "Duplicate posts from other relays.", self.repeats)
         told = _sorted("how", self.told)
         yield "relay_told_total", "counter", "Error replies about dropped envelopes, by outcome.", told

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from relay.monitoring.registry_copy import copy_status
+from relay.monitoring.untrusted_proxies import ProxyState
 from rmb_peer.runtime.problems import Problem, Severity
 
 PROBLEMS_MAX = 5
@@ -88,6 +89,14 @@ def _metric_notices(total: Total) -> Iterator[Notice]:
     if total("relay_store_may_evict"):
         cause = "Redis may evict messages when its memory is full"
         yield notice("store_may_evict", cause, "set its maxmemory-policy to noeviction", joint=": ")
+    if proxy := total("relay_untrusted_proxy"):
+        remedy = "The relay's log has the proxy's address. If the proxy is yours, list it in --trusted-proxy"
+        if proxy == ProxyState.REJECTED:
+            cause = "Clients are rejected because they all have the address of an untrusted proxy"
+            yield notice("proxy_clients_rejected", cause, remedy)
+        else:
+            cause = "Requests come through an untrusted proxy, so its clients share the limits of one address"
+            yield notice("proxy_untrusted", cause, remedy, severity=Severity.WARNING)
     if copy := copy_status(total):
         cause = f"Registry copy: {copy['text']}"
         if copy["state"] == "older_relay":

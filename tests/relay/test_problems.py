@@ -22,6 +22,7 @@ from relay.monitoring import readiness
 from relay.monitoring.metrics import Metrics
 from relay.monitoring.problems import readiness_notices
 from relay.monitoring.registry_copy import Condition, CopyState
+from relay.monitoring.untrusted_proxies import ProxyState
 from relay.network import monitor
 from relay.network.partners.link_state import LinkState
 from relay.network.partners.status import Outbox, PartnerStatus
@@ -60,6 +61,10 @@ def state(component, name, value):
 
 def registry_copy(condition):
     return state("metrics", "registry_copy", lambda: CopyState(condition=condition).gauges(0, time.time))
+
+
+def proxy(found):
+    return lambda app, patch: patch.setattr(app.metrics.untrusted_proxies, "state", lambda: found)
 
 
 def failing(name):
@@ -102,6 +107,8 @@ CAUSES = {
     "not_ready": state("readiness", "is_displaced", lambda: True),
     "shard_unavailable": state("readiness", "_shard_facts", lambda: {"reason": "0-9", "unavailable_shards": ["0-9"]}),
     "store_may_evict": state("metrics", "store_may_evict", True),
+    "proxy_untrusted": proxy(ProxyState.SEEN),
+    "proxy_clients_rejected": proxy(ProxyState.REJECTED),
     "registry_copy_failing": registry_copy(Condition.UNREACHABLE),
     "registry_outdated": registry_copy(Condition.OLDER_RELAY),
     "remote_relay_failing": failing("far.test"),
@@ -233,4 +240,7 @@ async def test_a_stranger_gets_only_the_number_of_problems(tmp_path, monkeypatch
             cause(public.app, monkeypatch)
         expected = {"partner_outbox_stuck": ("error", 1), "network_name_lost": ("error", 1)}
         await until(lambda: gauge(public.name), equals=expected)
-        assert await gauge(public.name, STRANGER) == {"network_problem": ("error", 2)}
+        assert await gauge(public.name, STRANGER) == {
+            "network_problem": ("error", 2),
+            "proxy_untrusted": ("warning", 1),
+        }

@@ -110,6 +110,13 @@ def unsigned(address: str) -> Refusal:
     )
 
 
+UNSIGNED_BEHIND_PROXY = Refusal(
+    "relay_unsigned",
+    "this relay sees only a proxy's address; to accept a relay that cannot sign, its operator must list the proxy in "
+    "--trusted-proxy, and that relay in --federation-from",
+    UNAUTHORIZED,
+)
+
 UNVERIFIED_RESPONSE = Refusal(
     "relay_unsigned", "this relay cannot verify the response: try the twin's other relays, or later", UNAVAILABLE, 1000
 )

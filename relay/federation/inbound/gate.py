@@ -15,6 +15,7 @@ from relay.federation.inbound.admission import (
     ACCEPTED,
     NO_PARTNER,
     TOO_MANY,
+    UNSIGNED_BEHIND_PROXY,
     UNVERIFIED_RESPONSE,
     Caller,
     PostAnswer,
@@ -272,7 +273,7 @@ class PostGate:
         caller = admitted or Caller(address, False, address)
         refusal = self._too_fast(caller)
         if refusal is None and admitted is None and self._foreign is None and not await self._awaited.any():
-            refusal = unsigned(address)
+            refusal = self._refuse_unlisted(address)
         if refusal is not None:
             return self._refuse(refusal, address)
         return AdmittedRelay(address, caller, answers_only=admitted is None)
@@ -285,7 +286,14 @@ class PostGate:
         is_accepted = self._foreign is not None and await self._foreign.accepts(body)
         if is_accepted:
             return None
-        return UNVERIFIED_RESPONSE if is_awaited is None or is_accepted is None else unsigned(address)
+        return UNVERIFIED_RESPONSE if is_awaited is None or is_accepted is None else self._refuse_unlisted(address)
+
+    def _refuse_unlisted(self, address: str) -> Refusal:
+        """Reject an unsigned post. Never advise listing a proxy's address, which would admit everybody."""
+        proxies = self._metrics.untrusted_proxies
+        if self._settings.listed:
+            proxies.note_rejection(address)
+        return UNSIGNED_BEHIND_PROXY if address in proxies else unsigned(address)
 
     async def _refuse_signature(self, entrant: AdmittedRelay, body: bytes, purpose: bytes = POST) -> Refusal | None:
         """Verify another relay's signature of `body`; return a rejection if it is invalid, `None` if valid or absent.
