@@ -15,6 +15,7 @@ from redis import exceptions
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.input_list import InputList as InputList
+from rmb_peer.queues.list_room import ListRoom
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.runtime.former_names import keep_former_names
@@ -76,9 +77,9 @@ class Position(NamedTuple):
     batch: int
 
 
-PUSHED, REPEATED, FULL, NO_LIST, TOO_OLD = range(5)
+PUSHED, REPEATED, FULL, NO_LIST, TOO_OLD, NO_ROOM = range(6)
 """Results of pushing a topic message to a subscriber's Redis list: added, already pushed, list full, key is not a list,
-or dropped because it predates its publisher's last restart.
+dropped because it predates its publisher's last restart, or list too large for the memory that Redis has left.
 """
 
 
@@ -90,10 +91,11 @@ class TopicStore:
     def __init__(self, address: StoreAddress) -> None:
         self._client = StoreClient(address)
         self._store = RetryingStore(self._client)
-        source = script_source("topic_deliver.lua")
+        source = script_source("list_room.lua") + script_source("topic_deliver.lua")
         self._deliver = Script(source, (keys.TOPIC_WRITES,), (keys.LIST_ENTRIES_MAX,))
         self._deliver_anyway = Script(DESPITE_FULL + source, (keys.TOPIC_WRITES,))
         self._reserve = Reserve(call_of(self._client))
+        self._room = ListRoom(call_of(self._client))
         self._writes = 0
         self._went_back = False
         self.publications = InputList(address, keys.PUBLICATIONS, keys.TAKING_PUBLICATIONS)
@@ -244,21 +246,22 @@ class TopicStore:
     async def push(self, pushes: Sequence[Push], now_ms: int | None = None) -> list[int]:
         """Push topic messages to subscribers' Redis lists, skipping those that a list has already received.
 
-        Return one result code per push: `PUSHED`, `REPEATED`, `FULL`, `NO_LIST` or `TOO_OLD`. `now_ms` is the Unix time
-        and defaults to the system clock.
+        Return one result code per push, such as `PUSHED`. `now_ms` is the Unix time and defaults to the system clock.
         """
         arguments: list[bytes | str | int | float] = [int(time.time() * 1000) if now_ms is None else now_ms]
         for push in pushes:
             given = keys.TOPIC_READ_PREFIX + push.list_name
             arguments += (push.list_name, given, *push[1:])
+        size_bytes = sum(len(push.value) for push in pushes)
         large = any(len(push.value) >= LARGE_BYTES for push in pushes)
         expected = self._writes + 1
-        outcomes: list[int] = await self._store.until_done(partial(self._push, tuple(arguments), large))
+        outcomes: list[int] = await self._store.until_done(partial(self._push, tuple(arguments), size_bytes, large))
         self._check_writes(outcomes.pop(), expected)
         return outcomes
 
-    async def _push(self, arguments: Command, large: bool) -> Any:
+    async def _push(self, arguments: Command, size_bytes: int, large: bool) -> Any:
         """Run `topic_deliver.lua` once. Beyond the reserve all lists count as full: waiting would stop publishing."""
+        arguments = (*arguments, *await self._room.arguments(size_bytes))
         try:
             return await self._client.run(self._deliver, arguments, large)
         except exceptions.OutOfMemoryError as error:

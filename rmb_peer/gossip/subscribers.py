@@ -15,7 +15,7 @@ from rmb_peer.gossip.core.messages import PeerId
 from rmb_peer.gossip.core.publication import Publication
 from rmb_peer.gossip.quota import Quota
 from rmb_peer.gossip.request_names import NamedAuthors
-from rmb_peer.gossip.store import FULL, NO_LIST, PUSHED, TOO_OLD, Push, TopicStore
+from rmb_peer.gossip.store import FULL, NO_LIST, NO_ROOM, PUSHED, TOO_OLD, Push, TopicStore
 from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.queues.plain_json import PAYLOAD_BYTES_MAX, may_be_json
 from rmb_peer.queues.topic_messages import Subscription, charged_size, topic_message, with_large_json
@@ -55,6 +55,7 @@ class Subscriber:
         given: by publisher, the last message pushed to the list, without its content.
         known_since_s: monotonic time at which the subscription started or was loaded from Redis.
         named: the subscription's `from`, if that has site names.
+        overflows: whether the list takes no messages, because of its length or size.
     """
 
     wants: Subscription
@@ -67,6 +68,7 @@ class Subscriber:
     given: dict[PeerId, Push] = field(default_factory=dict)
     known_since_s: float = field(default_factory=time.monotonic)
     named: NamedAuthors | None = None
+    overflows: bool = False
 
     def accepts(self, author: PeerId) -> bool:
         """Return whether the subscription's `from` includes a publisher."""
@@ -235,9 +237,12 @@ class Subscribers:
         self._quota.remove(subscriber.wants.topic, author, charged_size(push.value))
         if outcome == PUSHED:
             subscriber.full_since_s = None
+            subscriber.overflows = False
             _note_given(subscriber, author, push)
         if outcome == FULL:
             subscriber.full_since_s = subscriber.full_since_s or time.monotonic()
+        if outcome in (FULL, NO_ROOM):
+            subscriber.overflows = True
             self._miss(subscriber, author, push._replace(value=b""))
         elif outcome == TOO_OLD:
             count_too_old(self.counts, subscriber.wants.topic, author)

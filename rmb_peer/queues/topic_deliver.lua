@@ -6,8 +6,8 @@
 --   "m" a message, "o" an old message, only for lists that had others of this publisher, "n" no message, only a gap report
 --   value: JSON up to the value of its last key, `missed`
 --   run (0: none), first number of the run, time of sending, first number that the gateway remembers pushing (0: none)
--- Returns: for each 0 pushed, 1 duplicate, 2 the list is full, 3 not a list, or its program has gone, 4 too old;
---   then the write counter
+-- Returns: for each 0 pushed, 1 duplicate, 2 the list is full, 3 not a list, or its program has gone, 4 too old,
+--   5 no room (`list_room.lua` precedes this file); then the write counter
 -- Two fields per publisher: "epoch number", and under "runs " the same, then run, time, and " run:number" of earlier runs.
 local entries_max, now = tonumber(ARGV[1]), tonumber(ARGV[2])
 local RETENTION_MS, EARLIER_BYTES_MAX = 600000, 1024
@@ -54,9 +54,10 @@ local function deliver(list, given, author, epoch, number, kind, value, run, run
   end
   local length = redis.pcall("LLEN", list)
   if type(length) == "table" then return 3 end
-  if length >= entries_max then
+  -- A gap report waits until the list has really shrunk, because the free memory wavers.
+  if length >= entries_max or not take_room(list, length, value, kind == "n" and 0.5 or 1) then
     if not last then redis.call("HSET", given, author, string.format("%.0f %.0f", epoch, first - 1)) end
-    return 2
+    return length >= entries_max and 2 or 5
   end
   local last_missed = kind == "n" and number or number - 1
   local missed = first <= last_missed and string.format("[%.0f,%.0f]", first, last_missed) or "null"

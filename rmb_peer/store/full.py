@@ -100,8 +100,11 @@ def call_of(client: StoreClient) -> Call:
     return lambda *words: client.call(words)
 
 
-async def read_memory(call: Call) -> tuple[int, int] | None:
-    """Return `maxmemory` (0 for none) and the bytes in use without connection buffers; `None` if INFO is denied."""
+async def read_memory(call: Call, *, or_machine: bool = False) -> tuple[int, int] | None:
+    """Return `maxmemory` (0 for none) and the bytes in use without connection buffers; `None` if INFO is denied.
+
+    With `or_machine`, the memory of Redis's machine replaces a missing `maxmemory`.
+    """
     try:
         info = await call("INFO", "memory")
     except exceptions.ResponseError:
@@ -111,6 +114,8 @@ async def read_memory(call: Call) -> tuple[int, int] | None:
         int(fields.get(name, 0))
         for name in ("maxmemory", "used_memory", "mem_clients_normal", "mem_not_counted_for_evict")
     )
+    if or_machine and not limit:
+        limit = int(fields.get("total_system_memory", 0))
     return limit, used - sum(buffers)
 
 

@@ -1,0 +1,43 @@
+"""Keeps lists that nobody reads from filling Redis. `list_room.lua` applies the limit.
+
+It follows the free memory: a fixed size would drop messages that fit, and several lists could still fill Redis.
+"""
+
+import math
+import sys
+import time
+
+from rmb_peer.store.full import Call, read_memory
+
+USABLE_FRACTION = 0.9
+"""The use of Redis's memory at which all long lists have stopped growing. A single one stops at eight ninths of it."""
+
+SHORT_FRACTION = 0.005
+SHORT_BYTES_MIN = 128 * 1024
+"""What any list may hold, so that a program that keeps up gets its messages."""
+
+REREAD_S = 1.0
+REREAD_BYTES = 128 * 1024
+"""The time, and the pushed bytes, after which the memory is measured again."""
+
+
+class ListRoom:
+    """Measures the memory that Redis has left for lists."""
+
+    def __init__(self, call: Call) -> None:
+        self._call = call
+        self._memory = 0, 0
+        self._read_at_s = -math.inf
+        self._pushed_bytes = 0
+
+    async def arguments(self, size_bytes: int) -> tuple[int, int, int]:
+        """Return the arguments of `list_room.lua` for a script call that pushes up to `size_bytes`."""
+        if self._pushed_bytes >= REREAD_BYTES or time.monotonic() - self._read_at_s >= REREAD_S:
+            self._memory = await read_memory(self._call, or_machine=True) or (0, 0)
+            self._read_at_s = time.monotonic()
+            self._pushed_bytes = 0
+        limit_bytes = self._memory[0] or sys.maxsize
+        used_bytes = self._memory[1] + self._pushed_bytes
+        self._pushed_bytes += size_bytes
+        short_bytes = max(SHORT_BYTES_MIN, int(limit_bytes * SHORT_FRACTION))
+        return int(limit_bytes * USABLE_FRACTION) - used_bytes, used_bytes, short_bytes

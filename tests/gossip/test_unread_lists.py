@@ -1,0 +1,58 @@
+"""Lists that nobody reads leave room in Redis for everything else."""
+
+import pytest
+import pytest_asyncio
+from redis.asyncio import Redis
+
+from rmb_peer.gossip.store import PUSHED, Push, TopicStore
+from rmb_peer.store.address import StoreAddress
+from tests.support.services import valkey
+
+pytestmark = pytest.mark.slow
+LIMIT_BYTES = 24 << 20
+ENTRY_BYTES = 60_000
+
+
+@pytest_asyncio.fixture
+async def redis(tmp_path):
+    async with valkey(tmp_path, port=0) as (server, _), Redis.from_url(server.url) as client:
+        await client.config_set("appendonly", "no")
+        await client.config_set("maxmemory", LIMIT_BYTES)
+        yield client
+
+
+@pytest_asyncio.fixture
+async def store(redis):
+    made = TopicStore(StoreAddress.of(redis))
+    yield made
+    await made.close()
+
+
+def push(name, number, kind="m"):
+    return Push(name, "7 news", 5, number, kind, b'{"dat":"%s","missed":' % (b"x" * ENTRY_BYTES * (kind == "m")))
+
+
+async def fill(store, name):
+    """Push until a message is dropped, and return the last number."""
+    last = 0
+    while set(await store.push([push(name, last + step) for step in range(1, 6)])) == {PUSHED}:
+        last += 5
+    return last + 5
+
+
+@pytest.mark.parametrize("rule", ["+memory", "-memory"])
+async def test_unread_lists_leave_room_and_learn_what_they_missed(redis, store, rule):
+    await redis.execute_command("ACL", "SETUSER", await redis.acl_whoami(), rule)
+    last = await fill(store, "unread")
+    kept = await redis.llen("unread")
+    assert kept * ENTRY_BYTES > LIMIT_BYTES / 2
+    assert await store.push([push("unread", last, "n")]) != [PUSHED]
+    for name in "abc":
+        await fill(store, name)
+    await redis.lpush("requests", "x" * ENTRY_BYTES)
+    for number in range(1, 4):
+        assert await store.push([push("read", number)]) == [PUSHED]
+        await redis.rpop("read")
+    await redis.delete("unread")
+    assert await store.push([push("unread", last, "n")]) == [PUSHED]
+    assert (await redis.rpop("unread")).endswith(b"[%d,%d]}" % (kept + 1, last))
