@@ -5,18 +5,20 @@ list (a *group*). Every call waits while Redis is unavailable, and is safe to re
 """
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import NamedTuple
 
 import orjson
 
 from rmb_peer.queues import keys
+from rmb_peer.queues.list_room import ListRoom
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, LARGE_BYTES, pack
-from rmb_peer.store.full import DESPITE_FULL
+from rmb_peer.store.full import DESPITE_FULL, call_of
 from rmb_peer.store.script import Script
 
 keep_former_names(__name__)
@@ -127,6 +129,7 @@ class OrderStore:
     def __init__(self, address: StoreAddress) -> None:
         self._clients = (StoreClient(address), StoreClient(address, answer_s_max=WAIT_S + ANSWER_S_MAX))
         self._store, self._taker = map(RetryingStore, self._clients)
+        self._room = ListRoom(call_of(self._clients[0]))
         self.accepts_value = self._store.accepts_value
         outbox = (keys.ORDER_OUTBOX, keys.ORDER_STAMP)
         self._take = Script(DESPITE_FULL + script_source("order_take.lua"), (keys.ORDERED, *outbox), (TAKE_COUNT,))
@@ -134,7 +137,7 @@ class OrderStore:
             script_source("order_finish.lua"), outbox, (keys.LIST_ENTRIES_MAX, keys.CALLER_GONE, keys.UNREAD_ERROR_S)
         )
         self._hand_over = Script(
-            script_source("order_hand_over.lua"),
+            script_source("list_room.lua") + script_source("order_hand_over.lua"),
             (keys.ORDER_POSITIONS,),
             (keys.LIST_ENTRIES_MAX, LIST_BYTES_MAX, TRAIL_MAX),
         )
@@ -221,7 +224,8 @@ class OrderStore:
         for number, value in values:
             arguments += (Position(after.cluster, number).stored(), str(checksums.get(number, "")), value)
         large = any(len(value) >= LARGE_BYTES for _, value in values)
-        position, pushed, obstacle = await self._store.run(self._hand_over, tuple(arguments), large)
+        room = await self._store.until_done(partial(self._room.arguments, sum(len(value) for _, value in values)))
+        position, pushed, obstacle = await self._store.run(self._hand_over, (*arguments, *room), large)
         return PushResult(Position.read(position), pushed, obstacle.decode())
 
     async def lengths(self, groups: Sequence[str]) -> tuple[int, list[int]]:

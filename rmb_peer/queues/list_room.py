@@ -6,15 +6,18 @@ It follows the free memory: a fixed size would drop messages that fit, and sever
 import math
 import sys
 import time
+from contextlib import suppress
 
-from rmb_peer.store.full import Call, read_memory
+from rmb_peer.queues import keys
+from rmb_peer.store import exceptions
+from rmb_peer.store.full import RESERVE_BYTES, Call, read_memory
 
 USABLE_FRACTION = 0.9
 """The use of Redis's memory at which all long lists have stopped growing. A single one stops at eight ninths of it."""
 
 SHORT_FRACTION = 0.005
-SHORT_BYTES_MIN = 128 * 1024
-"""What any list may hold, so that a program that keeps up gets its messages."""
+SHORT_BYTES_MIN = RESERVE_BYTES
+"""What any list may hold, so that a program that keeps up gets a burst, even from a full Redis."""
 
 REREAD_S = 1.0
 REREAD_BYTES = 128 * 1024
@@ -33,7 +36,7 @@ class ListRoom:
     async def arguments(self, size_bytes: int) -> tuple[int, int, int]:
         """Return the arguments of `list_room.lua` for a script call that pushes up to `size_bytes`."""
         if self._pushed_bytes >= REREAD_BYTES or time.monotonic() - self._read_at_s >= REREAD_S:
-            self._memory = await read_memory(self._call, or_machine=True) or (0, 0)
+            self._memory = await self._measure()
             self._read_at_s = time.monotonic()
             self._pushed_bytes = 0
         limit_bytes = self._memory[0] or sys.maxsize
@@ -41,3 +44,11 @@ class ListRoom:
         self._pushed_bytes += size_bytes
         short_bytes = max(SHORT_BYTES_MIN, int(limit_bytes * SHORT_FRACTION))
         return int(limit_bytes * USABLE_FRACTION) - used_bytes, used_bytes, short_bytes
+
+    async def _measure(self) -> tuple[int, int]:
+        """Return the limit and the bytes in use. Waiting publications do not count, since they move to the lists."""
+        limit_bytes, used_bytes = await read_memory(self._call, or_machine=True) or (0, 0)
+        if used_bytes > limit_bytes / 2:
+            with suppress(exceptions.ResponseError):
+                used_bytes -= await self._call("MEMORY", "USAGE", keys.PUBLICATIONS) or 0
+        return limit_bytes, used_bytes

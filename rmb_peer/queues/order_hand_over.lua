@@ -1,4 +1,5 @@
 -- Atomically pushes committed messages to a group's list, up to its limits, and advances the group's log position.
+-- It follows `list_room.lua`.
 -- KEYS: the positions of all groups
 -- ARGV: list length limit, list byte limit, trail length; the group, its list, its trail, its sizes, the expected position,
 --   the position after all messages and its checksum, then for each message: the position after it, its checksum, its
@@ -24,7 +25,7 @@ if #ARGV > 10 then
     bytes = math.max(math.min(bytes, unread), math.floor(bytes / 3)) -- still bounded if a reader pops the newest
   end
   for i = 11, #ARGV, 3 do
-    if length + pushed >= entries_max or bytes >= bytes_max then
+    if length + pushed >= entries_max or bytes >= bytes_max or not take_room(list, length + pushed, ARGV[i + 2], 1) then
       why = "full"
       break
     end

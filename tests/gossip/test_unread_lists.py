@@ -5,12 +5,14 @@ import pytest_asyncio
 from redis.asyncio import Redis
 
 from rmb_peer.gossip.store import PUSHED, Push, TopicStore
+from rmb_peer.order.store import OrderStore, Position
+from rmb_peer.queues import keys
 from rmb_peer.store.address import StoreAddress
 from tests.support.services import valkey
 
 pytestmark = pytest.mark.slow
-LIMIT_BYTES = 24 << 20
-ENTRY_BYTES = 60_000
+LIMIT_BYTES = 96 << 20
+ENTRY_BYTES = 250_000
 
 
 @pytest_asyncio.fixture
@@ -47,7 +49,7 @@ async def test_unread_lists_leave_room_and_learn_what_they_missed(redis, store, 
     kept = await redis.llen("unread")
     assert kept * ENTRY_BYTES > LIMIT_BYTES / 2
     assert await store.push([push("unread", last, "n")]) != [PUSHED]
-    for name in "abc":
+    for name in "ab":
         await fill(store, name)
     await redis.lpush("requests", "x" * ENTRY_BYTES)
     for number in range(1, 4):
@@ -56,3 +58,26 @@ async def test_unread_lists_leave_room_and_learn_what_they_missed(redis, store, 
     await redis.delete("unread")
     assert await store.push([push("unread", last, "n")]) == [PUSHED]
     assert (await redis.rpop("unread")).endswith(b"[%d,%d]}" % (kept + 1, last))
+
+
+async def test_a_backlog_of_publications_can_move_to_a_list(redis, store):
+    while (await redis.info("memory"))["used_memory"] < 0.92 * LIMIT_BYTES:
+        await redis.lpush(keys.PUBLICATIONS, *[b"x" * ENTRY_BYTES] * 4)
+    for number in range(1, 40):
+        await redis.rpop(keys.PUBLICATIONS)
+        assert await store.push([push("slow", number)]) == [PUSHED]
+
+
+async def test_unread_ordered_lists_leave_room(redis):
+    ordered = OrderStore(StoreAddress.of(redis))
+    try:
+        for group in "ab":
+            position = Position()
+            obstacle = ""
+            while not obstacle:
+                values = [(position.number + step, b"x" * ENTRY_BYTES) for step in range(1, 6)]
+                position, _, obstacle = await ordered.hand_over(group, position, Position("c", values[-1][0]), values)
+                assert (await redis.info("memory"))["used_memory"] < 0.97 * LIMIT_BYTES
+            assert obstacle == "full"
+    finally:
+        await ordered.close()
