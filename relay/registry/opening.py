@@ -81,7 +81,9 @@ async def open_lookup(
         a cache of the registry, or an empty lookup if there is no registry.
     """
     if nodes := _chain_nodes(config):
-        return _open_chain(stack, nodes, config.catchup_blocks_max, metrics, _persistent_cache(connect(), nodes))
+        cached = _open_chain(stack, nodes, config.catchup_blocks_max, metrics, _persistent_cache(connect(), nodes))
+        stack.push_async_callback(end_tasks, [tasks.create_task(cached.follow())])
+        return cached
     if config.registry == REGISTRY_NONE:
         event(_LOG, logging.WARNING, "no registry: no twin is known, so no client can authenticate")
         return NoTwins()
@@ -243,19 +245,19 @@ def _persistent_cache(store: Store, urls: Sequence[str]) -> PersistentTwinCache:
 
 def _open_chain(
     stack: AsyncExitStack, nodes: tuple[str, ...], catchup_blocks_max: int, metrics: Metrics, kept: PersistentTwinCache
-) -> RefreshingLookup:
+) -> CachedRegistry:
     from relay.registry.chain_feed import ChainFeed
     from rmb_peer.registry.opening import open_tfchain
     from rmb_peer.registry.tfchain.follower import ChainFollower
     from rmb_peer.registry.tfchain.head_tracker import HeadTracker
-    from rmb_peer.registry.tfchain.reading import ChainCheck
 
-    cached = _open_cache(stack, open_tfchain(*nodes), metrics, kept)
+    registry = open_tfchain(*nodes)
+    cached = _open_cache(stack, registry, metrics, kept)
     follower = ChainFollower(
-        nodes,
+        registry.nodes,
         ChainFeed(cached, metrics),
         following=HeadTracker(catchup_blocks_max=catchup_blocks_max, clock=time.monotonic),
-        check=ChainCheck(),
+        check=registry.chain_check,
     )
     follower.start()
     stack.push_async_callback(follower.stop)

@@ -1,11 +1,12 @@
 """The `Registry` interface. It also re-exports the errors of `errors`."""
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.errors import EntryToEdit, NotAdmitted, RegistryRefused, RegistryUnavailable, TwinChanged
+from rmb_peer.runtime.problems import Problem
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.twin_record import SignedTwin
@@ -167,6 +168,10 @@ class Registry(Protocol):
         The registry may have lost records by then.
         """
         return
+
+    def problems(self) -> Iterable[Problem]:
+        """Return what `watch` has found to be wrong with the registry's servers."""
+        return ()
 
     async def close(self) -> None:
         """Close the registry's connections. Idempotent."""

@@ -36,14 +36,14 @@ def open_registry(
         relays: `ws://` or `wss://` URLs; their copies of a relay-hosted registry are used while it is offline.
         at_once: make `watch` of a relay-hosted registry report all changes without a pause, as other relays need.
         credentials: for a relay-hosted registry that requires authentication.
-        metered: make `watch` of a relay-hosted registry poll rarely, to save traffic.
+        metered: make `watch` of a relay-hosted registry or of tfchain poll rarely, to save traffic.
 
     Raises:
         BadRequest: the URL is not a supported registry URL.
     """
     scheme = scheme_of(url)
     if scheme in ("ws", "wss"):
-        return open_tfchain(url, *more)
+        return open_tfchain(url, *more, metered=metered)
     if more:
         raise BadRequest(f"several registries are given, and only tfchain has several nodes: {HOW_TO_CHOOSE}")
     if scheme == "file":
@@ -77,7 +77,7 @@ def open_registry(
     raise BadRequest(f"{url[:200]!r} is not a registry: {HOW_TO_CHOOSE}")
 
 
-def open_tfchain(*urls: str) -> "TfchainRegistry":
+def open_tfchain(*urls: str, metered: bool = False) -> "TfchainRegistry":
     """Return a `TfchainRegistry` for these node URLs; beyond `Registry`, it can create and list twins.
 
     Raises:
@@ -85,7 +85,7 @@ def open_tfchain(*urls: str) -> "TfchainRegistry":
     """
     from rmb_peer.registry.tfchain.registry import TfchainRegistry
 
-    return TfchainRegistry(urls)
+    return TfchainRegistry(urls, metered=metered)
 
 
 def _path(url: str) -> Path:

@@ -99,7 +99,7 @@ class ChainConnection:
             pauses: the backoff after all nodes failed, during which calls fail fast.
         """
         assert urls, "a chain needs a node"
-        self._nodes = Nodes(urls)
+        self._nodes = Nodes.of(urls)
         self._check = check
         self._dial = dial
         self._clock = clock

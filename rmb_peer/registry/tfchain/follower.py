@@ -103,7 +103,7 @@ class ChainFollower:
             pauses: the reconnect backoff.
             clock: returns monotonic seconds.
         """
-        self._nodes = Nodes(urls)
+        self._nodes = Nodes.of(urls)
         self._listener = listener
         self._following = following
         self._check = check
@@ -182,7 +182,7 @@ class ChainFollower:
         reader = EventReader(node)
 
         def on_update(value: Any, _subscription: str) -> Literal[True] | None:
-            if self._stopping.is_set():
+            if self._stopping.is_set() or self._nodes.current != node.url:
                 return True
             self._execute(node, reader, following.on_head(_header(value)))
             self._report_connected(node)

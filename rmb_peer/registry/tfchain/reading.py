@@ -13,7 +13,7 @@ from rmb_peer.registry.tfchain.layout import wrong_with
 from rmb_peer.registry.tfchain.node import Node
 from rmb_peer.registry.tfchain.records import decode_twin, decode_twin_id
 from rmb_peer.registry.tfchain.scale import BadScale
-from rmb_peer.registry.tfchain.storage import LAST_TWIN_ID_KEY, twin_id_key, twin_key
+from rmb_peer.registry.tfchain.storage import LAST_TWIN_ID_KEY, NOW_KEY, twin_id_key, twin_key
 
 READ_KEYS_MAX = 256
 """Maximum number of storage keys per query, since public nodes may limit the response size (spec tfchain 8)."""
@@ -30,6 +30,15 @@ class Unreadable:
 
 
 Record = Twin | Unreadable | None
+
+
+@dataclass(frozen=True, slots=True)
+class Tip:
+    """The timestamp of the newest block that the node at `url` has of the chain `genesis`."""
+
+    url: str
+    genesis: str
+    time_s: float
 
 
 class ChainCheck:
@@ -145,6 +154,18 @@ def read_best_hash(node: Node) -> str:
     if not isinstance(found, str):
         raise NodeFailed("it does not report its best block")
     return found
+
+
+def read_tip(node: Node) -> Tip:
+    """Return how far the node has got.
+
+    Raises:
+        NodeFailed, NodeRefused: see `Node.request`.
+    """
+    value = read_values(node, [NOW_KEY])[0] or bytes(8)
+    if len(value) != 8:
+        raise NodeFailed("it served an invalid timestamp")
+    return Tip(node.url, node.genesis, int.from_bytes(value, "little") / 1000)
 
 
 def _record(twin_id: int, value: bytes | None) -> Record:

@@ -6,7 +6,7 @@ reads. A twin's `version` is always 0, because the chain itself orders updates.
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar
 from urllib.parse import urlsplit
@@ -18,13 +18,14 @@ from rmb_peer.registry.base import Registry, RegistryUnavailable, TwinChanged
 from rmb_peer.registry.tfchain.batching import Batcher
 from rmb_peer.registry.tfchain.connection import WORK_S_MAX, ChainConnection
 from rmb_peer.registry.tfchain.errors import (
-    ChainUnavailable,
+    NodeFailed,
     NodeRefused,
     NoTwinToUpdate,
     RelayTextRefused,
     TwinExists,
 )
 from rmb_peer.registry.tfchain.node import Node
+from rmb_peer.registry.tfchain.node_watch import METERED, USUAL, NodeWatch
 from rmb_peer.registry.tfchain.reading import (
     READ_KEYS_MAX,
     ChainCheck,
@@ -32,14 +33,17 @@ from rmb_peer.registry.tfchain.reading import (
     Unreadable,
     read_best_hash,
     read_last_twin_id,
+    read_tip,
     read_twin_of,
     read_twins,
 )
 from rmb_peer.registry.tfchain.records import PK_BYTES_MAX, relay_text
 from rmb_peer.registry.tfchain.terms import Terms
 from rmb_peer.registry.tfchain.urls import check_node_urls
+from rmb_peer.registry.tfchain.worker import Nodes
 from rmb_peer.registry.tfchain.writing import WRITE_S_MAX, Change, Written, write
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.problems import Problem
 
 if TYPE_CHECKING:
     from rmb_peer.registry.known_twins import KnownTwins
@@ -64,7 +68,12 @@ class Page:
 
 
 class TfchainRegistry(Registry):
-    """A `Registry` that reads and writes twins on tfchain."""
+    """A `Registry` that reads and writes twins on tfchain.
+
+    Attributes:
+        nodes: the choice of node, which reads, writes and a relay's subscription share.
+        chain_check: keeps those connections on one chain.
+    """
 
     def __init__(
         self,
@@ -73,6 +82,7 @@ class TfchainRegistry(Registry):
         connect: Callable[[Sequence[str]], ChainConnection] | None = None,
         read_s_max: float = WORK_S_MAX,
         write_s_max: float = WRITE_S_MAX,
+        metered: bool = False,
     ) -> None:
         """Create the registry; it connects on first use.
 
@@ -81,14 +91,16 @@ class TfchainRegistry(Registry):
             connect: a connection factory, for tests.
             read_s_max: the timeout of one query.
             write_s_max: the timeout of one transaction.
+            metered: check the nodes rarely, to save traffic.
 
         Raises:
             BadRequest: a URL is invalid.
         """
-        self._urls = check_node_urls(tuple(urls))
-        check = ChainCheck()
-        self._connect = connect or (lambda nodes: ChainConnection(nodes, check=check))
-        self._reads = self._connect(self._urls)
+        self.nodes = Nodes(check_node_urls(tuple(urls)))
+        self.chain_check = ChainCheck()
+        self._connect = connect or (lambda nodes: ChainConnection(nodes, check=self.chain_check))
+        self._reads = self._connect(self.nodes)
+        self._watch = NodeWatch(self.nodes, lambda: self._read(read_tip), METERED if metered else USUAL)
         self._batches: Batcher[Record] = Batcher(self._read_twins, READ_KEYS_MAX)
         self._read_s_max = read_s_max
         self._write_s_max = write_s_max
@@ -99,10 +111,12 @@ class TfchainRegistry(Registry):
     async def get(self, twin_id: int) -> Twin | None:
         if not 1 <= twin_id <= TWIN_ID_MAX:
             return None
-        return await self._compared(_readable(await self._batches.get(twin_id)))
+        record = await self._watch.up_to_date(lambda: self._batches.get(twin_id))
+        return await self._compared(_readable(record))
 
     async def get_by_account(self, account: bytes) -> Twin | None:
-        return await self._compared(_readable(await self._read(lambda node: read_twin_of(node, account))))
+        record = await self._watch.up_to_date(lambda: self._read(lambda node: read_twin_of(node, account)))
+        return await self._compared(_readable(record))
 
     async def put(self, signer: Signer, relays: frozenset[str], public_key: bytes | None) -> Twin:
         """Create or update the signer's twin. An identical record is not rewritten, since writing costs a fee.
@@ -157,18 +171,18 @@ class TfchainRegistry(Registry):
         Raises:
             ChainUnavailable: no node responds.
         """
-        at, total = await self._read(_best_and_last)
+        at, total = await self._watch.up_to_date(lambda: self._read(_best_and_last))
         for first in range(1, total + 1, READ_KEYS_MAX):
             ids = range(first, min(first + READ_KEYS_MAX, total + 1))
             records = await self._read_twins(ids, at)
             yield Page([record for record in records.values() if isinstance(record, Twin)], ids[-1], total)
 
     async def watch(self) -> AsyncIterator[Twin]:
-        """Wait forever and yield nothing, because this registry does not push changes of twin records.
+        """Check the nodes forever and yield nothing, because this registry does not push changes of twin records.
 
         As in the Rust gateway, a change is noticed when the cached record expires.
         """
-        await asyncio.Event().wait()
+        await self._watch.run()
         yield Twin(0, b"", frozenset(), None)  # never reached: makes this a generator
 
     def remember(self, known: "KnownTwins", names: Sequence[str] = ()) -> None:
@@ -177,7 +191,7 @@ class TfchainRegistry(Registry):
         The pins are filed under `names`, by default the nodes' host names. The name that a node reports for its chain
         is not used, because the node could reset the pins by changing it.
         """
-        self._known = known.under(names or [f"tfchain:{urlsplit(url).netloc.lower()}" for url in self._urls])
+        self._known = known.under(names or [f"tfchain:{urlsplit(url).netloc.lower()}" for url in self.nodes])
 
     def known_twins(self) -> "KnownTwins | None":
         return self._known
@@ -185,9 +199,13 @@ class TfchainRegistry(Registry):
     def on_contradiction(self, call: Callable[[int], None]) -> None:
         self._contradiction_listeners.append(call)
 
+    def problems(self) -> Iterable[Problem]:
+        return self._watch.problems()
+
     async def close(self) -> None:
         await self._batches.close()
         await self._reads.close()
+        await self._watch.close()
 
     async def _compared(self, twin: Twin | None) -> Twin | None:
         if twin is not None and self._known is not None:
@@ -203,10 +221,13 @@ class TfchainRegistry(Registry):
         return await self._read(lambda node: read_twins(node, ids, at))
 
     async def _read(self, work: Callable[[Node], Result]) -> Result:
-        try:
-            return await self._reads.call(work, limit_s=self._read_s_max)
-        except NodeRefused as error:
-            raise ChainUnavailable(f"the node refuses to answer: {error}") from None
+        def read_or_leave(node: Node) -> Result:
+            try:
+                return work(node)
+            except NodeRefused as error:
+                raise NodeFailed(f"it refuses to answer: {error}") from None
+
+        return await self._reads.call(read_or_leave, limit_s=self._read_s_max)
 
     async def _write(
         self, signer: Signer, create: bool, relays: frozenset[str], public_key: bytes | None, terms: Terms | None
@@ -216,7 +237,7 @@ class TfchainRegistry(Registry):
                 f"the public key has {len(public_key)} bytes, the chain keeps at most {PK_BYTES_MAX}"
             )
         change = Change(create, relay_text(relays), public_key, terms)
-        connection = self._connect(self._urls)
+        connection = self._connect(self.nodes)
         try:
             written: Written = await connection.call(
                 lambda node: write(node, signer, change), limit_s=self._write_s_max, repeat=False

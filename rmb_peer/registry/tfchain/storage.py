@@ -20,6 +20,9 @@ LAST_TWIN_ID_KEY = _TFGRID + bytes.fromhex("f0a47c737494e2f765486518570dbe24")
 EVENTS_KEY = _SYSTEM + bytes.fromhex("80d41e5e16056765bc8461851072c9d7")
 """The storage key of `System.Events`, all events of a block."""
 
+NOW_KEY = bytes.fromhex("f0c365c3cf59d671eb72da0e7a4113c49f1f0515f462cdcf84e0f1d6045dfcbb")
+"""The storage key of `Timestamp.Now`, the time of a block in milliseconds."""
+
 
 def twin_key(twin_id: int) -> bytes:
     """Return the key under which the blockchain's key-value state holds a twin's record, `Twins(id)`."""

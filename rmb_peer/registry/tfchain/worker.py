@@ -14,7 +14,7 @@ from concurrent.futures import Future, InvalidStateError
 from dataclasses import dataclass, field
 from typing import Any
 
-from rmb_peer.registry.tfchain.errors import NodeFailed, unavailable
+from rmb_peer.registry.tfchain.errors import NodeFailed, NodeRefused, unavailable
 from rmb_peer.registry.tfchain.node import Node
 from rmb_peer.runtime.former_names import keep_former_names
 
@@ -50,24 +50,37 @@ class NodeJob:
     begun: bool = False
 
 
-class Nodes:
+class Nodes(tuple[str, ...]):
     """The URLs of the chain nodes and which one is in use, for round-robin failover.
 
-    It is thread-safe, and shared by a worker thread and any thread that replaces it.
+    It is thread-safe, and all connections that get it as their list of URLs use the same node.
 
     Attributes:
         urls: all URLs, in order of preference.
     """
+
+    def __new__(cls, urls: Sequence[str]) -> "Nodes":
+        return super().__new__(cls, urls)
 
     def __init__(self, urls: Sequence[str]) -> None:
         self.urls = tuple(urls)
         self._position = 0
         self._lock = threading.Lock()
 
+    @classmethod
+    def of(cls, urls: Sequence[str]) -> "Nodes":
+        """Return `urls` itself if it is a shared choice of node, and otherwise a new one."""
+        return urls if isinstance(urls, Nodes) else cls(urls)
+
     @property
     def current(self) -> str:
         """The URL of the chain node that is in use, or that the next connection attempt will try."""
         return self.urls[self._position]
+
+    def choose(self, url: str) -> None:
+        """Use the node at `url` from now on."""
+        with self._lock:
+            self._position = self.urls.index(url)
 
     def leave(self, url: str) -> None:
         """Fail over from the tfchain node at `url` to the next one in the list.
@@ -184,7 +197,9 @@ class Worker:
     def _perform(self, job: NodeJob) -> Any:
         failures: dict[str, NodeFailed] = {}
         for _ in range(self._attempts):
-            url = self._nodes.current if self._node is None else self._node.url
+            url = self._nodes.current
+            if self._node is not None and self._node.url != url:
+                self._disconnect()
             try:
                 node = self._node or self._connect(url)
                 job.begun = True
@@ -203,7 +218,10 @@ class Worker:
 
     def _connect(self, url: str) -> Node:
         self.deadline = self._clock() + self._connect_s_max + self._grace_s
-        node = self._dial(url, self._connect_s_max)
+        try:
+            node = self._dial(url, self._connect_s_max)
+        except NodeRefused as error:
+            raise NodeFailed(f"it refuses to answer: {error}") from None
         try:
             self.deadline = self._clock() + self._check_s_max + self._grace_s
             node.limit(self._check_s_max)

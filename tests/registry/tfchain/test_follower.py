@@ -13,6 +13,7 @@ from rmb_peer.registry.tfchain.connection import accept_any
 from rmb_peer.registry.tfchain.follower import ChainFollower, Stage
 from rmb_peer.registry.tfchain.head_tracker import HeadTracker
 from rmb_peer.registry.tfchain.reading import ChainCheck
+from rmb_peer.registry.tfchain.worker import Nodes
 from tests.support.chain import Drop, Fail, Hold, Ignore, Raw, Result, StandIn, needs_chain_data, stand_in_node
 from tests.support.waiting import PATIENCE_S
 
@@ -73,7 +74,7 @@ async def followed(*nodes: StandIn, **options: Any) -> AsyncIterator[Heard]:
     heard = Heard()
     waits = {name: options.pop(name) for name in ("catchup_blocks_max", "stall_s") if name in options}
     follower = ChainFollower(
-        [node.url for node in nodes],
+        options.pop("urls", [node.url for node in nodes]),
         heard,
         following=HeadTracker(clock=asyncio.get_running_loop().time, **waits),
         pauses=Backoff(0.01, 0.05, lambda: 0.0),
@@ -85,6 +86,19 @@ async def followed(*nodes: StandIn, **options: Any) -> AsyncIterator[Heard]:
         yield heard
     finally:
         await follower.stop()
+
+
+async def test_the_follower_shares_its_choice_of_node() -> None:
+    async with stand_in_node() as first, first.mirror() as second:
+        nodes = Nodes([first.url, second.url])
+        async with followed(first, urls=nodes, stall_s=PATIENCE_S) as heard:
+            nodes.choose(second.url)
+            first.produce()
+            await heard.at(first)
+            assert "chain_subscribeNewHeads" in second.faults.asked
+            await second.go_away()
+            await heard.until(lambda: heard.lost[-1:] == [False])
+            assert nodes.current == first.url
 
 
 async def test_twins_are_told_as_they_are_created_and_changed() -> None:

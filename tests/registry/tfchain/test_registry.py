@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import suppress
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -20,6 +21,7 @@ from rmb_peer.registry.tfchain.errors import (
     TwinExists,
     WrongChain,
 )
+from rmb_peer.registry.tfchain.node_watch import NodeWatch
 from rmb_peer.registry.tfchain.reading import ChainCheck
 from rmb_peer.registry.tfchain.registry import TfchainRegistry
 from tests.support.chain import Drop, Fail, Hold, Ignore, Raw, Result, StandIn, needs_chain_data, stand_in_node
@@ -47,6 +49,12 @@ async def registry(node: StandIn) -> AsyncIterator[TfchainRegistry]:
     """A registry on it."""
     async with chain_registry(node.url) as registry:
         yield registry
+
+
+@pytest.fixture
+def only_twins_are_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nodes are not compared, so that a test can count the queries for twins."""
+    monkeypatch.setattr(NodeWatch, "check", AsyncMock())
 
 
 @pytest.mark.parametrize("key_type", KEY_TYPES)
@@ -167,6 +175,7 @@ async def test_nodes_without_batches(node: StandIn, registry: TfchainRegistry) -
     ],
     ids=str,
 )  # fmt: skip
+@pytest.mark.usefixtures("only_twins_are_read")
 async def test_a_node_that_fails_is_replaced(node: StandIn, fault: Drop | Raw | Result) -> None:
     """Whatever it does with a question, the next node answers it."""
     me = new_identity()
@@ -183,6 +192,7 @@ async def test_a_node_that_fails_is_replaced(node: StandIn, fault: Drop | Raw | 
         assert other.faults.asked.count("state_queryStorageAt") == 1
 
 
+@pytest.mark.usefixtures("only_twins_are_read")
 async def test_a_silent_node_is_replaced(node: StandIn) -> None:
     """A node that takes a question and never answers costs its time limit, once."""
     have_twin(node, new_identity())

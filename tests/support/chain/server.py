@@ -12,7 +12,7 @@ from websockets.exceptions import ConnectionClosed
 
 from tests.support.chain import faults as fault
 from tests.support.chain.faults import Faults
-from tests.support.chain.node import Node, Refused
+from tests.support.chain.node import Listeners, Node, Refused
 from tests.support.chain.rpc import Session
 
 HOST = "127.0.0.1"
@@ -69,6 +69,18 @@ class StandIn(Node):
         finally:
             other.faults.clear()
             await other.go_away()
+
+    @asynccontextmanager
+    async def lagging(self) -> AsyncIterator["StandIn"]:
+        """A second node that responds, but gets none of the blocks that are made from now on."""
+        async with self.mirror() as other:
+            other.ledger = copy.copy(self.ledger)
+            other.ledger.chain = list(self.ledger.chain)
+            other.ledger.blocks = dict(self.ledger.blocks)
+            other.listeners = Listeners()
+            other.instant = False
+            other.pool = []
+            yield other
 
     def drop_connections(self) -> None:
         """Cut all connections, without a closing handshake."""

@@ -1,0 +1,144 @@
+"""Which chain node a process uses, and what it reports if none is up to date."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
+import pytest
+
+from rmb_peer.registry.tfchain import node_watch
+from rmb_peer.registry.tfchain.errors import ChainUnavailable
+from rmb_peer.runtime.tasks import end_tasks
+from tests.support.chain import Fail, Ignore, needs_chain_data, stand_in_node
+from tests.support.chain_client import chain_registry, have_twin, new_identity
+from tests.support.waiting import NEVER_S, PATIENCE_S, until
+
+pytestmark = [pytest.mark.slow, needs_chain_data]
+
+
+@pytest.fixture
+async def chain(monkeypatch):
+    """A good node and a lagging one, which are level at first. Their blocks are dated 1970."""
+    monkeypatch.setattr(node_watch, "HOLD_S_MAX", PATIENCE_S)
+    monkeypatch.setattr(node_watch, "WORK_S_MAX", PATIENCE_S)
+    chain = SimpleNamespace(now_s=1000)
+    async with stand_in_node(now_ms=lambda: chain.now_s * 1000) as chain.good:
+        have_twin(chain.good, new_identity())
+        async with chain.good.lagging() as chain.stuck:
+            yield chain
+
+
+@asynccontextmanager
+async def registry_on(chain, *nodes):
+    async with chain_registry(*(node.url for node in nodes)) as registry:
+        registry._watch._clock = lambda: chain.now_s
+        yield registry
+
+
+def later_twin(chain):
+    chain.now_s += 60
+    owner = new_identity()
+    have_twin(chain.good, owner)
+    return owner
+
+
+async def problems_after(chain, registry, seconds):
+    for _ in range(seconds // 15):
+        chain.now_s += 15
+        chain.good.produce()
+        await registry._watch.check()
+    return " ".join(problem.cause for problem in registry.problems())
+
+
+async def test_a_new_twin_is_read_and_written_at_the_node_that_is_ahead(chain):
+    owner = later_twin(chain)
+    async with registry_on(chain, chain.stuck, chain.good) as registry:
+        await registry.update(owner.signer, frozenset({"new.test"}), None)
+    assert chain.good.twins[2].relay == b"new.test"
+
+
+async def test_a_transfer_is_seen_although_the_first_node_lacks_it(chain):
+    chain.now_s += 60
+    chain.good.transfer_twin(1, b"\7" * 32)
+    async with registry_on(chain, chain.stuck, chain.good) as registry:
+        assert (await registry.get(1)).account == b"\7" * 32
+        chain.good.drop_connections()
+        assert (await registry.get(1)).account == b"\7" * 32
+
+
+@pytest.mark.parametrize("idle", [True, False])
+async def test_a_node_that_falls_behind_later_is_left(chain, idle):
+    async with registry_on(chain, chain.stuck, chain.good) as registry:
+        assert await registry.get(2) is None
+        assert registry.nodes.current == chain.stuck.url
+        later_twin(chain)
+        if idle:
+            assert not await problems_after(chain, registry, 15)
+        else:
+            assert await registry.get(2)
+        assert registry.nodes.current == chain.good.url
+
+
+@pytest.mark.parametrize("method", ["*", "state_queryStorageAt"])
+async def test_a_node_that_returns_errors_is_left(chain, method):
+    chain.stuck.faults.on(method, Fail(-32000, "busy"))
+    async with registry_on(chain, chain.stuck, chain.good) as registry:
+        assert await registry.get(1)
+
+
+async def test_a_node_of_another_chain_is_not_ahead(chain):
+    async with stand_in_node(name="another", now_ms=lambda: 10**9) as other:
+        other.produce()
+        async with registry_on(chain, chain.good, other) as registry:
+            assert await registry.get(2) is None
+            assert not await problems_after(chain, registry, 60)
+
+
+async def test_a_silent_spare_node_does_not_block_a_record(chain, monkeypatch):
+    monkeypatch.setattr(node_watch, "HOLD_S_MAX", 0.01)
+    monkeypatch.setattr(node_watch, "WORK_S_MAX", NEVER_S)
+    chain.stuck.faults.on("*", Ignore())
+    async with registry_on(chain, chain.good, chain.stuck) as registry, asyncio.timeout(PATIENCE_S):
+        assert await registry.get(1)
+
+
+async def test_spare_nodes_are_rarely_asked_while_the_node_keeps_pace(chain):
+    async with registry_on(chain, chain.good, chain.stuck) as registry:
+        assert not await problems_after(chain, registry, 900)
+    assert chain.stuck.faults.asked.count("state_queryStorageAt") == 2
+
+
+async def test_the_last_node_is_used_while_behind_but_denies_no_twin(chain):
+    later_twin(chain)
+    async with registry_on(chain, chain.good, chain.stuck) as registry:
+        assert await registry.get(2)
+        chain.good.faults.on("*", Fail(-32000, "busy"))
+        assert await registry.get(1)
+        with pytest.raises(ChainUnavailable, match="may lack this twin"):
+            await registry.get(2)
+        assert "is behind" in await problems_after(chain, registry, 30)
+        chain.good.faults.clear()
+        assert not await problems_after(chain, registry, 15)
+        assert await registry.get(2)
+
+
+async def test_a_single_node_that_stalls_or_catches_up_is_a_problem(chain):
+    async with registry_on(chain, chain.stuck) as registry:
+        assert not await problems_after(chain, registry, 120)
+        assert "no new blocks" in await problems_after(chain, registry, 15)
+    async with registry_on(chain, chain.good) as registry:
+        chain.good.now_ms = lambda: chain.now_s * 100_000
+        assert "catching up" in await problems_after(chain, registry, 60)
+
+
+async def test_an_idle_process_notices_a_lasting_outage_and_its_end(chain):
+    async with registry_on(chain, chain.good) as registry:
+        chain.good.faults.on("*", Fail(-32000, "busy"))
+        assert not await problems_after(chain, registry, 30)
+        registry._watch._pace = node_watch.Pace(0, 0.01, 600)
+        watching = asyncio.ensure_future(anext(registry.watch()))
+        chain.now_s += 15
+        await until(lambda: list(registry.problems()))
+        chain.good.faults.clear()
+        await until(lambda: not list(registry.problems()))
+        await end_tasks([watching])
