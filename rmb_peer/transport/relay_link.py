@@ -25,6 +25,7 @@ from rmb_peer.runtime.failures import unexpected, why_unreachable
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.http_response import HttpResponse
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.relay_trust import current_trust
 from rmb_peer.runtime.tasks import is_set_within
 from rmb_peer.transport.address_change import watch_address
@@ -66,6 +67,11 @@ PROBE_S = 12
 
 The probe lets an idle gateway notice that its NAT has a new address.
 """
+
+WARN_AGAIN_S = 600.0
+"""Seconds before the same failure is a warning again, unless the relay was connected in between."""
+
+_FAILURES_MAX = 16
 
 METERED_IDLE_S = 55
 METERED_RELAY_IDLE_S = 70
@@ -202,6 +208,7 @@ class RelayLink:
         """How long the last connection stayed open after its handshake."""
         self._round_trip_s: float | None = None
         self._last_error: tuple[float, str] | None = None
+        self._quiet_until_s: Lru[tuple[str, str], float] = Lru(_FAILURES_MAX)
         self._last_response: tuple[float, HttpResponse] | None = None
         """The monotonic time and content of the relay's last handshake response, used to detect clock skew."""
 
@@ -430,6 +437,7 @@ class RelayLink:
     def _set_connected(self, connected: bool) -> None:
         self.connected = connected
         if self._driver is not None:
+            self._quiet_until_s.clear()
             event(_LOG, logging.INFO, "now connected", relay=self.url, twin=self._twin, protocol=self._driver.name)
         self._pool.link_changed(self)
 
@@ -439,5 +447,9 @@ class RelayLink:
             self._report("rmb.2 negotiation failed", "the next attempt uses rmb.1")
 
     def _report(self, text: str, reason: str) -> None:
-        self._last_error = self._clock(), f"{text}: {reason}"
-        event(_LOG, logging.WARNING, text, relay=self.url, reason=reason)
+        now_s = self._clock()
+        self._last_error = now_s, f"{text}: {reason}"
+        is_due = now_s >= (self._quiet_until_s.get((text, reason)) or now_s)
+        if is_due:
+            self._quiet_until_s.put((text, reason), now_s + WARN_AGAIN_S)
+        event(_LOG, logging.WARNING if is_due else logging.DEBUG, text, relay=self.url, reason=reason)
