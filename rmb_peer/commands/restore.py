@@ -105,7 +105,8 @@ def _rules_note(redis: Any) -> list[str]:
     from rmb_peer.gateway.access_control.access import Access
     from rmb_peer.gateway.access_control.exposure import exposure
 
-    if (text := last_status(redis, "access").get("text")) in (None, exposure(Access())["text"]):
+    without_rules = [exposure(Access(), on_tfchain=on_tfchain)["text"] for on_tfchain in (False, True)]
+    if (text := last_status(redis, "access").get("text")) in (None, *without_rules):
         return []
     return [
         "warning: a backup holds no access rules or [[serve]] tables, and without them every own site may call every "

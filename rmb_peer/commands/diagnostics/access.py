@@ -10,7 +10,7 @@ from rmb_peer.gateway.configuration.config import GatewayConfig
 
 def access_line(config: GatewayConfig) -> str:
     """Return who may call what, as far as the settings alone decide it."""
-    text = str(exposure(config.access)["text"])
+    text = str(exposure(config.access, on_tfchain=config.is_on_tfchain)["text"])
     return f"unless the gateway was closed before, {text}" if _is_unstated(config) else text
 
 

@@ -12,14 +12,15 @@ LISTED_MAX = 6
 """Number of rules, sites or commands that the line lists before it only counts."""
 
 
-def exposure(access: Access) -> dict[str, Any]:
+def exposure(access: Access, *, on_tfchain: bool = False) -> dict[str, Any]:
     """Return the line as `text`, and the command patterns that are `open` to and `denied` for all own sites.
 
-    `open` does not apply to the commands in `tables`.
+    `open` does not apply to the commands in `tables`. On tfchain, where anybody can create a twin, all are own sites.
     """
+    everybody = "every twin on tfchain" if on_tfchain else "every own site"
     own, partners, denied = access.listed()
-    tables = [f"{command} is {_callers(words)}" for command, words in access.tables.items()]
-    parts = [*(_clauses(own, "may call", "every own site") or ["own sites may call nothing"])]
+    tables = [f"{command} is {_callers(words, everybody)}" for command, words in access.tables.items()]
+    parts = [*(_clauses(own, "may call", everybody) or ["own sites may call nothing"])]
     parts += _clauses(partners, "may call", "")
     if tables:
         parts = [*_shortened(tables, "tables"), f"otherwise {parts[0]}", *parts[1:]]
@@ -43,8 +44,8 @@ def restricting_rule(published: Mapping[str, Any], command: str) -> str | None:
     )
 
 
-def _callers(words: Sequence[str]) -> str:
-    sites = _shortened(["every own site" if word == EVERYBODY else word for word in words], "sites")
+def _callers(words: Sequence[str], everybody: str) -> str:
+    sites = _shortened([everybody if word == EVERYBODY else word for word in words], "sites")
     return f"for {', '.join(sites) or 'no other site'}"
 
 

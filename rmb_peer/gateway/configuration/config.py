@@ -181,6 +181,11 @@ class GatewayConfig:
         return self.substrate or (self.registry or "relay:",)
 
     @property
+    def is_on_tfchain(self) -> bool:
+        """Whether the registry is tfchain, whichever setting names its node."""
+        return self.registry_urls[0].lower().startswith(("ws:", "wss:"))
+
+    @property
     def embedded_port(self) -> int | None:
         """The TCP port of the Redis server that the gateway starts itself (`--redis embedded`); `None` if that server
         listens only on its Unix socket.

@@ -272,7 +272,7 @@ class LiveRules:
             self._policy = self.access.policy(own_twin, draining, self._is_undecided)
             # What is open keeps the former rules until `restrict`, when the names in the new ones are resolved.
             gate.enforce(replace(self._policy, may_continue=gate.policy.may_continue))
-            self._exposure = exposure(access)
+            self._exposure = exposure(access, on_tfchain=config.is_on_tfchain)
             names.on_change()  # the mirror leaves out denied twins
 
     def _close_topics(self, config: GatewayConfig) -> None:
