@@ -34,6 +34,7 @@ from rmb_peer.gateway.identity.name_mirror import NameMirror
 from rmb_peer.gateway.identity.own_name import OwnName
 from rmb_peer.gateway.identity.own_record import NewTwinId, OwnRecord, OwnStanding
 from rmb_peer.gateway.identity.own_relays import OwnRelays, relay_policy
+from rmb_peer.gateway.identity.record_check import RecordCheck
 from rmb_peer.gateway.identity.standby_key import own_twin
 from rmb_peer.gateway.message_path import MessagePath
 from rmb_peer.gateway.monitoring.http import listening
@@ -319,6 +320,11 @@ class Gateway:
                 policy=NOBODY,
             )
             parts = await self._build(endpoint, store, cache, tasks, uid_key, socket, workers)
+            if config.is_on_tfchain:
+                key = self._identity.public_key if who.publishes_key else None
+                check = RecordCheck(config, cache, own_record, endpoint.pool, key)
+                collector.problem_sources.append(check.problems)
+                tasks.create_task(check.run())
             sending, topics_task = self._start(parts, store, collector, tasks)
             for work in (
                 keeper.run(),

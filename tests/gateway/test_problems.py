@@ -22,6 +22,7 @@ from rmb_peer.durable import keys as durable_keys
 from rmb_peer.gateway.app import Gateway
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.features.feature import Feature
+from rmb_peer.gateway.identity.record_check import RecordCheck
 from rmb_peer.gateway.monitoring import status_gauge, status_source
 from rmb_peer.gateway.receiving.waiting_requests import WaitingRequests
 from rmb_peer.inspection.health import LISTED_MAX, site_problems
@@ -178,6 +179,17 @@ def disconnected(site):
     returns("endpoint.pool.status", [replace(link, connected=False) for link in site.endpoint.pool.status()])(site)
 
 
+def record_differs(*more_relays, **changes):
+    def cause(site):
+        twin = site.gateway.twin
+        config = replace(site.config, relay=(*site.config.relay, *more_relays))
+        record = SimpleNamespace(latest=replace(twin, **changes))
+        check = RecordCheck(config, None, record, site.endpoint.pool, twin.public_key)
+        site.patch(site.collector, "problem_sources", [check.problems])
+
+    return cause
+
+
 CAUSES = {
     "access_held_closed": sets("rules._closed._closed", frozenset({"*"})),
     "applications_cannot_connect": sets("collector._app_problems", {"127.0.0.1:1": "in use"}),
@@ -203,6 +215,8 @@ CAUSES = {
     "order_blocked": order(groups=[{"name": "bookings", "obstacle": "full"}]),
     "order_stalled": order(trouble="no majority"),
     "outbox_stuck": old_outbox_entry,
+    "own_record_incomplete": record_differs("ws://other.test"),
+    "own_record_wrong": record_differs(relays=frozenset({"other.test"})),
     "partner_call_denied": returns("endpoint.gate.guests.problems", TEXTS),
     "pins_conflict": sets("collector._pin_conflicts", [7]),
     "pins_reset": sets("collector.pins_problem", "the registry has moved"),

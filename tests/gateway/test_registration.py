@@ -30,15 +30,16 @@ def _decide(recorded: set[str], wanted: set[str], *, key: bytes | None = PK, ove
         ({A}, {A}, None, False, {A}, True, False),
         ({A, B}, {A, B, C}, PK, False, {A, B, C}, True, False),
         ({A, B}, {A}, PK, False, {A, B}, False, True),
-        ({A, B}, {C}, PK, False, {A, B}, False, True),
-        ({A, B}, {C}, OTHER, False, {A, B}, True, True),
+        ({A, B}, {C}, PK, False, {C}, True, False),
+        ({A, B}, {A, C}, PK, False, {A, B}, False, True),
+        ({A, B}, {A}, OTHER, False, {A, B}, True, True),
         ({A, B}, {A}, PK, True, {A}, True, False),
     ],
 )
 def test_decisions(
     recorded: set[str], wanted: set[str], key: bytes | None, overwrite: bool, relays: set[str], write: bool, kept: bool
 ) -> None:
-    """Relays are sets; one relay gives way; several are only added to, unless told otherwise; a key is always set."""
+    """Relays are sets; a record with one of ours is only added to, unless told otherwise; a key is always set."""
     assert _decide(recorded, wanted, key=key, overwrite=overwrite) == (relays, write, kept)
 
 
@@ -57,11 +58,11 @@ async def test_a_record_of_several_is_kept_with_a_warning(caplog: pytest.LogCapt
     registry, me = MemoryRegistry(), new_identity("ed25519")
     await registry.put(me.signer, frozenset({A, B}), me.public_key)
     with caplog.at_level(logging.WARNING, "rmb.gateway"):
-        twin = await settle_own_record(registry, me, DesiredRecord(frozenset({C}), costs_a_fee=True))
+        twin = await settle_own_record(registry, me, DesiredRecord(frozenset({A}), costs_a_fee=True))
     assert twin.relays == {A, B}
     assert "--overwrite-relays" in caplog.text
     for wish, relays in (
         (DesiredRecord(frozenset({C}), costs_a_fee=True, overwrite_relays=True, no_update=True), {A, B}),
-        (DesiredRecord(frozenset({C}), costs_a_fee=True, overwrite_relays=True), {C}),
+        (DesiredRecord(frozenset({A}), costs_a_fee=True, overwrite_relays=True), {A}),
     ):
         assert (await settle_own_record(registry, me, wish)).relays == relays

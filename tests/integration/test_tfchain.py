@@ -32,11 +32,11 @@ async def test_start_without_twin_and_without_chain(tmp_path: Path) -> None:
             assert await gateway.ended() == 1
             node.fund(account)
             node.put_twin(account, relay="aa.test_bb.test", pk=PK)
+            await gateway.start()
+            assert node.twins[1].relay == b"localhost"
+            assert await gateway.stop() == 0
             blocks = node.best.number
             await gateway.start()
-            await gateway.event(
-                "keeping unconfigured relays in our registry record; use --overwrite-relays to remove them"
-            )
             assert await gateway.stop() == 0
             assert node.best.number == blocks
         await gateway.start()

@@ -64,7 +64,7 @@ async def find_record(
         how = "create one with `rmb-peer twin create`" if config.substrate else "the gateway creates one when it starts"
         return None, [doubtful("registry", "no twin is registered for this identity", how)]
     ours = chain_relays(config.relay_names) if config.substrate else config.relay_names
-    update = "start the gateway, or use `rmb-peer twin update`"
+    update = "start or restart the gateway without --no-update, or use `rmb-peer twin update`"
     findings = [good("registry", f"this identity is twin {twin.id}")]
     if (missing := ours - twin.relays) and registry.network() is None:  # in a network, the gateway chooses
         listed = ", ".join(sorted(twin.relays)) or "no relay"

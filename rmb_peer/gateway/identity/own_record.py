@@ -10,11 +10,12 @@ import logging
 import random
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 
 from rmb_peer.endpoint.own_twin import KNOWN_TIMEOUT_S as KNOWN_TIMEOUT_S
 from rmb_peer.endpoint.own_twin import found_or_cached, recall_own_twin
 from rmb_peer.gateway.identity.own_name import OwnName
-from rmb_peer.gateway.identity.registration import DesiredRecord, settle_own_record
+from rmb_peer.gateway.identity.registration import DesiredRecord, decide, settle_own_record
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.identity import Identity
@@ -61,6 +62,7 @@ class OwnRecord:
 
     Attributes:
         deletion: the registry's message while it says that this twin was deleted. Nothing is written meanwhile.
+        latest: the record as the registry last returned it; `None` until the registration at startup has ended.
     """
 
     def __init__(
@@ -85,6 +87,8 @@ class OwnRecord:
             name: the site name, which is published whenever the record is checked.
         """
         self.deletion: str | None = None
+        self.latest: Twin | None = None
+        self._being_replaced: Twin | None = None
         self._registry = registry
         self._queues = queues
         self._identity = identity
@@ -101,6 +105,7 @@ class OwnRecord:
         is unavailable (spec rmb 7.3).
 
         If an earlier run cached the record, return that copy after a timeout; `look_after` completes the lookup.
+        A write to tfchain outlasts that timeout, so there the copy has the relays and key that are being written.
 
         Raises:
             OtherError: the registry rejects the gateway.
@@ -115,9 +120,8 @@ class OwnRecord:
                 raise
             return known  # keep running, to show the reason and to go on if the operator lets the twin back in
         if not self._registration.done():
-            text = "the registry of twins does not respond: continuing with our cached record"
-            event(_LOG, logging.WARNING, text, twin=twin.id)
-        elif known is not None and twin.id != known.id:
+            twin = self._provisional(twin)
+        if known is not None and twin.id != known.id:
             _warn_of_new_id(twin, known)
         return twin
 
@@ -136,10 +140,11 @@ class OwnRecord:
         if self._registration is not None:
             with suppress(AccountDeleted):
                 twin = _check_change(twin, await self._registration)
-        seen = _link_snapshot(links())
+        with_errors = not self._desired.costs_a_fee  # tfchain loses no record, and `RecordCheck` reads it regularly
+        seen = _link_snapshot(links(), with_errors)
         while True:
             await next_tick(LOOK_S)
-            now = _link_snapshot(links())
+            now = _link_snapshot(links(), with_errors)
             if now == seen and not self._returned.is_set():
                 if self._name is not None and self._name.retry_is_due:
                     await self._name.publish(twin.id)
@@ -161,11 +166,27 @@ class OwnRecord:
         if self._registration is not None:
             await end_tasks([self._registration])
 
+    def _provisional(self, cached: Twin) -> Twin:
+        """Return the record to run with while the registration goes on."""
+        twin = self._being_replaced or cached
+        if self._being_replaced is None:
+            text = "the registry of twins does not respond: continuing with our cached record"
+            event(_LOG, logging.WARNING, text, twin=twin.id)
+        else:
+            event(_LOG, logging.INFO, "our record is still being written: continuing with the new one", twin=twin.id)
+        if self._desired.no_update or not self._desired.costs_a_fee:
+            return twin
+        key = self._identity.public_key
+        return replace(twin, relays=decide(twin, self._desired, key).relays, public_key=key)
+
+    def _note_write(self, record: Twin) -> None:
+        self._being_replaced = record
+
     async def _register(self, wish: DesiredRecord, level: int) -> Twin:
         backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
             try:
-                twin = await settle_own_record(self._registry, self._identity, wish)
+                twin = await settle_own_record(self._registry, self._identity, wish, before_write=self._note_write)
                 break
             except AccountDeleted as error:
                 if self.deletion is None:
@@ -184,6 +205,7 @@ class OwnRecord:
                     await self._report(error.detail)
             await asyncio.sleep(backoff.next_s())
         self.deletion = None
+        self.latest = twin
         if self._report is not None:
             await self._report(None)
         await self._queues.keep_own_record(encode_twin(twin, self._label))
@@ -246,9 +268,11 @@ def urls_of_record(twin: Twin, urls: Sequence[str], wish: DesiredRecord) -> list
     return [*urls, *(f"{scheme}://{name}" for name in others)]
 
 
-def _link_snapshot(links: Sequence[LinkStatus]) -> list[tuple[str, bool, float]]:
+def _link_snapshot(links: Sequence[LinkStatus], with_errors: bool) -> list[tuple[str, bool, float]]:
     """Return the state of each relay connection as (URL, whether connected, time of the last error or 0), sorted.
 
     Comparing two results shows whether a relay has connected, disconnected or rejected the gateway in between.
     """
-    return sorted((link.url, link.connected, link.last_error[0] if link.last_error else 0.0) for link in links)
+    return sorted(
+        (link.url, link.connected, link.last_error[0] if with_errors and link.last_error else 0.0) for link in links
+    )

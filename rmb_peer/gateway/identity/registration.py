@@ -1,8 +1,8 @@
 """Registration of the gateway's relays and encryption key in its registry record (spec rmb 7.3, spec tfchain 7).
 
 Where writes cost a fee (tfchain), the gateway never creates a twin and never rewrites an unchanged record. It removes
-relays from a multi-relay record only on request, because other programs with the same key may use them. The caller
-retries if the registry is unavailable.
+relays from a multi-relay record only on request, or if it uses none of them, because other programs with the same key
+may use them. The caller retries if the registry is unavailable.
 """
 
 import logging
@@ -66,13 +66,21 @@ def decide(record: Twin, wish: DesiredRecord, public_key: bytes) -> Decision:
 
     `record` is compared with the relays in `wish`, in any order, and with the gateway's encryption key `public_key`.
     """
-    kept = len(record.relays) > 1 and bool(record.relays - wish.relays) and not wish.overwrite_relays
+    kept = bool(record.relays & wish.relays) and bool(record.relays - wish.relays) and not wish.overwrite_relays
     relays = record.relays if kept else wish.relays
     return Decision(relays, (relays, public_key) != (record.relays, record.public_key), kept)
 
 
-async def settle_own_record(registry: Registry, identity: Identity, wish: DesiredRecord) -> Twin:
+async def settle_own_record(
+    registry: Registry,
+    identity: Identity,
+    wish: DesiredRecord,
+    *,
+    before_write: Callable[[Twin], None] = lambda record: None,
+) -> Twin:
     """Return the gateway's registry record, creating or updating it if necessary and allowed.
+
+    `before_write` is given the present record before a write that costs a fee.
 
     Raises:
         RegistryUnavailable: the registry does not respond.
@@ -105,4 +113,5 @@ async def settle_own_record(registry: Registry, identity: Identity, wish: Desire
         )
     if not decision.write:
         return record
+    before_write(record)
     return await registry.put(identity.signer, decision.relays, identity.public_key)

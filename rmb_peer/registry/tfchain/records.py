@@ -104,13 +104,18 @@ def relay_text(relays: frozenset[str]) -> str | None:
     return _without_quirk(relays, text)
 
 
+def without_port(name: str) -> str:
+    """Return a relay's name as the chain stores it."""
+    return name if name.startswith("[") else name.partition(":")[0]
+
+
 def chain_relays(relays: frozenset[str]) -> frozenset[str]:
     """Return relay names without ports, as the chain requires and the Rust gateway writes them (spec rmb 7.2).
 
     Raises:
         RelayTextRefused: the chain would reject one of the names.
     """
-    names = frozenset(name if name.startswith("[") else name.partition(":")[0] for name in relays)
+    names = frozenset(map(without_port, relays))
     relay_text(names)
     return names
 
