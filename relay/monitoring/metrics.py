@@ -73,6 +73,7 @@ class Metrics:
         chain_reconnecting: whether the subscription to the chain's new blocks is down.
         chain_reconnects: attempts to reconnect to the chain.
         chain_errors: blocks whose events could not be processed, by stage.
+        chain_unavailable: returns whether no chain node has been usable and up to date for a while.
         chain_block: the latest processed block.
         chain_stored, chain_updated: twins created or changed on chain.
         sessions: returns the number of connected sessions.
@@ -140,6 +141,7 @@ class Metrics:
     registry_copy: Callable[[], Iterable[tuple[str, str, float]]] | None = None
     registry_copy_rejected: int = 0
     untrusted_proxies: UntrustedProxies = field(default_factory=UntrustedProxies, init=False, compare=False)
+    chain_unavailable: Callable[[], bool] = field(default=bool, kw_only=True)
     directory_forged: int | None = field(default=None, kw_only=True)
     directory_foreign: int = field(default=0, kw_only=True)
     network: Callable[[], Iterable[tuple[str, str, float]]] = field(default=tuple, kw_only=True)
@@ -224,6 +226,7 @@ class Metrics:
         name = "events_listener_"
         stages: tuple[ListenerStage, ...] = ("decode", "cache_set")
         errors = [({"stage": stage}, self.chain_errors[stage]) for stage in stages]
+        yield _gauge("relay_chain_unavailable", "1 while no chain node is up to date.", self.chain_unavailable())
         yield _gauge(f"{name}reconnecting", "1 while the chain cannot be followed.", self.chain_reconnecting)
         yield _counter(f"{name}reconnect_cycles_total", "Attempts to follow the chain again.", self.chain_reconnects)
         yield f"{name}errors_total", "counter", "Blocks whose events could not be used.", errors

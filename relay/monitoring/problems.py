@@ -97,6 +97,9 @@ def _metric_notices(total: Total) -> Iterator[Notice]:
         else:
             cause = "Requests come through an untrusted proxy, so its clients share the limits of one address"
             yield notice("proxy_untrusted", cause, remedy, severity=Severity.WARNING)
+    if total("relay_chain_unavailable"):
+        cause = "New and changed twins cannot be read from tfchain: its nodes are down or behind"
+        yield notice("chain_unavailable", cause, "The log has the reason. Repair a node, or add one with --substrate")
     if copy := copy_status(total):
         cause = f"Registry copy: {copy['text']}"
         if copy["state"] == "older_relay":

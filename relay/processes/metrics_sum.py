@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from rmb_peer.monitoring.prometheus import number_text
 
 _LARGEST = (
-    *("_block_number", "_reconnecting", "_age_seconds", "_entries_shared", "_max_fds"),
+    *("_block_number", "_reconnecting", "_age_seconds", "_entries_shared", "_max_fds", "_chain_unavailable"),
     *("_federation_waiting", "_federation_waiting_bytes", "_federation_oldest_seconds", "_federation_open"),
     *("_federation_last_error", "_stored_messages", "_stored_bytes", "_store_may_evict", "_shards_unavailable"),
     *("_registry_copy_state", "_registry_copy_twins", "_untrusted_proxy"),

@@ -252,6 +252,7 @@ def _open_chain(
     from rmb_peer.registry.tfchain.head_tracker import HeadTracker
 
     registry = open_tfchain(*nodes)
+    metrics.chain_unavailable = lambda: any(registry.problems())
     cached = _open_cache(stack, registry, metrics, kept)
     follower = ChainFollower(
         registry.nodes,

@@ -244,7 +244,7 @@ class Gateway:
             registry = await stack.enter_async_context(self._registry(self._config.relay))
             registry.remember(KnownTwins.in_redis(queues.call))
             self._rules.groups.attach(registry.network())
-            collector.problem_sources.append(self._rules.problems)
+            collector.problem_sources.extend((self._rules.problems, registry.problems))
             collector.access = self._rules.exposure
             collector.tunnels = self.tunnels.status
             kept = PersistentTwinCache(queues.call, twin_key, self._registry_label, keep_s=STALE_S)
@@ -504,7 +504,8 @@ class Gateway:
         config = self._config
         credentials = Credentials(self._identity.signer, config.relay, self._tickets.of, config.name)
         direct = config.direct_listen is not None or bool(config.iroh_relay)
-        rarely = config.metered and not direct  # direct links learn of revoked keys only by polling
+        on_chain = config.registry_urls[0].startswith(("ws://", "wss://"))
+        rarely = config.metered and (on_chain or not direct)  # direct links poll other registries for revoked keys
         registry = open_registry(*config.registry_urls, relays=relays, credentials=credentials, metered=rarely)
         if (view := registry.network()) is not None:
             view.relay_file = self.relay_file

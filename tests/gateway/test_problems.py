@@ -29,6 +29,7 @@ from rmb_peer.inspection.health import LISTED_MAX, site_problems
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.monitoring.status_page import routes
 from rmb_peer.queues import keys
+from rmb_peer.registry.opening import open_tfchain
 from rmb_peer.runtime.problems import Problem, Severity
 from rmb_peer.store.lease_members import members_key
 from tests.inspection.test_health import durable, outbox
@@ -118,6 +119,12 @@ def network(**fields):
     return returns("collector.name.network", {"name": "acme", "site": "hq", "groups": [], "overdue": False} | fields)
 
 
+def chain_outage(site):
+    chain = open_tfchain("ws://never-dialled.invalid")
+    chain._watch._outage = "no node responds"
+    site.patch(site.collector, "problem_sources", [chain.problems])
+
+
 def order(**fields):
     def cause(site):
         parts = site.collector.parts
@@ -193,6 +200,7 @@ def record_differs(*more_relays, **changes):
 CAUSES = {
     "access_held_closed": sets("rules._closed._closed", frozenset({"*"})),
     "applications_cannot_connect": sets("collector._app_problems", {"127.0.0.1:1": "in use"}),
+    "chain_unavailable": chain_outage,
     "clock_wrong": returns("collector._clock_problem", "an hour behind"),
     "connections_dropping": method_returns(Listener, "status", {"is_dropping": True}),
     "connections_without_socket": method_returns(Listener, "status", {"socket_problem": "denied"}),
@@ -318,7 +326,8 @@ async def test_a_failed_scan_is_a_problem(site, tmp_path):
 
 
 async def test_every_code_is_tested_and_documented():
-    paths = [path for name in ("gateway", "inspection", "endpoint") for path in ROOT.glob(f"rmb_peer/{name}/**/*.py")]
+    packages = ("gateway", "inspection", "endpoint", "registry")
+    paths = [path for name in packages for path in ROOT.glob(f"rmb_peer/{name}/**/*.py")]
     arguments = re.findall(r'\bProblem\(\s*("[^,]+),', "".join(path.read_text() for path in paths))
     assert (
         set(re.findall(r'"(\w+)"', " ".join(arguments)))

@@ -109,6 +109,7 @@ CAUSES = {
     "store_may_evict": state("metrics", "store_may_evict", True),
     "proxy_untrusted": proxy(ProxyState.SEEN),
     "proxy_clients_rejected": proxy(ProxyState.REJECTED),
+    "chain_unavailable": state("metrics", "chain_unavailable", lambda: True),
     "registry_copy_failing": registry_copy(Condition.UNREACHABLE),
     "registry_outdated": registry_copy(Condition.OLDER_RELAY),
     "remote_relay_failing": failing("far.test"),

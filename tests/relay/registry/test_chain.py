@@ -10,18 +10,20 @@ from relay.app import RelayApp
 from relay.settings.config import RelayConfig
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.token import make_token
+from rmb_peer.registry.tfchain import node_watch, registry
 from tests.support.chain import needs_chain_data, stand_in_node
 from tests.support.hosted_registry import signer
 from tests.support.relay import ALONE, receive, receive_error, request, send
-from tests.support.waiting import PATIENCE_S, until
+from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
 pytestmark = needs_chain_data
 
 
 @pytest.mark.slow
-async def test_twins_of_the_chain_sign_in_and_move_away(tmp_path: Path) -> None:
+async def test_twins_of_the_chain_sign_in_and_move_away(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Records come from the chain; a change reaches the relay by its event, without a question; so does one while the
     node was away."""
+    monkeypatch.setattr(registry, "USUAL", node_watch.Pace(NEVER_S, NEVER_S, NEVER_S))  # queries are counted below
     async with stand_in_node() as node:
         a, b = [node.put_twin(signer(name).account, relay="relay.test") for name in "ab"]
         config = RelayConfig(
@@ -58,8 +60,10 @@ async def test_twins_of_the_chain_sign_in_and_move_away(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_a_relay_starts_without_its_chain(tmp_path: Path) -> None:
-    """It waits for the chain in the background, and serves when the chain is there."""
+async def test_a_relay_starts_without_its_chain(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It waits for the chain in the background, reports that, and serves when the chain is there."""
+    monkeypatch.setattr(registry, "USUAL", node_watch.Pace(0, 0.05, NEVER_S))
+    monkeypatch.setattr(node_watch, "OUTAGE_S", 0)
     async with stand_in_node() as node:
         a = node.put_twin(signer("a").account, relay="relay.test")
         await node.go_away()
@@ -68,7 +72,9 @@ async def test_a_relay_starts_without_its_chain(tmp_path: Path) -> None:
         )
         async with RelayApp(config) as app:
             await until(lambda: app.metrics.chain_reconnects > 0)
+            await until(lambda: b'code="chain_unavailable"' in app.metrics.text())
             await node.listen()
+            await until(lambda: b'code="chain_unavailable"' not in app.metrics.text())
             await until(lambda: app.metrics.chain_block == node.best.number)
             token = make_token(signer("a"), Address(a.id), int(time.time()))
             async with connect(f"{app.url}/?{token}", compression=None, open_timeout=PATIENCE_S) as client:
