@@ -83,6 +83,7 @@ class Arrivals:
         *,
         is_closed: Callable[[TopicId], bool] = lambda topic: False,
         missed: Callable[[JoinedTopic, PeerId, Publication], None] = lambda topic, author, publication: None,
+        not_found: Callable[[JoinedTopic, PeerId, ReceivedPublication], None] = lambda topic, author, arrival: None,
         share: ShareOf = share_of,
     ) -> None:
         """Create an empty reorder buffer.
@@ -94,10 +95,12 @@ class Arrivals:
             lacks: returns whether messages of a publisher are still being fetched.
             is_closed: returns whether a topic is restricted by a ticket or member list; those have their own quota.
             missed: notifies subscribers of a publication that was dropped for exceeding the quota.
+            not_found: notifies them of one whose large data could not be fetched.
             share: returns the key of a publisher in the quota.
         """
         self._lacks = lacks
         self._missed = missed
+        self._not_found = not_found
         self._large = large
         self._give = give
         self._tasks = tasks
@@ -155,6 +158,7 @@ class Arrivals:
             )
             if publication is None:
                 topic.counts["not found"] += 1
+                self._not_found(topic, author, first)
             else:
                 self._deliver(topic, author, first, publication)
                 moved_s = clock()

@@ -46,7 +46,7 @@ class Push(NamedTuple):
         kind: "m" for a message, "o" for one older than the subscription, "n" for a notice of missed messages.
         value: the JSON list entry, up to the value of its last field, `missed`, which the script appends.
         run, run_first, sent_at_ms: the publisher's gateway run, that run's first sequence number, and the send time.
-        since: the first sequence number pushed to this list, if known; used if Redis has no record.
+        since: the first sequence number due to this list, if known; used if Redis has no record.
     """
 
     list_name: str
@@ -174,6 +174,14 @@ class TopicStore:
             for name, authors in positions.items()
         }
         await self._transaction(_changes(keys.TOPIC_POSITIONS, rows))
+
+    async def gaps(self) -> dict[str, bytes]:
+        """Return the encoded state of `GapNotices`, by topic."""
+        return await self._hash(keys.TOPIC_GAPS)
+
+    async def keep_gaps(self, changes: Mapping[str, bytes | None]) -> None:
+        """Store the encoded state of `GapNotices`, by topic; `None` deletes the entry."""
+        await self._transaction(_changes(keys.TOPIC_GAPS, changes))
 
     async def subscribers(self) -> dict[str, bytes]:
         """Return the encoded subscriptions stored in Redis, keyed by their field in the Redis hash."""

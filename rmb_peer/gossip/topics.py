@@ -20,6 +20,7 @@ from rmb_peer.gossip.core.events import Delivered, NeighborDown, NeighborUp, Top
 from rmb_peer.gossip.core.messages import Digest, Gossip, Join, Message, Neighbor, PeerId, Stamp, TopicId
 from rmb_peer.gossip.core.node import GossipNode
 from rmb_peer.gossip.envelopes import Envelopes
+from rmb_peer.gossip.gap_notices import GapNotices
 from rmb_peer.gossip.gateway_transport import GatewayCarrier
 from rmb_peer.gossip.large_data import LargeData
 from rmb_peer.gossip.membership import JoinedTopic, JoinedTopics
@@ -177,6 +178,10 @@ class Topics:
         parts = (me, self._membership, swarm, self._large, queues, store)
         self._subscriptions = Subscriptions(*parts, wall_clock, self._denies, names, share=share)
         self._publisher = Publisher(*parts, self._subscriptions.give, wall_clock, names)
+        self._has_relay = endpoint.pool.anyone_connected.is_set
+        self._gaps = GapNotices(
+            self._membership, queues, store, wall_clock, node.lacks, lambda author: author == me or self._denies(author)
+        )
         self._arrivals = Arrivals(
             self._large,
             self._subscriptions.give,
@@ -184,11 +189,12 @@ class Topics:
             node.lacks,
             is_closed=self._is_closed,
             missed=self._subscriptions.missed,
+            not_found=self._gaps.not_found,
             share=share,
         )
         relays.arrived = carrier.arrived
         relays.lost = self._lost
-        self._signatures.received = swarm.received if view is None else self._verified
+        self._signatures.received = self._verified
         registry.exclusions.listeners.append(self._drop_excluded)
         if self._direct is not None:
             swarm.reachable_at(OFFERS_DIRECT)
@@ -199,6 +205,7 @@ class Topics:
         try:
             await self._publisher.begin()
             await self._membership.recall()
+            await self._gaps.recall()
             await self._subscriptions.recall()
             await self._publisher.recall()
             async with TaskGroup() as tasks:
@@ -301,7 +308,7 @@ class Topics:
         record that a neighbor was added or removed.
 
         Reports of lost messages (`Missed`) are ignored, because gaps are detected from the publications' sequence
-        numbers.
+        numbers, and by `GapNotices`.
         """
         found = self._membership.by_id(topic)
         if found is None:
@@ -357,8 +364,11 @@ class Topics:
         """Pass a message on, unless the lookup of its author's key has shown that it is a guest without access."""
         if (author := author_of(message)) and self._membership.closed.why_not_guest(message.topic, author):
             self._counts["refused"] += 1
-        else:
-            self._swarm.received(peer, message)
+            return
+        topic = self._membership.by_id(message.topic)
+        if type(message.body) is Digest and topic is not None and peer in topic.neighbors:
+            self._gaps.claimed(topic, message.body)
+        self._swarm.received(peer, message)
 
     def _count_duplicate(self, topic: JoinedTopic, message: Gossip) -> None:
         if type(message.id) is Stamp and self._swarm.node.is_too_old(topic.id, message.id):
@@ -379,6 +389,8 @@ class Topics:
             return
         topic.counts["batches"] += 1
         topic.counts["received"] += len(batch)
+        if batch:
+            self._gaps.delivered(topic, event.id, batch[0], replayed=event.replayed)
         for publication in batch:
             complete = number if publication is batch[-1] else number - 1
             self._arrivals.came(
@@ -397,7 +409,7 @@ class Topics:
                 self._direct.look_after(filter(self._offers.get, self._neighbors()))
             if await self._store.went_back():
                 event(_LOG, logging.WARNING, "Redis has lost data; writing the state of topics again")
-                for part in (self._publisher, self._subscriptions, self._membership):
+                for part in (self._publisher, self._subscriptions, self._membership, self._gaps):
                     await part.rewrite()
             await self._publisher.report_rollbacks(self._subscriptions.report_rollback)
             await self._subscriptions.look_after()
@@ -406,6 +418,7 @@ class Topics:
             positions = self._membership.positions()
             done = self._publisher.take_done()
             await self._subscriptions.written()  # otherwise local subscribers could lose these in a crash
+            await self._gaps.look_after(self._subscriptions.written, has_relay=self._has_relay())
             await self._membership.remember_positions(positions)
             if done:
                 await self._store.left(done)

@@ -328,6 +328,9 @@ It is kept for durable subscriptions, which also get the messages published whil
 resumes at these positions.
 """
 
+TOPIC_GAPS = "rmb:topics:gaps"
+"""Hash by topic: what the gateway needs to tell subscribers of the messages that they lose while it is stopped."""
+
 TOPIC_READ_PREFIX = "rmb:topics:read:"
 """Prefix of the hashes that record each local subscriber's progress. There is one hash per subscriber's list.
 

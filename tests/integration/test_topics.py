@@ -337,3 +337,22 @@ async def test_an_overlong_line_is_skipped(net: Network, tmp_path: Path) -> None
     _, errors = await saying.communicate()
     assert (saying.returncode, b"line 2 is skipped" in errors) == (1, True)
     assert [text for _, _, text in await heard(a, 2, "long")] == ["before", "after"]
+
+
+async def test_a_long_outage_is_reported(net: Network) -> None:
+    """The stored times are moved back by an hour. The subscription continues after the notice."""
+    a = net.sites[0]
+    await subscribe(a, "outage", "outage")
+    await until(lambda: a.redis.hexists(keys.TOPIC_GAPS, "outage"))
+    await a.gateway.kill()
+    for key, name, index in (
+        (keys.TOPIC_GAPS, "outage", 1),
+        (keys.TOPIC_SUBSCRIBERS, '["outage","outage"]', "since_s"),
+    ):
+        stored = json.loads(await a.redis.hget(key, name))
+        stored[index] -= 3600
+        await a.redis.hset(key, name, json.dumps(stored))
+    await a.gateway.start()
+    assert (await a.pop("outage"))["err"]["code"] == 410
+    await publish(a, "outage", "1")
+    assert await heard(a, 1, "outage") == [(a.twin, 1, "1")]

@@ -79,6 +79,13 @@ class Publication(NamedTuple):
         """
         return self.run, self.epoch, self.number
 
+    def local_s(self, earlier_ms: int, now_s: float) -> float:
+        """Return a time by the publisher's clock in Unix seconds, corrected if that clock is ahead of ours, `now_s`.
+
+        Return 0 if the time is after this publication's, since the clock has then been set back.
+        """
+        return earlier_ms / 1000 - max(0.0, self.sent_at_s - now_s) if earlier_ms <= self.sent_at_ms else 0.0
+
     @property
     def sent_at_s(self) -> float:
         """The send time in Unix seconds."""

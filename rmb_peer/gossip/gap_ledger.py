@@ -1,0 +1,98 @@
+"""Detection of the lost topic messages that no later sequence number reveals to a list. No I/O; see DESIGN.md."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from rmb_peer.gossip.arrivals import AUTHORS_MAX
+from rmb_peer.gossip.core.authors import NUMBER_MAX
+from rmb_peer.gossip.core.messages import Held, PeerId, Stamp
+from rmb_peer.gossip.membership import KEPT_S
+
+Batch = tuple[int, int]
+"""A publisher's incarnation, and the number of a batch in it."""
+
+
+class Mark(NamedTuple):
+    """A publisher's last batch that was delivered or reported as lost.
+
+    Subscriptions older than the Unix time `given_s` have had a message of this publisher.
+    """
+
+    batch: Batch = (0, 0)
+    given_s: float = 0.0
+
+
+class Loss(NamedTuple):
+    """Lost messages of a publisher. They concern the subscriptions that began between two Unix times."""
+
+    author: PeerId
+    after_s: float
+    before_s: float
+
+
+class _Claim(NamedTuple):
+    """The lowest and highest batch beyond the mark with which a neighbor's range has ended."""
+
+    lowest: Batch
+    highest: Batch
+    before_s: float
+
+
+@dataclass(slots=True)
+class GapLedger:
+    """Compares the batches that neighbors have seen in one topic with those that arrived.
+
+    Attributes:
+        began_s: Unix time since which marks are kept.
+        marks: by publisher, least recently active first.
+    """
+
+    began_s: float
+    marks: dict[PeerId, Mark] = field(default_factory=dict)
+    _claims: dict[PeerId, _Claim] = field(default_factory=dict)
+
+    def claimed(self, held: Held, now_s: float) -> None:
+        """Note an entry of a neighbor's digest."""
+        batch = (held.incarnation, held.upto)
+        if batch <= self.marks.get(held.author, Mark()).batch or not 0 < held.upto <= NUMBER_MAX:
+            return
+        if claim := self._claims.get(held.author):
+            self._claims[held.author] = _Claim(min(claim.lowest, batch), max(claim.highest, batch), claim.before_s)
+        elif len(self._claims) < AUTHORS_MAX:
+            self._claims[held.author] = _Claim(batch, batch, self._before_s(held.author, now_s))
+
+    def delivered(self, stamp: Stamp, sent_s: float, now_s: float) -> Loss | None:
+        """Note a batch. If it follows a gap, return the loss for the lists that have no earlier number to compare."""
+        author, life, number = stamp
+        batch = (life, number)
+        mark = self.marks.get(author, Mark())
+        if batch <= mark.batch:
+            return None
+        claim = self._claims.pop(author, None) or _Claim(batch, batch, self._before_s(author, now_s))
+        if claim.highest > batch:
+            self._claims[author] = claim._replace(lowest=claim.lowest if claim.lowest > batch else claim.highest)
+        self._mark(author, Mark(batch, sent_s))
+        is_next = claim.lowest[0] >= life and (number == 1 or mark.batch == (life, number - 1))
+        return None if is_next else Loss(author, mark.given_s, min(claim.before_s, sent_s))
+
+    def settle(self, is_fetching: Callable[[PeerId], bool]) -> list[Loss]:
+        """Return, once, the losses of the publishers whose claimed batches are no longer being fetched."""
+        losses = []
+        for author in [author for author in self._claims if not is_fetching(author)]:
+            claim = self._claims.pop(author)
+            self._mark(author, self.marks.get(author, Mark())._replace(batch=claim.highest))
+            losses.append(Loss(author, 0.0, claim.before_s))
+        return losses
+
+    def _before_s(self, author: PeerId, now_s: float) -> float:
+        """An unknown publisher's batches that have expired are older than any younger subscription, or ledger."""
+        if author in self.marks:
+            return now_s
+        return now_s - KEPT_S if self.began_s < now_s - KEPT_S else 0.0
+
+    def _mark(self, author: PeerId, mark: Mark) -> None:
+        self.marks.pop(author, None)
+        self.marks[author] = mark
+        if len(self.marks) > AUTHORS_MAX:
+            del self.marks[next(iter(self.marks))]

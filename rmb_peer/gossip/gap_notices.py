@@ -1,0 +1,162 @@
+"""Error 410 for the subscribers that may have lost topic messages whose numbers are unknown."""
+
+import logging
+import time
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from functools import partial
+
+import orjson
+
+from rmb_peer.gossip.arrivals import ReceivedPublication
+from rmb_peer.gossip.core.messages import Digest, PeerId, Stamp, TopicId
+from rmb_peer.gossip.core.publication import Publication
+from rmb_peer.gossip.gap_ledger import GapLedger, Loss, Mark
+from rmb_peer.gossip.membership import KEPT_S, JoinedTopic, JoinedTopics
+from rmb_peer.gossip.store import TopicStore
+from rmb_peer.queues.base import Delivery, DeliveryResult, LocalQueues
+from rmb_peer.queues.topic_messages import SubscriptionInterrupted, complete, topic_message
+from rmb_peer.runtime.logs import event, get_logger
+
+CONTACT_STEP_S = 60
+"""The time of the last contact is rounded down to this, so that an idle topic is written once a minute."""
+
+_AWAY = "the gateway was stopped or offline for longer than messages are retained: some may be missing"
+_DROPPED = "messages did not fit into this list before the gateway restarted, and may be missing"
+
+_LOG = get_logger("topics")
+
+
+@dataclass(slots=True)
+class _Watch:
+    """The state of one topic with subscribers.
+
+    Attributes:
+        contact_s: Unix time at which the gateway last had a relay or a neighbor.
+        owed: by list, the text of a notice that is yet to be pushed.
+        recalled: the ledger's marks when the gateway started.
+    """
+
+    ledger: GapLedger
+    contact_s: float
+    owed: dict[str, str] = field(default_factory=dict)
+    recalled: dict[PeerId, Mark] = field(default_factory=dict)
+
+
+class GapNotices:
+    """Keeps a `GapLedger` for each topic with subscribers, stores it, and pushes the notices."""
+
+    def __init__(
+        self,
+        membership: JoinedTopics,
+        queues: LocalQueues,
+        store: TopicStore,
+        wall_clock: Callable[[], float],
+        lacks: Callable[[TopicId, PeerId], bool],
+        ignores: Callable[[PeerId], bool],
+    ) -> None:
+        """`lacks` returns whether a publisher's messages are being fetched, and `ignores` whether none is expected."""
+        self._membership = membership
+        self._queues = queues
+        self._store = store
+        self._wall_clock = wall_clock
+        self._lacks = lacks
+        self._ignores = ignores
+        self._watches: dict[str, _Watch] = {}
+        self._stored: dict[str, bytes] = {}
+
+    async def recall(self) -> None:
+        """Load the state from Redis. Call this before any topic is joined."""
+        self._stored = await self._store.gaps()
+        for name, value in self._stored.items():
+            began_s, contact_s, rows, owed = orjson.loads(value)
+            marks = {author: Mark((life, number), given_s) for author, life, number, given_s in rows}
+            self._watches[name] = _Watch(GapLedger(began_s, marks), contact_s, owed, dict(marks))
+
+    async def rewrite(self) -> None:
+        """Store the state again, after Redis has lost data."""
+        await self._store.keep_gaps(self._stored)
+
+    def claimed(self, topic: JoinedTopic, digest: Digest) -> None:
+        """Note a neighbor's digest, at the moment at which the core gets it."""
+        for held in digest.entries if topic.subscribers else ():
+            self._watch(topic).ledger.claimed(held, self._wall_clock())
+
+    def delivered(self, topic: JoinedTopic, stamp: Stamp, first: Publication, *, replayed: bool) -> None:
+        """Note a batch that has arrived and begins with the publication `first`."""
+        if topic.subscribers:
+            now_s = self._wall_clock()
+            sent_s = min(first.sent_at_s, now_s) if replayed else now_s
+            loss = self._watch(topic).ledger.delivered(stamp, sent_s, now_s)
+            if loss and first.number > 1:
+                self._owe(topic, loss._replace(after_s=max(loss.after_s, first.local_s(first.epoch, now_s))))
+
+    def not_found(self, topic: JoinedTopic, author: PeerId, arrival: ReceivedPublication) -> None:
+        """Note that no peer has supplied a publication's large data. Its number stays free, since it may be resent."""
+        if (arrival.life, arrival.batch) > self._watch(topic).recalled.get(author, Mark()).batch:
+            sent_s = arrival.publication.sent_at_s if arrival.replayed else self._wall_clock()
+            self._owe(topic, Loss(author, 0.0, sent_s))
+
+    async def look_after(self, written: Callable[[], Awaitable[None]], *, has_relay: bool) -> None:
+        """Push the notices that are due, and store the state. `written` waits until the lists have what has arrived."""
+        rows = {}
+        for topic in self._membership.topics.values():
+            in_contact = has_relay or bool(topic.neighbors)
+            if not in_contact and topic.counts["published"]:  # only our digest can tell others what has expired here
+                topic.stays_until_s = time.monotonic() + KEPT_S
+            if topic.subscribers:
+                if in_contact:
+                    self._review(topic)
+                marks = self._watch(topic).ledger.marks
+                rows[topic] = [(author, *mark.batch, mark.given_s) for author, mark in marks.items()]
+        self._watches = {topic.name: self._watch(topic) for topic in rows}
+        await written()
+        values = {}
+        for topic, marked in rows.items():
+            watch = self._watch(topic)
+            await self._push(topic, watch.owed)
+            behind = {name: _DROPPED for name, subscriber in topic.subscribers.items() if subscriber.behind}
+            values[topic.name] = orjson.dumps((watch.ledger.began_s, watch.contact_s, marked, behind | watch.owed))
+        before = self._stored
+        self._stored = values
+        if changed := {name: values.get(name) for name in before | values if before.get(name) != values.get(name)}:
+            await self._store.keep_gaps(changed)
+
+    def _watch(self, topic: JoinedTopic) -> _Watch:
+        if topic.name not in self._watches:
+            now_s = self._wall_clock()
+            self._watches[topic.name] = _Watch(GapLedger(now_s), now_s)
+        return self._watches[topic.name]
+
+    def _review(self, topic: JoinedTopic) -> None:
+        watch = self._watch(topic)
+        now_s = self._wall_clock()
+        if abs(now_s - watch.contact_s) > KEPT_S:
+            for name, subscriber in topic.subscribers.items():
+                if abs(now_s - subscriber.since_s) > KEPT_S:
+                    watch.owed[name] = _AWAY
+        watch.contact_s = now_s - now_s % CONTACT_STEP_S
+        for loss in watch.ledger.settle(partial(self._lacks, topic.id)):
+            self._owe(topic, loss)
+
+    def _owe(self, topic: JoinedTopic, loss: Loss) -> None:
+        if self._ignores(loss.author) or not self._membership.closed.lists(topic.id, loss.author):
+            return
+        owed = self._watch(topic).owed
+        text = f"messages of twin {loss.author} could not be fetched, and may be missing"
+        for name, subscriber in topic.subscribers.items():
+            is_concerned = subscriber.accepts(loss.author) and loss.after_s <= subscriber.since_s < loss.before_s
+            if is_concerned and owed.setdefault(name, text) not in (text, _AWAY):
+                owed[name] = "messages of several sites may be missing"
+
+    async def _push(self, topic: JoinedTopic, owed: dict[str, str]) -> None:
+        for name in list(owed):
+            text = owed.pop(name)
+            if name not in topic.subscribers:
+                continue
+            value = topic_message(topic.name, source="", number=0, error=(SubscriptionInterrupted.code, text))
+            (result,) = await self._queues.conclude((Delivery(name, complete(value), (), 0),), (), ())
+            if result is DeliveryResult.DELIVERED:
+                event(_LOG, logging.WARNING, "told a subscriber of a gap", topic=topic.name, list=name, reason=text)
+            else:
+                owed.setdefault(name, text)

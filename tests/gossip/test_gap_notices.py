@@ -1,0 +1,163 @@
+"""Which lists are told of messages that no sequence number reveals."""
+
+import asyncio
+import json
+import time
+from types import SimpleNamespace
+
+import pytest
+
+from rmb_peer.gossip.arrivals import ReceivedPublication
+from rmb_peer.gossip.core.messages import Digest, Held, Stamp
+from rmb_peer.gossip.core.publication import Publication
+from rmb_peer.gossip.gap_notices import GapNotices
+from rmb_peer.gossip.membership import JoinedTopic
+from rmb_peer.gossip.subscribers import Subscriber, Subscribers, message_of
+from rmb_peer.queues.base import DeliveryResult
+from rmb_peer.queues.topic_messages import Subscription
+from tests.gossip.test_store import redis as redis
+from tests.gossip.test_store import redis_url as redis_url
+from tests.gossip.test_store import store as store
+
+AUTHOR = 7
+
+
+class Site:
+    """One subscriber, under a clock that the test moves."""
+
+    def __init__(self, store):
+        self.store = store
+        self.now_s = 1_000_000.0
+        self.topic = JoinedTopic("news", bytes(32))
+        self.subscriber = self.topic.subscribers["mine"] = Subscriber(Subscription(None, "news", "mine"), self.now_s)
+        self.notices = 0
+        self.is_fetching = self.is_full = self.is_denied = False
+
+    async def conclude(self, deliveries, letters, entries):
+        self.notices += not self.is_full
+        return [DeliveryResult.FULL if self.is_full else DeliveryResult.DELIVERED]
+
+    async def start(self, after_s=0):
+        self.now_s += after_s
+        joined = SimpleNamespace(topics={"news": self.topic}, closed=SimpleNamespace(lists=lambda *_: True))
+        self.gaps = GapNotices(
+            joined, self, self.store, lambda: self.now_s, lambda *_: self.is_fetching, lambda _: self.is_denied
+        )
+        await self.gaps.recall()
+        return await self.run()
+
+    async def run(self, minutes=1, has_relay=True):
+        """Return the number of notices so far."""
+        for _ in range(minutes):
+            self.now_s += 60
+            await self.gaps.look_after(Subscribers(self.store, print).written, has_relay=has_relay)
+        return self.notices
+
+    def claim(self, life, upto):
+        self.gaps.claimed(self.topic, Digest((Held(AUTHOR, life, upto + 1, upto),)))
+
+    def publication(self):
+        return Publication(5, 50, int(self.now_s * 1000), None, b"")
+
+    def deliver(self, life, number):
+        self.gaps.delivered(self.topic, Stamp(AUTHOR, life, number), self.publication(), replayed=True)
+
+
+@pytest.fixture
+async def site(redis, store):
+    made = Site(store)
+    await made.start()
+    return made
+
+
+@pytest.mark.parametrize("lost", [(1, 2), (2, 1)])
+async def test_a_lost_end_is_reported_once_when_fetching_ends(site, lost):
+    site.deliver(1, 1)
+    site.claim(*lost)
+    site.is_fetching = True
+    assert await site.run() == 0
+    site.is_fetching = False
+    assert await site.run() == 1
+    await site.start()
+    site.claim(*lost)
+    assert await site.run() == 1
+
+
+@pytest.mark.parametrize(("first", "notices"), [((1, 3), 1), ((2, 1), 1), (None, 1), ((1, 1), 0)])
+async def test_a_lost_start(site, first, notices):
+    await site.run(11)
+    site.claim(1, 1)
+    if first:
+        site.deliver(*first)
+    assert await site.run() == notices
+
+
+async def test_a_lost_middle_is_left_to_the_numbers(site):
+    site.deliver(1, 1)
+    site.claim(1, 5)
+    site.deliver(1, 5)
+    assert await site.run() == 0
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True])
+async def test_history_is_no_gap_even_after_a_restart(site, is_upgraded):
+    site.subscriber.since_s -= 86_400 * is_upgraded
+    site.claim(2, 9)
+    await site.run(11)
+    await site.start(after_s=300)
+    site.claim(1, 4)
+    site.claim(2, 10)
+    site.deliver(2, 10)
+    assert await site.run() == 0
+
+
+async def test_a_denied_author_is_no_gap(site):
+    site.deliver(1, 1)
+    site.is_denied = True
+    site.claim(1, 2)
+    assert await site.run() == 0
+
+
+async def test_a_long_absence_needs_no_witness(site):
+    assert await site.start(after_s=660) == 1
+    site.topic.counts["published"] = 1
+    assert await site.run(11, has_relay=False) == 1
+    assert site.topic.stays_until_s > time.monotonic()
+    assert await site.run(20) == 2
+
+
+async def test_an_overflow_is_reported_after_restarts_once_there_is_room(site, store):
+    site.is_full = True
+    Subscribers(store, print).missed(site.subscriber, AUTHOR, site.publication())
+    await site.run()
+    site.subscriber.behind.clear()
+    assert await site.start() == 0
+    site.is_full = False
+    assert await site.start() == 1
+
+
+async def test_large_data_that_nobody_has(site):
+    site.deliver(1, 1)
+    arrival = ReceivedPublication(site.publication(), 1, 8, True, 1)
+    for _ in range(2):
+        site.gaps.not_found(site.topic, AUTHOR, arrival)
+        assert await site.run() == 1
+        await site.start()
+
+
+@pytest.mark.parametrize("ahead_s", [0, 86_400])
+@pytest.mark.parametrize(
+    ("epoch_s", "run_s", "missed"), [(-10, -10, [1, 4]), (-9000, -10, [3, 4]), (-9000, -9000, None)]
+)
+async def test_the_first_message_names_those_since_the_subscription(redis, store, ahead_s, epoch_s, run_s, missed):
+    now_s = time.time()
+    epoch, run, sent = (int((now_s + ahead_s + offset_s) * 1000) for offset_s in (epoch_s, run_s, 0))
+    publication = Publication(epoch, 5, sent, None, b"", None, run, 3)
+    subscriber = Subscriber(Subscription(None, "news", "mine"), now_s - 3600)
+    lists = Subscribers(store, print)
+    lists.give(subscriber, AUTHOR, publication, message_of("news", AUTHOR, publication))
+    async with asyncio.TaskGroup() as tasks:
+        pushing = tasks.create_task(lists.run())
+        await lists.written()
+        pushing.cancel()
+    assert json.loads(await redis.rpop("mine"))["missed"] == missed
