@@ -252,6 +252,10 @@ class Topics:
             needed = self._neighbors()
             self._direct.close_links(lambda peer: peer in twins and peer not in needed)
 
+    def joined(self) -> list[JoinedTopic]:
+        """Return the topics that this gateway takes part in."""
+        return list(self._membership.topics.values())
+
     def problems(self) -> list[tuple[str, str]]:
         """Return a text and advice for each joined topic that cannot include the partner that its list names."""
         return [] if self._guest_links is None else self._guest_links.problems

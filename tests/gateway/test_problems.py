@@ -19,12 +19,15 @@ from rmb_peer.commands.diagnostics.store import examine_store
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.connections.listener import Listener
 from rmb_peer.durable import keys as durable_keys
+from rmb_peer.gateway.access_control.access import Access
 from rmb_peer.gateway.app import Gateway
+from rmb_peer.gateway.configuration import topic_problems
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.features.feature import Feature
 from rmb_peer.gateway.identity.record_check import RecordCheck
 from rmb_peer.gateway.monitoring import status_gauge, status_source
 from rmb_peer.gateway.receiving.waiting_requests import WaitingRequests
+from rmb_peer.gossip.membership import JoinedTopic
 from rmb_peer.inspection.health import LISTED_MAX, site_problems
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.monitoring.status_page import routes
@@ -55,6 +58,7 @@ async def shared(tmp_path_factory):
         patch.setattr(status_gauge, "PAUSE_S_MIN", 0)
         patch.setattr(status_gauge, "PAUSE_FACTOR", 0)
         patch.setattr(status_source, "REST", 0)
+        patch.setattr(topic_problems, "SETTLE_S", 0)
         patch.setattr(routes, "LOOK_S", 0.02)
         store, _ = await stack.enter_async_context(valkey(folder / "store", port=0))
         relay = await stack.enter_async_context(running(RelayProgram(folder / "relay")))
@@ -197,6 +201,14 @@ def record_differs(*more_relays, **changes):
     return cause
 
 
+def topic(rule, **subscribers):
+    def cause(site):
+        returns("rules.topics.joined", [JoinedTopic("news", bytes(32), subscribers=subscribers)])(site)
+        site.patch(site.rules, "access", Access.read([rule], [], []))
+
+    return cause
+
+
 CAUSES = {
     "access_held_closed": sets("rules._closed._closed", frozenset({"*"})),
     "applications_cannot_connect": sets("collector._app_problems", {"127.0.0.1:1": "in use"}),
@@ -240,6 +252,9 @@ CAUSES = {
     "standby_unreliable": failing_standby,
     "store_failing": returns("collector._trouble", "timeout"),
     "store_unsuitable": evicting,
+    "topic_list_full": topic("*:*", unread=SimpleNamespace(overflows=True)),
+    "topic_shut_out": topic("7:pg"),
+    "topic_without_allowed_site": topic("7:*"),
     "topic_without_partner": returns("rules.topics.problems", TEXTS),
     "tunnels_not_working": returns("collector.tunnels", {"problems": [{"text": "No entry", "advice": "start it"}]}),
 }

@@ -1,12 +1,18 @@
 """Lists that nobody reads leave room in Redis for everything else."""
 
+import asyncio
+
 import pytest
 import pytest_asyncio
 from redis.asyncio import Redis
 
+from rmb_peer.gossip.core.publication import Publication
 from rmb_peer.gossip.store import PUSHED, Push, TopicStore
+from rmb_peer.gossip.subscribers import Subscriber, Subscribers, message_of
 from rmb_peer.order.store import OrderStore, Position
 from rmb_peer.queues import keys
+from rmb_peer.queues.topic_messages import Subscription
+from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.store.address import StoreAddress
 from tests.support.services import valkey
 
@@ -58,6 +64,25 @@ async def test_unread_lists_leave_room_and_learn_what_they_missed(redis, store, 
     await redis.delete("unread")
     assert await store.push([push("unread", last, "n")]) == [PUSHED]
     assert (await redis.rpop("unread")).endswith(b"[%d,%d]}" % (kept + 1, last))
+
+
+async def test_a_list_without_room_is_reported_and_keeps_its_subscription(redis, store):
+    await fill(store, "unread")
+    await redis.config_set("maxmemory", int(0.9 * LIMIT_BYTES))
+    lists = Subscribers(store, pytest.fail)
+    subscriber = Subscriber(Subscription(None, "news", "unread"), 0)
+    publication = Publication(5, 1, 0, None, b"x")
+    running = asyncio.create_task(lists.run())
+    try:
+        lists.give(subscriber, 8, publication, message_of("news", 8, publication))
+        await lists.written()
+        assert (subscriber.overflows, subscriber.full_since_s) == (True, None)
+        await redis.delete("unread")
+        lists.name_missed(subscriber)
+        await lists.written()
+        assert not subscriber.overflows
+    finally:
+        await end_tasks([running])
 
 
 async def test_a_backlog_of_publications_can_move_to_a_list(redis, store):

@@ -1,0 +1,83 @@
+"""Finds the topics whose messages a site loses because of its own settings or programs."""
+
+import logging
+import time
+from collections.abc import Callable, Iterable, Iterator
+
+from rmb_peer.gateway.access_control.access import Access, matches
+from rmb_peer.gossip.closed_topics import ClosedTopics, Members
+from rmb_peer.gossip.membership import JoinedTopic
+from rmb_peer.protocol.live_sets import TwinSet
+from rmb_peer.protocol.names import TOPIC_COMMAND
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.problems import Problem, Severity
+
+SETTLE_S = 4.0
+"""Seconds for which a problem must last. A gateway that starts has yet to resolve names and to find neighbors."""
+
+_ANY_SITE = -1
+"""A twin that only the rules for all sites match."""
+
+_ADD_RULE = f'add "*:{TOPIC_COMMAND}*" to `allow`, or the same rule with sites of the topic in place of the first *'
+_LOG = get_logger("topics")
+
+
+class TopicProblems:
+    """Compares the joined topics with the settings, and logs each new problem."""
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._since_s: dict[Problem, float] = {}
+        self._logged: set[Problem] = set()
+
+    def find(self, topics: Iterable[JoinedTopic], closed: ClosedTopics, access: Access, me: int) -> list[Problem]:
+        """Return the problems that have lasted for `SETTLE_S`."""
+        now_s = self._clock()
+        lenient = access.lenient()
+        found: list[Problem] = []
+        for topic in topics:
+            found += _full_lists(topic)
+            if not any(lenient.permits(peer, TOPIC_COMMAND) for peer in topic.neighbors):
+                found += _reasons_for_isolation(topic.name, closed.members_of(topic.id), lenient, me)
+        self._since_s = {problem: self._since_s.get(problem, now_s) for problem in found}
+        lasting = [problem for problem, since_s in self._since_s.items() if now_s - since_s >= SETTLE_S]
+        for problem in lasting:
+            if problem not in self._logged and problem.severity is Severity.ERROR:
+                event(_LOG, logging.WARNING, "a topic does not work", reason=problem.cause, advice=problem.remedy)
+        self._logged = set(lasting)
+        return lasting
+
+
+def _full_lists(topic: JoinedTopic) -> Iterator[Problem]:
+    for name, subscriber in topic.subscribers.items():
+        if subscriber.overflows:
+            cause = f"The list {name!r} has no room, and misses messages of the topic {topic.name!r}"
+            remedy = 'check the program that reads it, or end the subscription with "exp":0 and delete the list'
+            yield Problem("topic_list_full", Severity.ERROR, cause, remedy)
+
+
+def _reasons_for_isolation(name: str, members: Members | None, access: Access, me: int) -> Iterator[Problem]:
+    """Yield the settings that can explain why a topic has no neighbor."""
+    if isinstance(members, TwinSet) and any(group.members() is None for group in members.live):
+        return
+    if members is not None and me not in members:
+        cause = f"The topic {name!r} reaches no other site, and its `topic-members` does not include this one"
+        remedy = f"add this site (twin {me}) to that list at every member, or to a group in the list"
+        yield Problem("topic_shut_out", Severity.ERROR, cause, remedy)
+    others = [_ANY_SITE] if members is None else [twin for twin in members if twin != me]
+    rejected = [twin for twin in others if not access.permits(twin, TOPIC_COMMAND)]
+    if not rejected:
+        return
+    is_denied = all(access.denies(twin, TOPIC_COMMAND) for twin in rejected)
+    remedy = f"narrow the `deny` rule that covers {TOPIC_COMMAND}" if is_denied else _ADD_RULE
+    if rejected != others or (members is None and not is_denied and _allows_some_site(access)):
+        cause = f"The topic {name!r} reaches none of the sites that this gateway's rules allow"
+        yield Problem("topic_without_allowed_site", Severity.WARNING, cause, f"subscribe at one of them, or {remedy}")
+    else:
+        cause = f"This gateway's rules let no other site exchange the topic {name!r} with it"
+        yield Problem("topic_shut_out", Severity.ERROR, cause, remedy)
+
+
+def _allows_some_site(access: Access) -> bool:
+    own_rules, _, _ = access.listed()
+    return any(matches(pattern, TOPIC_COMMAND) for sites, patterns in own_rules if sites for pattern in patterns)

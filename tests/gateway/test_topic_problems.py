@@ -1,0 +1,49 @@
+"""A site that its own settings keep out of a topic is told what to change."""
+
+import pytest
+
+from rmb_peer.gateway.configuration.topic_problems import SETTLE_S, TopicProblems
+from rmb_peer.gossip.membership import JoinedTopic
+from rmb_peer.protocol.directory.facts import Membership
+from tests.gateway.test_network_groups import OWN, Site
+
+RULE = '"*:rmb.topic*"'
+
+
+@pytest.mark.parametrize(
+    ("settings", "neighbors", "expected"),
+    [
+        ({}, [], None),
+        ({"own_sites": "deny"}, [], ("error", RULE)),
+        ({"allow": ["7:pg"]}, [7], ("error", RULE)),
+        ({"own_sites": "deny", "allow": ["*:rmb.topic*"]}, [], None),
+        ({"allow": ["7:*"]}, [7], None),
+        ({"allow": ["7:*"]}, [], ("warning", RULE)),
+        ({"deny": ["*:rmb.*"]}, [], ("error", "`deny`")),
+        ({"deny": ["7:*"]}, [], None),
+        ({"allow": ["8:*"], "topic_members": ["news=1,@shops"]}, [], ("error", RULE)),
+        ({"allow": ["8:*"], "topic_members": ["news=1,7,8"]}, [], ("warning", RULE)),
+        ({"own_sites": "deny", "topic_members": ["news=1"]}, [], None),
+        ({"topic_members": ["news=@shops"]}, [], ("error", "add this site")),
+        ({"topic_members": ["news=7"]}, [7], None),
+    ],
+)
+def test_settings_that_isolate_a_topic(settings, neighbors, expected, caplog):
+    site = Site(**settings)
+    site.tell(Membership(7, "shops"))
+    closed = site.rules.closed_topics
+    topic = JoinedTopic("news", closed.id_of("news"), neighbors=dict.fromkeys(neighbors))
+    watch = TopicProblems(iter([0, SETTLE_S, 2 * SETTLE_S]).__next__)
+    first, second, third = (watch.find([topic], closed, site.rules.access, OWN) for _ in range(3))
+    assert first == []
+    assert second == third
+    severity, advice = expected or (None, "")
+    assert [(problem.severity, advice in problem.remedy) for problem in second] == [(severity, True)] * bool(expected)
+    assert caplog.text.count("a topic does not work") == (severity == "error")
+
+
+def test_a_group_that_is_not_loaded_excludes_nobody():
+    rules = Site(topic_members=["news=@shops"]).rules
+    topic = JoinedTopic("news", rules.closed_topics.id_of("news"))
+    watch = TopicProblems(iter([0, SETTLE_S]).__next__)
+    assert not any(watch.find([topic], rules.closed_topics, rules.access, OWN) for _ in range(2))
