@@ -7,6 +7,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 import nats.errors
+import nats.js.errors
+from nats.js.api import StreamInfo
 
 from rmb_peer.protocol import base58
 from rmb_peer.remaphore import config_file
@@ -14,9 +16,10 @@ from rmb_peer.remaphore.core import durations, subjects
 from rmb_peer.remaphore.core.envelopes import CannotSign, MessageDraft, Refused, check_draft, open_reply, sign
 from rmb_peer.remaphore.core.settings import ANY_VERB, Settings
 from rmb_peer.remaphore.core.text import to_bytes, to_text, without_controls
-from rmb_peer.remaphore.durable import JETSTREAM_S, ask
+from rmb_peer.remaphore.durable import JETSTREAM_S, ask, ask_if_permitted
 from rmb_peer.remaphore.intake import CLOCK_DESTINATION
 from rmb_peer.remaphore.links import Connection, Denied, Dialer, LinkError, Lost
+from rmb_peer.remaphore.locking import REPLICAS
 from rmb_peer.remaphore.timeouts import UNREACHABLE_S
 
 ANSWER_S = 1.5
@@ -76,7 +79,7 @@ async def check(path: str, settings: Settings, doubts: Iterable[str], pattern: b
     try:
         report.ok(f"connected to {connection.url}, messages up to {connection.max_payload} bytes")
         await _permissions(report, connection, settings)
-        await _jetstream(report, connection)
+        await _jetstream(report, connection, settings)
         await _clocks(report, connection, settings, pattern)
     except Lost as error:
         report.fail(f"the connection was lost: {error}")
@@ -100,6 +103,17 @@ def _describe(report: Report, path: str, settings: Settings, doubts: Iterable[st
         report.ok(f"peer {to_text(peer.destination)} may send: {verbs}")
     if not settings.peers:
         report.warn("no peers: nothing will ever be received")
+    _own_name(report, settings)
+
+
+def _own_name(report: Report, settings: Settings) -> None:
+    own_keys = {identity.public for identity in settings.identities}
+    names = [peer.destination for peer in settings.peers if peer.public in own_keys]
+    if names and settings.destination not in names:
+        name = to_text(names[0])
+        report.warn(f"[ Peers ] calls this node {name}, but -D {name} does not reach it: set `destination: {name}`")
+    elif not names and settings.destination == b"all":
+        report.warn("this node still has the example's name, so -D cannot select it: set `destination:` to its name")
 
 
 async def _permissions(report: Report, connection: Connection, settings: Settings) -> None:
@@ -120,16 +134,51 @@ async def _permissions(report: Report, connection: Connection, settings: Setting
             report.fail(f"cannot {what} (subject {subject}): {error}")
 
 
-async def _jetstream(report: Report, connection: Connection) -> None:
+async def _jetstream(report: Report, connection: Connection, settings: Settings) -> None:
     try:
         info = await ask(connection, connection.client.jetstream(timeout=JETSTREAM_S).account_info())
     except (LinkError, nats.errors.Error):
         report.warn("no JetStream: --durable, wait and lock are not available")
         return
+    keeps = await _bucket(report, connection, subjects.bucket(settings.subject, subjects.KEPT), "--durable and wait")
     if (info.api.level or 0) < 1:
         report.warn("JetStream, but older than NATS 2.11: lock is not available")
-    else:
+    elif await _bucket(report, connection, subjects.bucket(settings.subject, subjects.LOCKS), "lock") and keeps:
         report.ok("JetStream: --durable, wait and lock are available")
+
+
+async def _bucket(report: Report, connection: Connection, name: str, users: str) -> bool:
+    """Report the problems of a bucket without creating it, and return whether it is usable."""
+    what = f"the bucket {name}, for {users},"
+    try:
+        info = await ask_if_permitted(connection, _stream_info(connection, f"KV_{name}"))
+    except Denied as error:
+        report.warn(f"{what} may not be opened: {error}")
+        return False
+    except LinkError as error:
+        report.fail(f"{what} cannot be opened ({error}): start the NATS servers that store it")
+        return False
+    if info is None or info.cluster is None or not info.cluster.name:
+        return True
+    if not info.cluster.leader:
+        report.fail(f"{what} has no leader: start the NATS servers that store it")
+        return False
+    if (info.config.num_replicas or 1) < REPLICAS:
+        report.warn(
+            f"{what} fails if the server {info.cluster.leader} stops: "
+            f"while {REPLICAS} servers are up, run `nats stream edit KV_{name} --replicas {REPLICAS}`"
+        )
+    for replica in info.cluster.replicas or ():
+        if replica.offline or not replica.current:
+            report.warn(f"{what} has a replica on {replica.name}, which is offline or behind: check that server")
+    return True
+
+
+async def _stream_info(connection: Connection, name: str) -> StreamInfo | None:
+    try:
+        return await connection.client.jetstream(timeout=JETSTREAM_S).stream_info(name)
+    except nats.js.errors.NotFoundError:
+        return None
 
 
 async def _clocks(report: Report, connection: Connection, settings: Settings, pattern: bytes) -> None:

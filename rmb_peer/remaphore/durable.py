@@ -13,6 +13,7 @@ from typing import TypeVar
 
 import nats.errors
 import nats.js.errors
+from nats.js import JetStreamContext
 from nats.js.api import KeyValueConfig, StreamConfig
 from nats.js.kv import KeyValue
 
@@ -36,7 +37,6 @@ The value is an estimate. A full bucket rejects new messages rather than droppin
 """
 JETSTREAM_S = 5.0
 
-_PURPOSE = "kept"
 T = TypeVar("T")
 
 
@@ -93,7 +93,7 @@ async def open_bucket(
 
     Args:
         connection: a connection to a server with JetStream.
-        config: the configuration for a new bucket.
+        config: the configuration for a new bucket. If the server rejects its replicas, it gets only one.
         age_s_min: the minimum retention; a shorter one is increased.
         needs_message_ttl: enable per-message TTLs, also on a bucket from before NATS 2.11.
 
@@ -107,19 +107,22 @@ async def open_bucket(
     if age_s == (has.max_age or 0) and allow_ttl == has.allow_msg_ttl:
         return Bucket(store, has)
     try:
-        return Bucket(store, await _change(connection, has.evolve(max_age=age_s, allow_msg_ttl=allow_ttl)))
+        wanted = has.evolve(max_age=age_s, allow_msg_ttl=allow_ttl)
+        changing = connection.client.jetstream(timeout=JETSTREAM_S).update_stream(wanted)
+        return Bucket(store, (await ask_if_permitted(connection, changing)).config)
     except LinkError as error:
         return Bucket(store, has, str(error))
 
 
-async def _change(connection: Connection, wanted: StreamConfig) -> StreamConfig:
-    changing = asyncio.ensure_future(connection.client.jetstream(timeout=JETSTREAM_S).update_stream(wanted))
+async def ask_if_permitted(connection: Connection, call: Awaitable[T]) -> T:
+    """Like `ask`, but raise `Denied` at once for a missing permission, for which the call would only time out."""
+    asking = asyncio.ensure_future(call)
     try:
-        await connection.flush()  # reports a missing permission at once; the request would only time out
-        return (await ask(connection, changing)).config
+        await connection.flush()
+        return await ask(connection, asking)
     finally:
-        changing.cancel()
-        changing.add_done_callback(lambda ended: ended.cancelled() or ended.exception())  # discard the result
+        asking.cancel()
+        asking.add_done_callback(lambda ended: ended.cancelled() or ended.exception())  # discard the result
 
 
 def knows_message_ttl(connection: Connection) -> bool:
@@ -137,13 +140,20 @@ async def _open_or_make(connection: Connection, config: KeyValueConfig) -> KeyVa
     except nats.js.errors.BucketNotFoundError:
         pass
     try:
-        return await ask(connection, stream.create_key_value(config))
+        return await ask(connection, _create(stream, config))
     except LinkError:
         try:  # another process may have just created it, with other limits
             return await ask(connection, stream.key_value(config.bucket))
         except nats.js.errors.BucketNotFoundError:
             pass
         raise
+
+
+async def _create(stream: JetStreamContext, config: KeyValueConfig) -> KeyValue:
+    if config.replicas > 1:
+        with suppress(nats.js.errors.APIError):  # no cluster, too few servers, or a limit of the account
+            return await stream.create_key_value(config)
+    return await stream.create_key_value(config, replicas=1)
 
 
 class DurableMessages:
@@ -190,7 +200,7 @@ class DurableMessages:
         """
         wanted_ns = retention_ns or DEFAULT_RETENTION_NS
         config = KeyValueConfig(
-            bucket=subjects.bucket(settings.subject, _PURPOSE),
+            bucket=subjects.bucket(settings.subject, subjects.KEPT),
             history=1,
             ttl=durations.seconds(wanted_ns if sends else max(wanted_ns, DEFAULT_RETENTION_NS)),
             max_bytes=BUCKET_BYTES_MAX,

@@ -46,7 +46,10 @@ A release is noticed at once, but the expiry of the holder's lease only by this 
 """
 RELEASE_S = 2.0
 """Seconds allowed for releasing a lock in NATS; after that, the lock is left to expire by itself."""
-_PURPOSE = "locks"
+REPLICAS = 3
+"""The fewest servers of a cluster that must store a bucket so that one of them can stop."""
+ELECTION_S = 30.0
+"""Seconds for which a waiting process retries a replicated bucket, whose servers may be electing a leader."""
 _WRONG_LAST_SEQUENCE = (10071, 10164)  # the server's error codes for a failed compare-and-set
 _NOT_RENEWED = "no renewal was confirmed in time"
 
@@ -91,6 +94,9 @@ class Lock:
         self._connection: Connection | None = None
         self._bucket: KeyValue | None = None
         self._holder_reported = False
+        self._may_be_replicated = len(subjects.server_urls(what.settings.servers)) > 1
+        self.failure: LinkError | None = None
+        """The error that `acquire` is retrying."""
         self.revision = 0
 
     # --- the bucket --------------------------------------------------------------------------------------------------
@@ -100,9 +106,10 @@ class Lock:
             return self._connection, self._bucket
         await self.close()
         connection = self._connection = await self._dialer.dial()
-        name = subjects.bucket(self._what.settings.subject, _PURPOSE)
-        made_with = KeyValueConfig(bucket=name, history=1, max_bytes=BUCKET_BYTES_MAX)
+        name = subjects.bucket(self._what.settings.subject, subjects.LOCKS)
+        made_with = KeyValueConfig(bucket=name, history=1, max_bytes=BUCKET_BYTES_MAX, replicas=REPLICAS)
         bucket = await open_bucket(connection, made_with, needs_message_ttl=True)
+        self._may_be_replicated = (bucket.config.num_replicas or 1) > 1
         if not bucket.config.allow_msg_ttl:
             if not knows_message_ttl(connection):
                 raise LinkError("lock needs a NATS server from 2.11 on, because keys must be able to expire one by one")
@@ -152,11 +159,22 @@ class Lock:
         Raises:
             LinkError: a fatal NATS or JetStream error.
         """
+        loop = asyncio.get_running_loop()
+        give_up_s = 0.0
         while True:
             try:
                 return await self._acquire_here(*await self._open())
             except Lost as error:
                 self._notes.log(f"Connection lost: {error}")
+            except LinkError as error:
+                if self.failure is None:
+                    give_up_s = loop.time() + ELECTION_S
+                if not self._may_be_replicated or loop.time() > give_up_s:
+                    raise
+                self.failure = error
+                self._notes.log(f"lock {self._what.name} could not be requested: {error}")
+                await self.close()
+                await asyncio.sleep(ASK_AGAIN_S)
 
     async def _acquire_here(self, connection: Connection, bucket: KeyValue) -> Lease:
         loop = asyncio.get_running_loop()
@@ -167,6 +185,7 @@ class Lock:
                 return Lease(self._what.lease_s, sent_s)
             if watcher is None:
                 watcher = await ask(connection, bucket.watch(self._key))
+            self.failure = None
             with suppress(TimeoutError):
                 async with asyncio.timeout(ASK_AGAIN_S):
                     await self._until_free(connection, watcher)
@@ -224,7 +243,7 @@ class Lock:
 
     async def _renew_once(self, connection: Connection, bucket: KeyValue) -> int:
         stream = connection.client.jetstream(timeout=JETSTREAM_S)
-        subject = f"$KV.{subjects.bucket(self._what.settings.subject, _PURPOSE)}.{self._key}"
+        subject = f"$KV.{subjects.bucket(self._what.settings.subject, subjects.LOCKS)}.{self._key}"
         for _ in range(2):
             expected = {str(Header.EXPECTED_LAST_SUBJECT_SEQUENCE.value): str(self.revision)}
             try:
@@ -238,10 +257,10 @@ class Lock:
             # An unconfirmed attempt may have advanced the revision; then the key still has this holder's token.
             ours, revision, _ = await self._holder(connection, bucket)
             if not ours:
-                break
+                self.revision = 0
+                raise Taken
             self.revision = revision
-        self.revision = 0
-        raise Taken
+        raise LinkError("JetStream: another write to the lock is still being replicated")
 
     async def release(self) -> None:
         """Release the lock, so that the next holder need not wait for it to expire. Failures are only logged."""
@@ -279,6 +298,8 @@ async def lock(what: LockOptions, dialer: Dialer, notes: StderrWriter) -> int:
         except _Busy:
             return EXIT_NOT_ACQUIRED
         except TimeoutError:
+            if held.failure is not None:
+                raise held.failure from None
             if not what.waits:
                 text = f"no NATS server said in time whether lock {what.name} is free"
                 raise LinkError(dialer.with_failure(text)) from None

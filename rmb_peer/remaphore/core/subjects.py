@@ -7,6 +7,10 @@ from urllib.parse import urlsplit
 from rmb_peer.remaphore.core.text import quote, trim
 from rmb_peer.remaphore.core.wire import Message, message_hash
 
+KEPT = "kept"
+LOCKS = "locks"
+"""The purposes of the two buckets."""
+
 _BUCKET = re.compile(r"[A-Za-z0-9_-]{1,64}")
 _KEPT_HASH_CHARS = 32  # 128 bits of the hash: enough to prevent collisions
 

@@ -1,0 +1,88 @@
+"""Locks in a NATS cluster of three, and what `remaphore check` says about buckets and the node's name."""
+
+import asyncio
+from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
+
+import nats as nats_library
+import pytest
+
+from rmb_peer.remaphore import checking
+from rmb_peer.remaphore.core.settings import Peer
+from tests.support.ports import CLOSED, server_port
+from tests.support.remaphore import Nodes, Running, nats
+from tests.support.waiting import PATIENCE_S
+
+LOCKS = "KV_remaphore-remaphore-locks"
+KEPT = "KV_remaphore-remaphore-kept"
+
+
+@pytest.fixture
+def check(capsys, monkeypatch):
+    async def run(settings, timeout_s=PATIENCE_S):
+        code = await checking.check("conf", settings, (), b"", int(timeout_s * 1e9))
+        return code, capsys.readouterr().out
+
+    monkeypatch.setattr(checking, "ANSWER_S", 0)
+    return run
+
+
+async def retried(call):
+    """Repeat a JetStream call while the cluster forms."""
+    async with asyncio.timeout(PATIENCE_S):
+        while True:
+            with suppress(nats_library.errors.Error):
+                return await call()
+            await asyncio.sleep(0.05)
+
+
+@pytest.mark.slow
+async def test_locks_outlast_a_server_and_check_names_a_bucket_that_does_not(tmp_path, check):
+    routes = [f"127.0.0.1:{server_port()}" for _ in range(3)]
+    urls = ", ".join(f'"nats://{route}"' for route in routes)
+    async with AsyncExitStack() as stack:
+        servers = {}
+        for name, route in zip("xyz", routes, strict=True):
+            settings = f'cluster {{ name: c, listen: "{route}", routes: [{urls}] }}'
+            server = await stack.enter_async_context(nats(tmp_path / name, settings))
+            servers[server._name] = server
+        async with await nats_library.connect(server.url) as client:
+            streams = client.jetstream(timeout=0.5)
+            await retried(lambda: streams.add_stream(name="formed", num_replicas=3))
+            stopped = (await retried(lambda: streams.add_stream(name=KEPT))).cluster.leader
+            nodes = Nodes(tmp_path, servers[min(servers.keys() - {stopped})].url, ["a"])
+
+            async def lock():
+                return await (await Running.start("lock", "job", "-c", str(nodes.path("a")), "--", "true")).end()
+
+            assert (await lock()).code == 0
+            assert (await retried(lambda: streams.stream_info(LOCKS))).config.num_replicas == 3
+        code, out = await check(nodes.settings("a"))
+        assert code == 0 and f"nats stream edit {KEPT} --replicas 3" in out and LOCKS not in out
+
+        await servers[stopped].stop()
+        async with asyncio.timeout(PATIENCE_S):  # an election may come first
+            while (await lock()).code:
+                pass
+            while "no JetStream" in (result := await check(nodes.settings("a")))[1]:
+                pass
+        code, out = result
+        assert code == 3 and "FAIL the bucket remaphore-remaphore-kept" in out and "are available" not in out
+
+
+@pytest.mark.slow
+async def test_a_login_that_may_use_no_bucket_passes_with_a_warning(tmp_path, check):
+    settings = 'authorization: {users: [{user: u, password: p, permissions: {publish: {deny: ["$JS.API.STREAM.>"]}}}]}'
+    async with nats(tmp_path, settings) as server:
+        code, out = await check(Nodes(tmp_path, server.url.replace("//", "//u:p@"), ["a"]).settings("a"))
+    assert (code, out.count("may not be opened")) == (0, 2)
+
+
+@pytest.mark.parametrize("has_own_line", [False, True])
+@pytest.mark.parametrize("destination", [b"all", b"left"])
+async def test_check_notices_a_destination_that_was_not_set(tmp_path, check, destination, has_own_line):
+    settings = Nodes(tmp_path, f"127.0.0.1:{CLOSED}", ["left"]).settings("left")
+    peers = (Peer(b"left", settings.default_identity, (b"*",)),) if has_own_line else ()
+    _, out = await check(replace(settings, destination=destination, peers=peers), 0.001)
+    assert ("set `destination: left`" in out) == (has_own_line and destination == b"all")
+    assert ("set `destination" in out) == (destination == b"all")
