@@ -8,6 +8,7 @@ import pytest
 
 from rmb_peer.connections.connection import Reset
 from rmb_peer.connections.core import limits
+from rmb_peer.connections.spill_file import SpillFile
 from tests.connections.test_sharing import Link
 from tests.connections.test_sharing import _disk as _disk
 from tests.connections.test_sharing import _virtual_clock as _virtual_clock
@@ -51,6 +52,24 @@ def test_readers_that_resume_get_their_bytes_and_the_space_is_used_again(is_comp
 
     link = Link(0.01)
     link.run(check())
+
+
+@pytest.mark.parametrize("is_disk_failing", [False, True])
+def test_the_file_shrinks_while_blocks_remain(is_disk_failing, monkeypatch):
+    chance = random.Random(0)
+    spill = SpillFile()
+    held = [(spill.put(DATA[at : at + 20]), DATA[at : at + 20]) for at in range(200)]
+    if is_disk_failing:
+        monkeypatch.setattr(os, "pwrite", lambda *_: 0)
+    while held:
+        size_bytes = os.fstat(spill._file.fileno()).st_size
+        assert is_disk_failing or size_bytes <= 4 * len(held) * limits.BLOCK_BYTES
+        if chance.random() < 0.4 and (block := spill.put(data := chance.randbytes(30))):
+            held.append((block, data))
+        block, data = held.pop(chance.randrange(len(held)))
+        assert spill.get(block) == data
+        spill.free(block)
+    assert spill._file is None
 
 
 @pytest.mark.parametrize("limit", ["DISK_PEER_BYTES", "DISK_TOTAL_BYTES", "DISK_FREE_BYTES", "TMPDIR"])

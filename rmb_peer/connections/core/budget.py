@@ -33,9 +33,8 @@ class RecentPaths:
 
 
 class Block(NamedTuple):
-    """Where a `Spill` keeps some bytes. No two blocks have the same `number`."""
+    """Some bytes that a `Spill` keeps. No two blocks have the same `number`."""
 
-    offset: int
     size_bytes: int
     number: int
 
