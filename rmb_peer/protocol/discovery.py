@@ -3,6 +3,7 @@
 Text in these payloads comes from other sites. The readers shorten it and replace characters that are not printable.
 """
 
+import unicodedata
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -130,13 +131,18 @@ def one_line(text: str) -> str:
 
 
 def check_description(text: str) -> str:
-    """Validate and return a command's description.
+    """Validate and return a command's description, with ordinary spaces in place of special ones.
 
     Raises:
         ValueError: it is too long, or is not one line of printable characters.
     """
-    if one_line(text) != text:
-        raise ValueError(f"a description is one line of at most {DESCRIPTION_CHARS_MAX} printable characters")
+    rule = f"a description is one line of at most {DESCRIPTION_CHARS_MAX} printable characters"
+    if len(text) > DESCRIPTION_CHARS_MAX:
+        raise ValueError(rule)
+    text = "".join(" " if unicodedata.category(character) == "Zs" else character for character in text)
+    for position, character in enumerate(text, 1):
+        if not character.isprintable():
+            raise ValueError(f"{rule}: remove U+{ord(character):04X} at position {position}")
     return text
 
 

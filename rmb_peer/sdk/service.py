@@ -201,7 +201,7 @@ class Service:
         redis = open_redis(self._url)
         for command in self._commands:
             if command.description is not None:
-                self._descriptions.setdefault(command.name, command.description)
+                self._descriptions.setdefault(command.name, check_description(command.description))
         heart = LeaseHeartbeat(redis, self._url, self._new_worker_id(), self._lease_s, descriptions=self._descriptions)
         streams = StreamConnections(self._url, heart.store.address, heart.store)
         self._slots = [slot for command in self._commands for slot in self._slots_of(command, heart, streams)]

@@ -54,6 +54,11 @@ def test_a_table_means_what_the_flags_mean(file):
     assert {name for name, value in vars(stock.arguments).items() if value != vars(expected)[name]} == {"redis"}
 
 
+def test_a_pasted_space_in_a_description_is_a_space(file):
+    file.write_text(SERVE + 'tcp = 1\ndescription = "10\xa0000\u202fkg"')
+    assert read_entries(file)[0].description == "10 000 kg"
+
+
 @pytest.mark.parametrize(
     ("added", "reason"),
     [
@@ -64,6 +69,7 @@ def test_a_table_means_what_the_flags_mean(file):
         ('[[serve]]\nallow = []\ncommand = "-h" #!', "hyphen"),
         ('[[server]] #!\ncommand = "pg"', "did you mean serve?"),
         (SERVE + "tcp = 1\nworkers = 0 #!", "] workers: "),
+        (SERVE + 'tcp = 1\ndescription = "a\u202eb" #!', "202E at position 2"),
         (SERVE + "tcp = 1\nworker = 1 #!", "did you mean workers"),
         (SERVE + 'tcp = 1\ndeny = ["7:*"] #!', "above the first table"),
         (SERVE + "tcp = 1\nmetrics = 9000 #!", "give --metrics"),
