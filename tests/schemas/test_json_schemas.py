@@ -100,7 +100,7 @@ def test_what_we_write_has_all_keys_in_order(name: str) -> None:
         ("error", set()),
         ("ordered_request", {"ref", "grp", "json", "shm", "ret"}),
         ("topic_publication", {"ref", "json", "shm", "ret", "via"}),
-        ("topic_subscription", {"ref", "last", "from", "durable", "exp", "via"}),
+        ("topic_subscription", {"ver", "ref", "last", "from", "durable", "exp", "via"}),
     ],
 )
 def test_optional_keys(name: str, optional: set[str]) -> None:
