@@ -201,7 +201,7 @@ def _shown(message: "OrderedMessage", arguments: argparse.Namespace) -> bytes:
 
 
 def _status(store: "StoreReader", arguments: argparse.Namespace) -> int:
-    status = store.status()
+    status = store.gateway_state()
     order = status["live"].get("order")
     if not status["running"]:
         complain(PROG, "no gateway runs on this Redis")

@@ -288,7 +288,7 @@ def _ticket(arguments: argparse.Namespace) -> int:
 
 
 def _peers(store: "StoreReader", arguments: argparse.Namespace) -> int:
-    status = store.status()
+    status = store.gateway_state()
     topics = [topic for topic in status["live"].get("topics", ()) if arguments.topic in (None, topic["name"])]
     names = store.site_names()
     if arguments.json:

@@ -384,10 +384,8 @@ class StoreReader:
             lists.append(Queue(name, what, self._redis.llen(key), _request_age_s(oldest, now_s)))
         return sorted(lists, key=lambda queue: (queue.what != "service", queue.name))
 
-    def status(self) -> dict[str, Any]:
-        """Return a status report on the gateway: its identity, the state that it last wrote to Redis, whether that
-        state is outdated, whether the gateway is running, and the health of Redis.
-        """
+    def gateway_state(self) -> dict[str, Any]:
+        """Return the fields of `status` that an application's login may read."""
         now_s = self.now_s()
         identity = {
             name.decode(errors="replace"): value.decode(errors="replace")
@@ -402,7 +400,6 @@ class StoreReader:
         store_problem = self._write_problem(identity.get(REPLICAS_FIELD, ""))
         cannot_publish = bool(connected) and (store_problem or "").startswith("refuses")  # `live` may be outdated
         running = cannot_publish or ((fresh if connected is None else connected) and live.get("state") != "stopped")
-        own = self._own_depths(now_s)
         return {
             "running": running,
             "stale": not fresh,
@@ -410,6 +407,16 @@ class StoreReader:
             "identity": identity,
             "live": live,
             "store_problem": store_problem,
+        }
+
+    def status(self) -> dict[str, Any]:
+        """Return a status report on the gateway: its identity, the state that it last wrote to Redis, whether that
+        state is outdated, whether the gateway is running, and the health of Redis.
+        """
+        state = self.gateway_state()
+        own = self._own_depths(self.now_s())
+        return {
+            **state,
             "durable": [asdict(queue) for queue in self.durable_queues()],
             "depths": {queue.name: queue.entries for queue in own},
             "oldest_s": {queue.name: queue.oldest_s for queue in own if queue.oldest_s},

@@ -70,6 +70,14 @@ async def test_the_commands_need_no_more_rights(gateway, tmp_path):
         assert b"42" in (await run_peer("forward", "--stdio", str(twin), "tcp", env=env, stdin=b"\r\n\r\n")).out
         assert (await run_here(main, "call", str(twin), "absent", "1", "--timeout", "2", env=env)).code == 3
         assert {one["object"] for one in await admin.acl_log(100)} <= {"client|unblock"}  # an optional command
+        assert b"neighbors" in (await run_here(main, "topic", "peers", env=env)).out.lower()
+        assert "has no ordered lists" in (await run_here(main, "order", "status", env=env)).err
+        denied = (await run_here(main, "queues", env=env)).err
+        assert "as the gateway's user" in denied and "--redis URL" not in denied
+
+        program = await stack.enter_async_context(Redis.from_url(env["RMB_REDIS"]))
+        await program.lpush(keys.SUBSCRIPTIONS, json.dumps({"top": "news", "ret": "mine", "ref": "without ver"}))
+        assert json.loads(await until_slowly(lambda: program.rpop("mine")))["err"] is None
 
         before = await admin.xlen(keys.DEAD)
         for more in ({}, {"dst": []}, {"keep": 60}, {"stream": True}, {"dst": "@all"}):

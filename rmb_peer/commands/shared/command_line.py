@@ -153,6 +153,11 @@ def redis_unreachable(url: str, reason: object) -> str:
     why = printable(str(reason)).rstrip(".")
     if advice := advice_if_full(why):
         return f"cannot use Redis at {public_url(url)}: {why}. {advice.capitalize()}"
+    if "no permissions" in why.lower():
+        return (
+            f"cannot use Redis at {public_url(url)}: {why}. This login lacks a right: run the command as the gateway's "
+            "user, without an application's login in RMB_REDIS or --redis"
+        )
     if isinstance(url, EmbeddedUrl):
         return (
             f"cannot use the embedded Redis at {public_url(url)}: {why}. Is the gateway running? That Redis runs only "
