@@ -124,6 +124,20 @@ class Connection:
         """A number that grows when the other end receives or reads a part, even if its window stays closed."""
         return self._core.progress
 
+    @property
+    def has_sent_all(self) -> bool:
+        """Whether the other end has acknowledged the own half-close."""
+        return self._core.has_sent_all
+
+    @property
+    def has_received_all(self) -> bool:
+        """Whether `read` will reach the end of the stream, even if the connection has failed."""
+        return self._core.has_received_all
+
+    def confirm_reading(self) -> None:
+        """Let the connection complete, at both ends, only once `read` has been called after the last bytes."""
+        self._core.confirms_reading = True
+
     def parts_of(self, data: bytes) -> Iterator[bytes]:
         """Split bytes for `write`. Each part has the `part_bytes` of the moment at which it is taken."""
         rest = memoryview(data)
@@ -140,6 +154,7 @@ class Connection:
         """
         while not (data := self._core.read(time.monotonic())):
             if self._core.at_end:
+                self._flush()
                 return b""
             self._check()
             self._set_timer()

@@ -17,6 +17,7 @@ from typing import Any, Protocol, TypeVar
 
 from rmb_peer.connections.connection import LOCAL_RESET, Connection, Reset
 from rmb_peer.connections.core.limits import PART_BYTES_MIN, UNSENT_BYTES
+from rmb_peer.protocol.errors import NotAllowed
 from rmb_peer.runtime.tasks import end_tasks
 
 PROTOCOL = "tcp"
@@ -51,7 +52,7 @@ def reset_on_close(tcp: socket.socket, *, is_on: bool = True) -> socket.socket:
 
 
 class TcpPipe:
-    """A TCP socket that its peer sees reset unless it is closed cleanly, also if this process is killed."""
+    """A TCP socket that its peer sees reset unless it was given the whole stream, also if this process is killed."""
 
     def __init__(self, connected: socket.socket) -> None:
         self._socket = connected
@@ -83,11 +84,14 @@ class TcpPipe:
     def write_end(self) -> None:
         self._socket.shutdown(socket.SHUT_WR)
         self._wrote_end = True
+        with suppress(OSError):  # a reset would discard the last bytes of a whole stream
+            reset_on_close(self._socket, is_on=False)
 
     def close(self, *, cleanly: bool) -> None:
-        """Close the socket. If `cleanly`, the kernel still delivers what was written."""
-        with suppress(OSError):
-            reset_on_close(self._socket, is_on=not cleanly)
+        """Close the socket. If `cleanly`, or after `write_end`, the kernel still delivers what was written."""
+        if not self._wrote_end:
+            with suppress(OSError):
+                reset_on_close(self._socket, is_on=not cleanly)
         self._socket.close()
 
 
@@ -182,6 +186,7 @@ async def join(pipe: Pipe, connection: Connection, whose: str) -> None:
     Raises:
         Reset: either side has failed.
     """
+    connection.confirm_reading()
     sending = asyncio.create_task(_send(pipe, connection))
     receiving = asyncio.create_task(_receive(pipe, connection))
     tasks = [sending, receiving, asyncio.create_task(connection.wait_ended())]
@@ -196,7 +201,11 @@ async def join(pipe: Pipe, connection: Connection, whose: str) -> None:
             error = Reset(LOCAL_RESET, str(error) if isinstance(error, StreamFailed) else text)
             connection.close(error.code, str(error))
         elif error is not None:
+            if connection.has_received_all and isinstance(error, Reset) and error.code != NotAllowed.code:
+                await _deliver_rest(sending, receiving)
             await asyncio.wait([receiving], timeout=LAST_BYTES_S)
+            if connection.has_sent_all and receiving.done() and not receiving.exception():
+                return
         if error is not None:
             raise error
     finally:
@@ -205,6 +214,13 @@ async def join(pipe: Pipe, connection: Connection, whose: str) -> None:
         for task in tasks:
             if not task.cancelled():
                 task.exception()  # otherwise asyncio would log it
+
+
+async def _deliver_rest(sending: asyncio.Task[None], receiving: asyncio.Task[None]) -> None:
+    """Wait for the pipe to take a whole stream, unless it writes: with no one to read that, it might wait for ever."""
+    await asyncio.wait([sending, receiving], return_when=asyncio.FIRST_COMPLETED)
+    if sending.done() and not sending.exception():
+        await asyncio.wait([receiving])
 
 
 async def _send(pipe: Pipe, connection: Connection) -> None:

@@ -28,12 +28,14 @@ class Duplex:
     Attributes:
         error: the code and text with which the connection has failed. Bytes that arrived before can still be read.
         progress: a number that grows when the other end receives or reads a part.
+        confirms_reading: whether a half-close is acknowledged only once the bytes before it are consumed.
     """
 
     def __init__(self, budget: PeerBudget, first_round: int, now_s: float) -> None:
         """`first_round` is positive."""
         self.error: tuple[int, str] | None = None
         self.progress = 0
+        self.confirms_reading = False
         self._budget = budget
         self._ack_at_s = now_s + limits.ACK_DELAY_S  # the first bytes may take it along, and replace the first probe
         self._sending = Sending(Saved(timeout_s=limits.SILENCE_S), first_round, self._ack_at_s)
@@ -83,8 +85,22 @@ class Duplex:
 
     @property
     def is_complete(self) -> bool:
-        """Whether both ends have half-closed, and all bytes have arrived in both directions."""
-        return self.error is None and self._has_end and self._sending.ended and self._sending.credit.error is None
+        """Whether both half-closes are acknowledged."""
+        return self.error is None and self._has_end and self.has_sent_all and not self._withholds_end
+
+    @property
+    def has_sent_all(self) -> bool:
+        """Whether the other end has acknowledged the own half-close."""
+        return self._wrote_end and self._sending.acknowledged.parts == self._written_parts
+
+    @property
+    def has_received_all(self) -> bool:
+        """Whether the other end's half-close has arrived, with all bytes before it."""
+        return self._has_end
+
+    @property
+    def _withholds_end(self) -> bool:
+        return self.confirms_reading and self._has_end and not self._unread.is_consumed
 
     @property
     def at_end(self) -> bool:
@@ -159,6 +175,8 @@ class Duplex:
             self._receiving.on_stored(self._receiving.take(), len(self._unread), now_s)
             if now_s - self._acked_s >= limits.READ_REPORT_S:
                 self.repeat_ack(now_s)
+        elif consumed_bytes and self.confirms_reading and self._has_end:
+            self.repeat_ack(now_s)
         if data or consumed_bytes:
             self._owe_ack(now_s, consumed_bytes)
             if self._unread.consumed_bytes >= self._own_window[1]:  # both the reader and the writer wait
@@ -302,6 +320,8 @@ class Duplex:
         due = self._receiving.ack(now_s, limits.SILENCE_S, WINDOW_BYTES)
         if due is not None:
             self._acked_s = now_s
+            if self._withholds_end:
+                due.ack.stored -= 1
         number, old_end = self._own_window
         bytes_max = self._budget.window_bytes(self._unread.held_bytes, self._unread.consumed_bytes)
         window_bytes = self._unread.window_bytes(self._budget.start_bytes, bytes_max, now_s)

@@ -38,6 +38,11 @@ class Unread:
     def __len__(self) -> int:
         return self._parts
 
+    @property
+    def is_consumed(self) -> bool:
+        """Whether the reader has dealt with every part, including the one that it took last."""
+        return not self._parts and not self._taken_bytes
+
     def hold(self, size_bytes: int) -> None:
         """Account for more memory, or less if the number is negative."""
         self.held_bytes += size_bytes
@@ -45,7 +50,7 @@ class Unread:
 
     def add(self, data: bytes, now_s: float) -> None:
         """Append a part that has arrived."""
-        if not self._parts and not self._taken_bytes:
+        if self.is_consumed:
             self._busy_since_s = now_s
         self._recent += _split(data, now_s, ends_part=True) if self._budget.has_many_paused else [(data, now_s, True)]
         self._parts += 1
@@ -115,7 +120,7 @@ class Unread:
     def window_bytes(self, start_bytes: int, bytes_max: int, now_s: float) -> int:
         """Return how far beyond `consumed_bytes` the writer may go. Its first `start_bytes` need not be earned."""
         self._earned_bytes = min(self._earned_bytes, bytes_max)
-        if (self._parts or self._taken_bytes) and now_s - self._busy_since_s > limits.LATE_S:
+        if not self.is_consumed and now_s - self._busy_since_s > limits.LATE_S:
             return limits.WINDOW_BYTES_MIN  # the reader has paused, and gets only what is on its way
         return min(bytes_max, max(limits.WINDOW_BYTES_MIN, start_bytes - self.consumed_bytes) + self._earned_bytes)
 
