@@ -29,7 +29,7 @@ from rmb_peer.queues.keys import CONNECTION_ADVERT, CONNECTION_TRUST
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskGroup, is_set_within
 from rmb_peer.runtime.ticks import next_tick
-from rmb_peer.runtime.tunnel_reports import REPORT
+from rmb_peer.runtime.tunnel_reports import QUESTION, REPORT
 from rmb_peer.runtime.unix_socket import short_directory
 from rmb_peer.store.full import call_despite_full
 from rmb_peer.store.heartbeats import Renewal
@@ -51,7 +51,13 @@ class Listener:
     """The gateway's socket and list for the frames of local programs."""
 
     def __init__(
-        self, switch: Switch, redis: Redis, *, is_embedded: bool = False, on_report: Callable[[Hashable, bytes], None]
+        self,
+        switch: Switch,
+        redis: Redis,
+        *,
+        is_embedded: bool = False,
+        on_report: Callable[[Hashable, bytes], None],
+        answer: Callable[[bytes], bytes] = lambda _: b"",
     ) -> None:
         """`redis` is closed when `run` ends. `is_embedded`: that server never starts without a gateway."""
         self._is_embedded = is_embedded
@@ -68,6 +74,8 @@ class Listener:
         self._dropped_s = -math.inf
         self._on_report = on_report
         """Gets each report of `rmb-peer tunnels`, and no bytes when any program's socket has closed."""
+        self._answer = answer
+        """Returns the answer to a question of `rmb-peer tunnels`; no bytes if there is none yet."""
         self.is_known = asyncio.Event()
         """Set after the first attempt to tell programs of this gateway."""
 
@@ -138,6 +146,9 @@ class Listener:
     def _from_program(self, program: Hashable, send: Send, message: memoryview) -> None:
         if message[:1] == REPORT:
             self._on_report(program, bytes(message[1:]))
+        elif message[:1] == QUESTION:
+            if verdict := self._answer(bytes(message[1:])):
+                send(QUESTION, verdict)
         else:
             self._switch.from_program(program, send, message)
 

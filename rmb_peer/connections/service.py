@@ -8,7 +8,6 @@ from functools import partial
 from rmb_peer.connections.connections import Connections
 from rmb_peer.connections.core.frames import End, Kind, message_head, worker_id
 from rmb_peer.connections.drain import Drain
-from rmb_peer.queues.keys import command_list
 from rmb_peer.queues.leases import LeaseList
 from rmb_peer.runtime.tasks import TaskSet, end_tasks
 from rmb_peer.sdk.handling import Command
@@ -58,8 +57,11 @@ class ConnectionService(Service):
         """Give back what arrives after the stop, which would reset it. Not every login can end a blocking move."""
         if not self._stopping.is_set():
             return await super()._handle(raw, lease, command, streams)
-        self._connections.program.withdraw(lease.worker, command.name)
-        return LeaseResult(command_list(command.name), b"" if lease.slot == _SOCKET else raw)
+        return self._give_back(raw, lease)
+
+    def _give_back(self, raw: bytes, lease: LeaseList) -> LeaseResult:
+        self._connections.program.withdraw(lease.worker, lease.command)
+        return super()._give_back(b"" if lease.slot == _SOCKET else raw, lease)
 
     def _abort(self) -> None:
         super()._abort()

@@ -412,7 +412,11 @@ class Gateway:
         ]
         await self._unless_stopped(load_features(features))
         listener = Listener(
-            path.connections, store.open(), is_embedded=store.is_embedded, on_report=self.tunnels.on_report
+            path.connections,
+            store.open(),
+            is_embedded=store.is_embedded,
+            on_report=self.tunnels.on_report,
+            answer=self.tunnels.answer,
         )
         self.tunnels.is_trusted = path.connections.is_trusted  # assigned, because the tunnels outlive this run
         listening = tasks.create_task(listener.run())

@@ -5,7 +5,8 @@
 redis.call("LLEN", KEYS[2]) -- a key of a wrong type fails here, before anything is removed
 redis.call("XLEN", KEYS[3])
 if redis.call("LREM", KEYS[1], -1, ARGV[1]) == 0 then return 0 end
-if ARGV[2] ~= "" then redis.call("LPUSH", KEYS[2], ARGV[2]) end
+local push = ARGV[2] == ARGV[1] and "RPUSH" or "LPUSH" -- an entry that is given back stays the next in its queue
+if ARGV[2] ~= "" then redis.call(push, KEYS[2], ARGV[2]) end
 if ARGV[3] ~= "" then
   redis.call("XADD", KEYS[3], "*", "kind", "unfinished", "reason", ARGV[3], "raw", ARGV[1], "list", ARGV[5],
     "group", ARGV[4])

@@ -9,6 +9,9 @@ import orjson
 REPORT = b"\xff"
 """The first byte of a report on the gateway's local socket or list. No `Kind` of a connection's message has it."""
 
+QUESTION = b"\xfe"
+"""Likewise, the first byte of a `Question` and of its `Verdict`."""
+
 OWN_SITE = "(own)"
 """The word in `allowed_as` for a request from the serving site itself, which may always call."""
 
@@ -72,3 +75,45 @@ class Report(NamedTuple):
                 texts = {name: str(text)[:TEXT_CHARS_MAX] for name, text in states.items()}
                 return cls(load, digest, failure[:TEXT_CHARS_MAX], texts, stopping, tuple(map(str, finishing)))
         raise ValueError("malformed report")
+
+
+class Question(NamedTuple):
+    """Asks which words of a command's table allow a twin now. `digest` is that of the asking process's tables."""
+
+    id: str
+    digest: str
+    twin: int
+    command: str
+
+    def encode(self) -> bytes:
+        """Return the bytes that follow `QUESTION`."""
+        return orjson.dumps(list(self))
+
+    @classmethod
+    def decode(cls, data: bytes) -> "Question":
+        """Parse the result of `encode`, or raise `ValueError`."""
+        match orjson.loads(data):
+            case [str(id_), str(digest), int(twin), str(command), *_] if len(id_) <= TEXT_CHARS_MAX:
+                return cls(id_, digest, twin, command)
+        raise ValueError("malformed question")
+
+
+class Verdict(NamedTuple):
+    """The answer to a `Question`. `digest` and `load` are the field `loaded` of the gateway's status."""
+
+    id: str
+    digest: str
+    load: str
+    words: list[str]
+
+    def encode(self) -> bytes:
+        """Return the bytes that follow `QUESTION`."""
+        return orjson.dumps(list(self))
+
+    @classmethod
+    def decode(cls, data: bytes) -> "Verdict":
+        """Parse the result of `encode`, or raise `ValueError`."""
+        match orjson.loads(data):
+            case [str(id_), str(digest), str(load), list(words), *_]:
+                return cls(id_, digest, load, list(map(str, words)))
+        raise ValueError("malformed verdict")

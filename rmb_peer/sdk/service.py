@@ -24,6 +24,7 @@ from pathlib import Path
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.discovery import check_description
 from rmb_peer.queues.janitor import PERIOD_S, Janitor
+from rmb_peer.queues.keys import command_list
 from rmb_peer.queues.lease_events import LeaseEvent, LeaseStep, report
 from rmb_peer.queues.lease_settings import LEASE_S_DEFAULT, RETRIES_DEFAULT, check_settings
 from rmb_peer.queues.leases import LeaseList
@@ -31,6 +32,7 @@ from rmb_peer.queues.program_side import Request as Entry
 from rmb_peer.queues.program_side import ReturnTo, UnreadableRequest, answer_json, read_request
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.signals import watch_signals
+from rmb_peer.runtime.tasks import Stopped, unless_stopped
 from rmb_peer.sdk import green
 from rmb_peer.sdk.errors import BAD_REQUEST, EXPIRED, STOPPED
 from rmb_peer.sdk.handling import Command, Commands, F, Handler, Request
@@ -42,6 +44,7 @@ from rmb_peer.sdk.spare_slots import SpareReader, Spares
 from rmb_peer.store.library import open_redis
 from rmb_peer.store.shared import RedisAdapter
 
+_Rejection = Callable[[Entry], tuple[int, str] | Coroutine[None, None, tuple[int, str] | None] | None]
 _LOG = get_logger("serve")
 
 
@@ -80,7 +83,7 @@ class Service:
         self._spare_workers = 0
         self._stopping = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._rejection: Callable[[Entry], tuple[int, str] | None] = lambda _: None
+        self._rejection: _Rejection = lambda _: None
         self.aborted = False
 
     def command(
@@ -141,8 +144,11 @@ class Service:
         """Replace a command's description from the next heartbeat on; an empty one removes it. Thread-safe."""
         self._descriptions[name] = description and check_description(description)
 
-    def reject_with(self, rejection: Callable[[Entry], tuple[int, str] | None]) -> None:
-        """Call `rejection` before each handler. If it returns an error code and text, the caller gets these instead."""
+    def reject_with(self, rejection: _Rejection) -> None:
+        """Call `rejection` before each handler. If it returns an error code and text, the caller gets these instead.
+
+        It may be async. If the service stops before it has returned, the request waits for the next worker.
+        """
         self._rejection = rejection
 
     def on(self, redis_url: str) -> "Service":
@@ -293,8 +299,16 @@ class Service:
             Address.parse(entry.return_to.source)
         except ValueError as error:
             return LeaseResult("", b"", f"malformed request: invalid `src`: {error}")
-        if (rejection := self._rejection(entry)) is not None:
-            return _error(entry.return_to, now_s, *rejection)
+        rejection = self._rejection(entry)
+        if isinstance(rejection, Coroutine):
+            try:
+                rejection = await unless_stopped(rejection, self._stopping)
+            except Stopped:
+                rejection = None
+            if self._stopping.is_set():  # also after a verdict, because a successor may have other rules
+                return self._give_back(raw, lease)
+        if rejection is not None:
+            return _error(entry.return_to, int(self._unix_time()), *rejection)
         report(LeaseEvent(LeaseStep.IN_SERVICE, entry.return_to.reference, command.name, lease.worker))
         part = None
         if entry.stream:
@@ -314,6 +328,9 @@ class Service:
             entry.return_to, payload=payload.data, schema=payload.schema, now_s=now_s, traceparent=trace, part=part
         )
         return LeaseResult(entry.return_to.reply_list, answer)
+
+    def _give_back(self, raw: bytes, lease: LeaseList) -> LeaseResult:
+        return LeaseResult(command_list(lease.command), raw)
 
     def _stopped(self, raw: bytes) -> LeaseResult:
         try:

@@ -108,6 +108,27 @@ async def test_either_reload_is_enough_and_a_mismatch_allows_nothing(tmp_path, m
         await shows(access="porto")
         assert (await client.call(far.twin, "echo", b"2")).payload == b"2"
 
+        async def waiting_call(before, after, rules=""):
+            """Change `allow` while a request waits, because its program is missing."""
+            table = '[[serve]]\ncommand = "order"\nprogram = ["{}"]\nallow = {}'
+            file.write_text(wide + table.format("./missing", before))
+            runner.reload()
+            await shows("./missing", "order")
+            call = asyncio.create_task(client.call(far.twin, "order", b"3"))
+            await until_slowly(lambda: redis.llen("msgbus.order"))
+            file.write_text(rules + wide + table.format("cat", after))
+            runner.reload()
+            try:
+                return await call
+            finally:
+                reload_gateway(wide)
+                await until_slowly(lambda: "order" not in str(StoreReader(redis).status()["live"]["tunnels"]))
+
+        assert (await waiting_call(["*"], ["porto"])).payload == b"3"
+        for after, rules in (([99], ""), ([near.twin], 'deny = ["porto:order"]')):
+            with pytest.raises(RemoteError, match="present `allow`"):
+                await waiting_call(["porto"], after, rules)
+
         (own_file := tmp_path / "other.toml").write_text(narrow)
         runner.reload()
         for text, access in (("", "'every own site may call every command"), (wide, "porto")):

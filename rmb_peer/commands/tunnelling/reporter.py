@@ -1,6 +1,7 @@
 """Tells the gateway the state of the entries, and learns from its status which tables it enforces."""
 
 import asyncio
+import secrets
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
@@ -14,7 +15,7 @@ from rmb_peer.connections.channels import REDIS_S_MAX
 from rmb_peer.connections.gateway_link import GatewayLink
 from rmb_peer.queues.keys import STATUS_LIVE
 from rmb_peer.runtime.tasks import end_tasks, is_set_within
-from rmb_peer.runtime.tunnel_reports import REPORT, Report
+from rmb_peer.runtime.tunnel_reports import QUESTION, REPORT, Question, Report, Verdict
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.library import AWAY, open_redis
 
@@ -47,6 +48,9 @@ class Reporter:
         self._load = ""
         self._sent: object = None
         self._looked = asyncio.Event()
+        self._link = GatewayLink(redis_url, self._on_message, self._on_link, Counter())
+        self._gateway_answers = True
+        self._questions: dict[str, asyncio.Future[Verdict]] = {}
 
     async def until_enforced(self, command: str) -> None:
         """Wait until the gateway has a table for `command`, or raise `Unavailable`."""
@@ -57,18 +61,35 @@ class Reporter:
         except TimeoutError:
             raise Unavailable(self._obstacle) from None
 
+    async def allowed_as(self, twin: int, command: str) -> list[str]:
+        """Ask the gateway, until it knows, which words of a table allow a twin. A gateway of 0.5.0 names none."""
+        id_ = secrets.token_hex(8)
+        answered = self._questions[id_] = asyncio.get_running_loop().create_future()
+        pause_s = LOOK_S_MIN
+        try:
+            while self._gateway_answers:
+                self._link.send(QUESTION, Question(id_, self._report().digest, twin, command).encode())
+                await asyncio.wait([answered], timeout=pause_s)
+                if answered.done():
+                    verdict = answered.result()
+                    self._on_loaded(verdict.digest, verdict.load)
+                    return verdict.words
+                pause_s = min(2 * pause_s, LOOK_S_MAX)
+            return []
+        finally:
+            del self._questions[id_]
+
     async def run(self) -> None:
         """Keep the contact until cancelled."""
-        link = GatewayLink(self._redis_url, lambda _: None, self._on_link, Counter())
         redis = open_redis(self._redis_url)
-        linking = asyncio.create_task(link.run())
+        linking = asyncio.create_task(self._link.run())
         pause_s = LOOK_S_MIN
         try:
             while True:
                 self.changed.clear()
                 try:
                     async with asyncio.timeout(REDIS_S_MAX):
-                        await self._look(redis, link)
+                        await self._look(redis)
                 except AWAY as error:
                     self._obstacle = f"Redis cannot be used: {reason_of(error)}"
                 except (ValueError, LookupError, TypeError):
@@ -82,19 +103,29 @@ class Reporter:
         self._sent = None
         self.changed.set()
 
-    async def _look(self, redis: Redis, link: GatewayLink) -> None:
+    def _on_message(self, message: memoryview) -> None:
+        if message[:1] == QUESTION:
+            verdict = Verdict.decode(bytes(message[1:]))
+            if (answered := self._questions.get(verdict.id)) is not None and not answered.done():
+                answered.set_result(verdict)
+
+    def _on_loaded(self, digest: str, load: str) -> None:
+        if load != self._load:
+            self._load = load
+            self._follow(digest)
+
+    async def _look(self, redis: Redis) -> None:
         live = orjson.loads(await redis.get(STATUS_LIVE) or b"{}")
         digest, load = (status := live["tunnels"])["loaded"]
         self._commands = status["commands"]
         self._obstacle = _NO_TABLE
         self._looked.set()
         self._looked.clear()
-        if load != self._load:
-            self._load = load
-            self._follow(digest)
+        self._gateway_answers = "answers" in status
+        self._on_loaded(digest, load)
         name = (report := self._report()).client_name
         if self._sent != (occasion := (name, name in status["heard"] or live["at_s"])):
             self._sent = occasion
-            link.send(REPORT, report.encode())
+            self._link.send(REPORT, report.encode())
         with suppress(ResponseError):  # the gateway then asks for the report again and again
             await redis.client_setname(name)

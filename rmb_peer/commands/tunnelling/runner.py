@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 
+from rmb_peer.commands.tunnelling.callers import Callers
 from rmb_peer.commands.tunnelling.entries import Entry, outline_of
 from rmb_peer.commands.tunnelling.reporter import Reporter
 from rmb_peer.commands.tunnelling.servers import Server, Unavailable, make_server, program_problem
@@ -188,8 +189,9 @@ class Runner:
             await unless_stopped(self._reporter.until_enforced(command), job.stopping)
         if job.stopping.is_set():
             return
+        callers = Callers(lambda: job.entry.allow, self._reporter.allowed_as)
         with ExitStack() as stack:
-            job.server = server = make_server(job.entry, self._redis_url, stack, lambda: job.entry.allow)
+            job.server = server = make_server(job.entry, self._redis_url, stack, callers)
             server.describe(job.entry.description)
             stack.callback(asyncio.create_task(confirm(server)).cancel)
             try:

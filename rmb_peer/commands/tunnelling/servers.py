@@ -3,29 +3,22 @@
 import asyncio
 import shutil
 from argparse import Namespace
-from collections.abc import Callable, Collection, Coroutine
+from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 
 from rmb_peer.commands import forward, proxy, serve
+from rmb_peer.commands.tunnelling.callers import Callers
 from rmb_peer.commands.tunnelling.entries import Entry
-from rmb_peer.connections.connection import Reset
 from rmb_peer.connections.drain import Drain
-from rmb_peer.connections.log_line import LogLine
 from rmb_peer.connections.service import ConnectionService
 from rmb_peer.monitoring.status_page.access import read_token
-from rmb_peer.protocol.errors import BadRequest, NotAllowed
-from rmb_peer.queues.program_side import Request
+from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.error_text import without_wire_prefix
-from rmb_peer.runtime.logs import get_logger
-from rmb_peer.runtime.tunnel_reports import OWN_SITE
 from rmb_peer.runtime.tunnel_tables import FORWARD, SERVE
 from rmb_peer.sdk.service import Service
-
-Allow = Callable[[], Collection[str]]
-"""Returns who may call a service now."""
 
 
 class Unavailable(Exception):
@@ -53,7 +46,7 @@ class Server:
     describe: Callable[[str], None] = lambda _: None
 
 
-def make_server(entry: Entry, redis_url: str, stack: ExitStack, allow: Allow) -> Server:
+def make_server(entry: Entry, redis_url: str, stack: ExitStack, callers: Callers) -> Server:
     """Build an entry's server. Close `stack` after its run.
 
     Raises:
@@ -61,7 +54,7 @@ def make_server(entry: Entry, redis_url: str, stack: ExitStack, allow: Allow) ->
     """
     arguments = Namespace(**vars(entry.arguments) | {"redis": redis_url})
     if entry.table.kind == SERVE:
-        return _service(arguments, entry.program, allow)
+        return _service(arguments, entry.program, callers)
     return _forwarder(arguments, stack) if entry.table.kind == FORWARD else _proxy(arguments)
 
 
@@ -70,25 +63,11 @@ def program_problem(program: list[str]) -> str:
     return serve.not_found(program[0]) if program and shutil.which(program[0]) is None else ""
 
 
-def _rejection(allow: Allow, request: Request) -> tuple[int, str] | None:
-    """Reject a request unless the gateway has allowed it by a word that this process has in its table too."""
-    if not {OWN_SITE, *allow()}.isdisjoint(request.allowed_as):
-        return None
-    text = (
-        f"the gateway has not allowed this request by the present `allow` of '{request.command}': send it again, "
-        "and if that fails, ask the site's operator to run `rmb-peer status`"
-    )
-    caller = request.return_to
-    line = LogLine(get_logger("serve"), request.source_name or caller.source, request.command, uid=caller.reference)
-    line.write(Reset(NotAllowed.code, text), "request rejected")
-    return NotAllowed.code, text
-
-
-def _service(arguments: Namespace, program: list[str], allow: Allow) -> Server:
+def _service(arguments: Namespace, program: list[str], callers: Callers) -> Server:
     if problem := program_problem(program):
         raise Unavailable(problem)
     service, metrics = serve.make_service(arguments, program)
-    service.reject_with(partial(_rejection, allow))
+    service.reject_with(callers.rejection)
     drain = service.drain if isinstance(service, ConnectionService) else None
     run = partial(_in_thread, service) if program else service.serve
     return Server(run, service.stop, metrics, None, service.abort, drain, partial(service.describe, arguments.command))

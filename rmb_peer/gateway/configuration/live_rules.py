@@ -93,6 +93,8 @@ class LiveRules:
         self._enforced_at: tuple[Gate, int] | None = None
         self.tunnels = Tunnels(reloads, self.refresher.failures)
         self.tunnels.on_change = self._end_drains
+        self.tunnels.allowed_as = self._allowed_as
+        self._are_names_checked = False
         reloads.on_changes(
             ("allow", "deny", "tables", "own_sites", "group", "topic_members", "topic_peers"), self._apply_access
         )
@@ -174,6 +176,7 @@ class LiveRules:
         """End the streams and connections of local services to callers that the current rules deny."""
         gate.enforce(self._policy)
         gate.rules_changed()
+        self._are_names_checked = True
         self.tunnels.names_checked()
 
     def topic_peers(self) -> list[int]:
@@ -188,6 +191,13 @@ class LiveRules:
 
     def _holders_of(self, name: str) -> Collection[int]:
         return () if (names := self._names()) is None else names.holders(name)
+
+    def _allowed_as(self, twin: int, command: str) -> list[str] | None:
+        if not self._are_names_checked:
+            return None
+        if self._policy.may_call(twin, command):
+            return list(self._policy.allowed_as(twin, command))
+        return None if self._is_undecided(twin, command) else []
 
     def _is_undecided(self, twin: int, command: str | None) -> bool:
         """Return whether news from the directory could lift a denial. The first call starts the twin's `JOINING_S`."""
@@ -270,6 +280,7 @@ class LiveRules:
         if (names := self._names()) is not None:
             self.refresher.use_groups(config, names)
         self._apply_names(config)
+        self._are_names_checked = False
         self.refresher.wake()
         if self._enforced_at is not None and names is not None:
             gate, own_twin = self._enforced_at

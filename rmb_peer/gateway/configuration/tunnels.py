@@ -16,7 +16,7 @@ from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.reloads import Reloads
 from rmb_peer.runtime.tasks import is_set_within
-from rmb_peer.runtime.tunnel_reports import STARTING, Report
+from rmb_peer.runtime.tunnel_reports import STARTING, Question, Report, Verdict
 from rmb_peer.runtime.tunnel_tables import SERVE
 from rmb_peer.store.library import AWAY
 
@@ -39,6 +39,7 @@ class Tunnels:
         read: returns the settings that this file has now, or raises `LocalError`.
         on_change: called when `serves` may have new results.
         is_trusted: returns whether a program has shown that its login is not an application's.
+        allowed_as: returns the words of a command's table that let a twin call it; `None` while that is unknown.
     """
 
     def __init__(self, reloads: Reloads[GatewayConfig], unresolved: Callable[[], dict[str, str]]) -> None:
@@ -46,6 +47,9 @@ class Tunnels:
         self.read: Callable[[], GatewayConfig] = lambda: reloads.config
         self.on_change: Callable[[], None] = lambda: None
         self.is_trusted: Callable[[Hashable], bool] = lambda _: False
+        self.allowed_as: Callable[[int, str], list[str] | None] = lambda _twin, _command: None
+        self._compared: set[str] = set()
+        """The reported digests that have been compared with the file."""
         self._last_unresolved: dict[str, str] = {}
         self._reloads = reloads
         self._unresolved = unresolved
@@ -79,6 +83,15 @@ class Tunnels:
             self._reports[program] = report, time.monotonic()
         self.on_change()
 
+    def answer(self, data: bytes) -> bytes:
+        """Return the verdict on a question; no bytes if it must be asked again. Raise `ValueError` if malformed."""
+        question = Question.decode(data)
+        tables = self._reloads.config.tables
+        if question.digest != tables.digest and question.digest not in self._compared:
+            return b""
+        words = self.allowed_as(question.twin, question.command) if question.command in dict(tables.allow) else []
+        return b"" if words is None else Verdict(question.id, *self._loaded, words).encode()
+
     async def run(self, redis: Redis, publish: Callable[[], None]) -> None:
         """Follow the reports until cancelled, and then close `redis`. `publish` has the status written at once."""
         try:
@@ -108,6 +121,7 @@ class Tunnels:
             "entries": entries,
             "problems": [{"text": text, "advice": advice} for text, advice in self._problems(entries, reports)],
             "commands": [command for command, _ in tables.allow],
+            "answers": True,
             "loaded": self._loaded,
             "heard": [report.client_name for report, at_s in self._reports.values() if now_s - at_s < ASK_S],
         }
@@ -149,6 +163,7 @@ class Tunnels:
         self._failure = ""
         old = self._reloads.config
         wanted = {report.digest for report, _ in self._reports.values()}
+        self._compared = set(wanted)
         if not self._reloads.failure:
             wanted.discard(old.tables.digest)
         try:
