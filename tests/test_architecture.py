@@ -78,7 +78,7 @@ LAYERS = {
         mailboxes signin
         directory
         store
-        routing_rules log_lines start_failed throttling
+        routing_rules log_lines start_failed throttling limits.client_address
     """,
 }
 """The rooms of each program, the highest first. A room imports only lower ones, and no neighbour."""
