@@ -200,7 +200,10 @@ class JoinedTopics:
         # A node without bootstrap peers fetches all history that it later learns of. Until the search has shown that we
         # are alone, avoid that by listing ourselves as a bootstrap peer.
         alone = partial(ask, (self._me,), ())
-        topic.search = PeerSearch(self._registry, self._me, ask, lambda: self.closed.members_of(topic.id), alone)
+        survey = partial(self._swarm.survey, topic.id)
+        topic.search = PeerSearch(
+            self._registry, self._me, ask, lambda: self.closed.members_of(topic.id), alone, survey
+        )
         topic.searching = asyncio.create_task(topic.search.run(topic.neighbors, asked=bool(peers)))
         ask(peers or (self._me,), resume)
 

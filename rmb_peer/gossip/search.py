@@ -1,14 +1,16 @@
 """Peer discovery: finds a gateway that is in a pub/sub topic, by sending join requests to twins from the registry.
 
 In a small network the first attempt contacts every twin. In a large network the search finds popular topics quickly;
-for other topics an application must specify a peer.
+for other topics an application must specify a peer. Once there is a neighbor, the twins go to the topic's `Survey`.
 """
 
 import asyncio
 import random
+import time
 from collections.abc import Callable, Collection, Iterable
 
 from rmb_peer.gossip.core.messages import PeerId
+from rmb_peer.gossip.core.survey import PEERS_MAX
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
@@ -42,6 +44,10 @@ KNOWN_S = 2.0
 The value is an estimate.
 """
 
+_LISTED_MAX = 4 * PEERS_MAX
+_RELIST_S_PER_TWIN = 6 * 3600.0
+"""Seconds between listings of the registry, per listed twin. They can be rare, because a new twin finds us itself."""
+
 
 class PeerSearch:
     """The search for members of one topic to connect to, by sending join requests to twins until one accepts.
@@ -57,6 +63,7 @@ class PeerSearch:
         ask: Callable[[tuple[PeerId, ...]], None],
         members: Callable[[], Iterable[PeerId] | None] = lambda: None,
         nobody: Callable[[], None] = lambda: None,
+        survey: Callable[[tuple[PeerId, ...]], None] = lambda twins: None,
     ) -> None:
         """Create the search for other gateways that are in a topic; `run` starts it.
 
@@ -66,6 +73,7 @@ class PeerSearch:
             ask: sends the given twins a request to accept this gateway as a neighbor in the topic.
             members: returns the topic's member list, if any, which is then searched instead of the registry.
             nobody: called after each attempt in which none of the contacted twins accepted.
+            survey: is given the possible members, to find those that the neighbors do not lead to.
         """
         self.is_looking = True
         self._registry = registry
@@ -73,6 +81,10 @@ class PeerSearch:
         self._ask = ask
         self._members = members
         self._on_none_found = nobody
+        self._survey = survey
+        self._surveyed: frozenset[PeerId] | None = None
+        self._survey_at_s = 0.0
+        self._survey_pauses = Backoff(AGAIN_S_FIRST, AGAIN_S_MAX, random.random)
         self._highest = me
         self._woken = asyncio.Event()
 
@@ -104,8 +116,31 @@ class PeerSearch:
                 if not neighbors:
                     self._on_none_found()
             self.is_looking = False
+            await self._renew_survey()
             if await is_set_within(self._woken, pauses.next_s()):
                 pauses.reset()
+
+    async def _renew_survey(self) -> None:
+        """Pass on the possible members, if the member list has changed or a listing is due."""
+        members = None if (listed := self._members()) is None else frozenset(listed)
+        if members == self._surveyed and time.monotonic() < self._survey_at_s:
+            return
+        self._surveyed = members
+        try:
+            twins = await self._registered() if members is None else list(members)
+            pause_s = _RELIST_S_PER_TWIN * max(1, len(twins))
+        except RegistryUnavailable:
+            twins = []
+            pause_s = self._survey_pauses.next_s()
+        self._survey_at_s = time.monotonic() + pause_s
+        self._survey(tuple(random.sample(twins, min(len(twins), PEERS_MAX))))
+
+    async def _registered(self) -> list[PeerId]:
+        twins = page = await self._registry.listed(0, ROUND_MAX)
+        while len(page) == ROUND_MAX and len(twins) < _LISTED_MAX:
+            page = await self._registry.listed(page[-1], ROUND_MAX)
+            twins = twins + page
+        return twins
 
     async def _candidates(self) -> list[PeerId]:
         """Return up to `ROUND_MAX` twins to ask whether they are in the topic, in random order.

@@ -24,6 +24,7 @@ from rmb_peer.gossip.core.events import (
     Received,
     Send,
     SetTimer,
+    SurveyPeers,
     TimerFired,
     TopicEvent,
     UpdatePeerData,
@@ -108,6 +109,10 @@ class Swarm:
         """
         history = 0 if topic in self._met else HISTORY_MAX
         self._feed(Command(topic, JoinTopic(peers, ordered=True, history=history, resume=resume)))
+
+    def survey(self, topic: TopicId, peers: tuple[PeerId, ...]) -> None:
+        """Keep checking whether `peers` are in a joined topic, and link to those that our neighbors do not lead to."""
+        self._feed(Command(topic, SurveyPeers(peers)))
 
     def broadcast(self, topic: TopicId, content: bytes) -> None:
         """Broadcast content to all other members of a joined topic.

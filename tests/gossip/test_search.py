@@ -68,6 +68,20 @@ async def test_a_small_network() -> None:
     assert 17 in asked[-GROUP:]
 
 
+async def test_all_twins_are_surveyed_although_there_is_a_neighbor() -> None:
+    surveyed: asyncio.Queue[tuple[int, ...]] = asyncio.Queue()
+    registry = cast(CachedRegistry, Registry(100, failures=1))
+    members: list[int] = []
+    looking = PeerSearch(registry, ME, lambda twins: None, lambda: members or None, survey=surveyed.put_nowait)
+    running = asyncio.create_task(looking.run({1}, asked=True))
+    async with asyncio.timeout(PATIENCE_S):
+        assert await surveyed.get() == ()
+        assert sorted(await surveyed.get()) == list(range(1, 101))
+        members.append(200)
+        assert await surveyed.get() == (200,)
+    running.cancel()
+
+
 async def test_a_large_network_and_a_registry_that_is_away() -> None:
     """It goes on, from another place each time."""
     far = range(2 * ROUND_MAX, 4 * ROUND_MAX)

@@ -29,6 +29,7 @@ class MembershipConfig:
         shuffle_passive: replacement peers listed in a Shuffle.
         shuffle_interval_s: interval between Shuffles.
         neighbor_timeout_s: timeout of a request to become a peer's neighbor.
+        dependents_max: maximum number of neighbors that keep a place even beyond `active_capacity` (spec gossip 6.16).
     """
 
     active_capacity: int = 5
@@ -40,6 +41,7 @@ class MembershipConfig:
     shuffle_passive: int = 4
     shuffle_interval_s: float = 60.0
     neighbor_timeout_s: float = 1.0
+    dependents_max: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -286,7 +288,7 @@ class Profile:
         """
         return Profile(
             "gateways",
-            membership=MembershipConfig(neighbor_timeout_s=3.0),
+            membership=MembershipConfig(neighbor_timeout_s=3.0, dependents_max=256),
             links=LinkConfig(rtt_min_s=0.15),
             tree=TreeConfig(patience_s=2.0, graft_tries=1),
             repair=RepairConfig(

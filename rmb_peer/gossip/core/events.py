@@ -35,6 +35,12 @@ class Broadcast(NamedTuple):
     scope: Scope = Scope.SWARM
 
 
+class SurveyPeers(NamedTuple):
+    """Command to keep checking whether these peers are in the topic but outside our overlay (spec gossip 6.15)."""
+
+    peers: tuple[PeerId, ...]
+
+
 class QuitTopic(NamedTuple):
     """Command to leave a topic."""
 
@@ -43,7 +49,7 @@ class Command(NamedTuple):
     """Input event: the application's command to join, broadcast to or leave a topic."""
 
     topic: TopicId
-    command: JoinTopic | Broadcast | QuitTopic
+    command: JoinTopic | Broadcast | SurveyPeers | QuitTopic
 
 
 class Received(NamedTuple):

@@ -44,6 +44,9 @@ LOW = Priority.LOW
 JOIN_AWAITED_S = 5.0
 """Seconds to wait for a peer's response to our request to join a topic. The value is an estimate."""
 
+_RETURN_S = 120.0
+"""Seconds after an eviction in which a request of high priority restores the link. It covers two join retries."""
+
 _INFO_BYTES = 40
 """Maximum bytes that one entry of a peer list takes in a gossip message, not counting the peer's addresses."""
 
@@ -75,6 +78,9 @@ class HyParView:
         changes: (peer, whether it was added) for changes to `active` that the caller has not yet consumed.
         failed: peers that did not respond or disappeared, not yet consumed by the caller.
         refused: for each peer that rejected a request, the time until which it is skipped.
+        is_metered: returns whether the link to a peer is paid by volume.
+        _dependents: neighbors whose link was restored after an eviction, and that are not evicted again.
+        _parted: for each peer that we evicted or that evicted us, the time until which the link can be restored.
         _answered: for each peer that we responded to, the time until which its `Neighbor` message counts as a
             confirmation, not a new request. Only for the iroh-gossip protocol, which does not mark responses.
     """
@@ -97,6 +103,9 @@ class HyParView:
         self._peer_data: dict[PeerId, bytes] = {}
         self._answered: dict[PeerId, float] = {}
         self._joining: dict[PeerId, float] = {}
+        self.is_metered: Callable[[PeerId], bool] = lambda peer: False
+        self._dependents: set[PeerId] = set()
+        self._parted: dict[PeerId, float] = {}
         self._attempts = 0
         self._shuffle_at_s: float | None = None
         self._join_tokens = float(profile.contacts.joins_burst)
@@ -135,7 +144,7 @@ class HyParView:
         for peer in [peer for peer, until_s in self._joining.items() if until_s <= now_s]:
             del self._joining[peer]
             self.failed.append(peer)
-        for until in (self.refused, self._answered):
+        for until in (self.refused, self._answered, self._parted):
             for peer in [peer for peer, until_s in until.items() if until_s <= now_s]:
                 del until[peer]
 
@@ -270,7 +279,7 @@ class HyParView:
         message = Message(
             self._topic, ForwardJoin(PeerInfo(sender, self._peer_data.get(sender)), self._config.active_walk_ttl)
         )
-        out += [Send(peer, message) for peer in self.active if peer != sender]
+        out += [Send(peer, message) for peer in self.active if peer != sender and peer not in self._dependents]
 
     def _take_token(self, now_s: float) -> bool:
         contacts = self._contacts
@@ -294,7 +303,7 @@ class HyParView:
         if body.ttl == 0 or len(self.active) <= 1:
             self._learn(newcomer, sender, out)
             # The joining peer rejects this if it has enough neighbors by now; if it accepts, we free a slot.
-            self.request(newcomer.id, LOW, now_s, out, ours=HIGH)
+            self.request(newcomer.id, LOW, now_s, out, ours=LOW if newcomer.id in self._parted else HIGH)
             return
         if body.ttl == self._config.passive_walk_ttl:
             self._add_passive(newcomer, sender, out)
@@ -333,6 +342,8 @@ class HyParView:
         self._answered.pop(sender, None)
         if sender in self.active:
             out.append(DisconnectPeer(sender))
+            if body.reason is Reason.EVICTED:
+                self._note_eviction(sender, now_s)
             self._remove_active(sender, body.reason, keep=body.alive, now_s=now_s, out=out)
         self._joining.pop(sender, None)
         if not body.alive:
@@ -414,7 +425,10 @@ class HyParView:
             if self._full():
                 if priority == LOW:
                     return False
-                self._evict(out)
+                if peer in self._parted and len(self._dependents) < self._config.dependents_max:
+                    self._dependents.add(peer)
+                else:
+                    self._evict(now_s, out)
             self.passive.pop(peer, None)
             self.active[peer] = None
             self.changes.append((peer, True))
@@ -425,8 +439,17 @@ class HyParView:
             self._send(peer, Neighbor(priority, self._my_data, None if self._iroh_wire else True), out)
         return True
 
-    def _evict(self, out: list[Output]) -> None:
-        victim = self._rng.choice(list(self.active))
+    def _note_eviction(self, peer: PeerId, now_s: float) -> None:
+        if len(self._parted) < self._config.dependents_max:
+            self._parted[peer] = now_s + _RETURN_S
+
+    def _evict(self, now_s: float, out: list[Output]) -> None:
+        """Drop a neighbor that does not depend on us, if there is one. Prefer one that does not pay for a new link."""
+        peers = [peer for peer in self.active if peer not in self._dependents]
+        if not peers:
+            return
+        victim = self._rng.choice([peer for peer in peers if not self.is_metered(peer)] or peers)
+        self._note_eviction(victim, now_s)
         del self.active[victim]
         self.changes.append((victim, False))
         out.append(Emit(self._topic, NeighborDown(victim, Reason.EVICTED)))
@@ -461,6 +484,7 @@ class HyParView:
 
     def _remove_active(self, peer: PeerId, reason: Reason, keep: bool, now_s: float, out: list[Output]) -> None:
         del self.active[peer]
+        self._dependents.discard(peer)
         self.changes.append((peer, False))
         out.append(Emit(self._topic, NeighborDown(peer, reason)))
         if keep:

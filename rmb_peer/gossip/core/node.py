@@ -20,6 +20,7 @@ from rmb_peer.gossip.core.events import (
     QuitTopic,
     Received,
     Send,
+    SurveyPeers,
     TimerFired,
     UpdatePeerData,
 )
@@ -218,7 +219,7 @@ class GossipNode:
                 topic = self._topics[name] = Topic(
                     self.me, name, self.profile, self._rng, self._lives, self._sign, self._verify
                 )
-                topic.links.is_metered = self._is_metered
+                topic.links.is_metered = topic.membership.is_metered = self._is_metered
                 if self._my_data is not None:
                     topic.update_my_data(self._my_data)
             topic.join(command, now_s, out)
@@ -226,6 +227,8 @@ class GossipNode:
             return
         elif type(command) is Broadcast:
             topic.broadcast(command, now_s, out)
+        elif type(command) is SurveyPeers:
+            topic.survey(command.peers, now_s)
         elif type(command) is QuitTopic:
             topic.quit(out)
             del self._topics[name]

@@ -29,7 +29,7 @@ from rmb_peer.gossip.core.events import (
     ShuffleDue,
     Timer,
 )
-from rmb_peer.gossip.core.hyparview import HIGH, HyParView
+from rmb_peer.gossip.core.hyparview import HIGH, LOW, HyParView
 from rmb_peer.gossip.core.identity import content_id, signed_bytes
 from rmb_peer.gossip.core.liveness import Liveness
 from rmb_peer.gossip.core.memory import ContentMemory, Memory
@@ -41,17 +41,21 @@ from rmb_peer.gossip.core.messages import (
     Message,
     MessageId,
     PeerId,
+    PeerInfo,
     Ping,
     Pong,
     Reason,
     Scope,
+    Shuffle,
+    ShuffleReply,
     Stamp,
     TopicId,
 )
 from rmb_peer.gossip.core.ordering import Ordering
 from rmb_peer.gossip.core.plumtree import Broadcaster
 from rmb_peer.gossip.core.repair import Repair
-from rmb_peer.gossip.core.rng import Rng
+from rmb_peer.gossip.core.rng import Rng, up_to
+from rmb_peer.gossip.core.survey import Survey
 from rmb_peer.protocol.errors import MessageTooLarge
 
 BUSY_FOR_S = 10.0
@@ -66,6 +70,9 @@ Such messages go only to their publisher's direct neighbors, and are not forward
 """
 FRAMING_BYTES_MAX = 256
 """Maximum number of bytes that encoding a gossip message adds to the size of the published payload in it."""
+
+_SURVEY_NONCE = 0
+_NOT_NEIGHBORS = Disconnect(True, Reason.NOT_NEIGHBORS)
 
 Sign = Callable[[bytes], bytes]
 Verify = Callable[[PeerId, bytes, bytes], bool]
@@ -96,6 +103,7 @@ class Topic:
         self.links = Liveness(profile.links)
         self.contacts = Contacts(me, profile.contacts, rng)
         self.membership = HyParView(me, topic, profile, rng)
+        self._survey: Survey | None = None
         config = profile.broadcast
         self._authors: AuthorMemory | None = None
         memory: Memory
@@ -141,6 +149,11 @@ class Topic:
         self.contacts.add_bootstrap(command.bootstrap, now_s)
         for peer in command.bootstrap:
             self.membership.request_join(peer, now_s, out)
+
+    def survey(self, peers: tuple[PeerId, ...], now_s: float) -> None:
+        """Keep checking whether `peers` or the bootstrap peers are members outside our overlay (spec gossip 6.15)."""
+        self._survey = self._survey or Survey(self._me, self._rng, self.links.is_metered)
+        self._survey.add((*peers, *self.contacts.bootstrap), now_s)
 
     def broadcast(self, command: Broadcast, now_s: float, out: list[Output]) -> None:
         """Number, sign and broadcast a payload from this node (spec gossip 7.4).
@@ -223,7 +236,10 @@ class Topic:
         """
         kind = type(body)
         self.links.heard(sender, now_s)
-        self.contacts.found(sender)
+        if self._survey is None or not (
+            kind in (Ping, ShuffleReply) or (kind is Disconnect and body == _NOT_NEIGHBORS)
+        ):
+            self.contacts.found(sender)  # a survey's ping and its response restore no link
         if kind in self._broadcast_types:
             if sender not in self.membership.active and not (kind is Gossip and self.membership.awaited(sender)):
                 self._not_neighbors(sender, out)
@@ -237,18 +253,23 @@ class Topic:
                 self.repair.noticed(now_s, out)
                 if type(out[-1]) is Emit or self._ordering is not None:
                     self._in_order(before, now_s, out)
+        elif (
+            type(body) is ShuffleReply and self._survey and self._survey.awaits(sender) and not self._is_linked(sender)
+        ):
+            if any(neighbor.id in self.membership.active for neighbor in body.nodes):
+                self._survey.reached(sender, now_s)
+                self.contacts.found(sender)
         elif kind in self._membership_types:
             self._begin(now_s, out)
             is_back = kind is Join and sender in self.membership.active  # it restarted before we noticed
             self.membership.received(sender, body, now_s, out)  # type: ignore[arg-type]
+            if self._survey is not None:
+                self._inform_survey(self._survey, sender, body, now_s, out)
             if is_back and self.repair is not None:
                 self.repair.neighbor_up(sender, now_s, out)
             self._propagate_changes(now_s, out)
-        elif kind is Ping:
-            if sender in self.membership.active or self.membership.awaited(sender):
-                out.append(Send(sender, Message(self._topic, Pong(body.nonce))))  # type: ignore[union-attr]
-            else:
-                self._not_neighbors(sender, out)
+        elif type(body) is Ping:
+            self._on_ping(sender, body, now_s, out)
         elif kind is Pong:
             self.links.answered(sender, body.nonce, now_s)  # type: ignore[union-attr]
         elif self.repair is not None and sender in self.membership.active:
@@ -320,6 +341,8 @@ class Topic:
             if came:
                 self.broadcaster.neighbor_up(peer)
                 self.contacts.joined(now_s)
+                if self._survey is not None:
+                    self._survey.reached(peer, now_s)
                 if not self._profile.iroh_wire:
                     out.append(Send(peer, Message(self._topic, Ping(self.links.up(peer, now_s)))))
                 if self.repair is not None:
@@ -346,6 +369,8 @@ class Topic:
         for peer in dead:
             membership.silent(peer, now_s, out)
         membership.expire(now_s)
+        if self._survey is not None:
+            self._run_survey(self._survey, now_s, out)
         if len(membership.active) + len(membership.pending) < self._profile.membership.active_capacity:
             membership.refill(now_s, out)
         isolated = not membership.active
@@ -365,8 +390,43 @@ class Topic:
         self._maintain_at_s = now_s + after_s
         out.append(SetTimer(after_s, MaintainDue(self._topic)))
 
+    def _on_ping(self, sender: PeerId, ping: Ping, now_s: float, out: list[Output]) -> None:
+        if self._is_linked(sender):
+            out.append(Send(sender, Message(self._topic, Pong(ping.nonce))))
+            return
+        if ping.nonce == _SURVEY_NONCE:
+            if self._survey is not None:
+                self._survey.pinged_by(sender, now_s)
+            neighbors = up_to(self._rng, list(self.membership.active), self._profile.membership.active_capacity)
+            out.append(Send(sender, Message(self._topic, ShuffleReply(tuple(map(PeerInfo, neighbors))))))
+        self._not_neighbors(sender, out)
+
+    def _run_survey(self, survey: Survey, now_s: float, out: list[Output]) -> None:
+        for peer in survey.to_return_to(now_s, self._is_linked) + survey.to_link(now_s, self._is_linked):
+            self.membership.request(peer, HIGH, now_s, out)
+        out += [
+            Send(peer, Message(self._topic, Ping(_SURVEY_NONCE))) for peer in survey.to_ping(now_s, self._is_linked)
+        ]
+
+    def _inform_survey(self, survey: Survey, sender: PeerId, body: Body, now_s: float, out: list[Output]) -> None:
+        """Tell the survey what a membership message shows, and offer a free place to a member that it has found."""
+        membership = self.membership
+        if type(body) is Shuffle and sender in membership.active:
+            survey.reached(body.origin, now_s, directly=False)  # a Shuffle travels only between neighbors
+        elif type(body) is Disconnect:
+            has_room = len(membership.active) + len(membership.pending) < self._profile.membership.active_capacity
+            if body.reason is Reason.EVICTED:
+                survey.evicted_by(sender, now_s)
+            elif (
+                survey.responded(sender, now_s, is_member=body.alive) and has_room and not self.links.is_metered(sender)
+            ):
+                membership.request(sender, LOW, now_s, out)
+
+    def _is_linked(self, peer: PeerId) -> bool:
+        return peer in self.membership.active or self.membership.awaited(peer)
+
     def _not_neighbors(self, peer: PeerId, out: list[Output]) -> None:
-        out.append(Send(peer, Message(self._topic, Disconnect(True, Reason.NOT_NEIGHBORS))))
+        out.append(Send(peer, Message(self._topic, _NOT_NEIGHBORS)))
 
     def _largest_size(self, message: Gossip) -> int:
         if self._profile.iroh_wire:

@@ -53,6 +53,7 @@ class Network:
         controls: all other messages received by anybody.
         controls_of: the same by kind.
         missed_reports: messages that ordered subscribers were told are lost.
+        permits: whether access rules let two nodes talk; a sender hears of a rejection.
         events: events handled, for the speed of the simulator itself.
     """
 
@@ -76,6 +77,7 @@ class Network:
         self.events = 0
         self.latency = latency.build(random.Random(f"{seed}/latency"))
         self.faults = Faults()
+        self.permits: Callable[[PeerId, PeerId], bool] | None = None
         self._between = self.latency.between
         self._profile = profile
         self._seed = seed
@@ -204,6 +206,9 @@ class Network:
         if self._part_of and self._apart(sender, to):
             if self._attempts_fail:
                 self._later(self._between(sender, to), sender, PeerDisconnected(to))
+            return
+        if self.permits is not None and not self.permits(sender, to):
+            self._later(2 * self._between(sender, to), sender, PeerDisconnected(to))
             return
         faults = self.faults
         delay_s = self._between(sender, to)
