@@ -47,6 +47,9 @@ JOIN_AWAITED_S = 5.0
 _RETURN_S = 120.0
 """Seconds after an eviction in which a request of high priority restores the link. It covers two join retries."""
 
+_METERED_REFUSED_S = 3600.0
+"""Replaces `refused_for_s` on a link that is paid by volume."""
+
 _INFO_BYTES = 40
 """Maximum bytes that one entry of a peer list takes in a gossip message, not counting the peer's addresses."""
 
@@ -349,7 +352,8 @@ class HyParView:
         if not body.alive:
             self._forget(sender)
         elif request is not None and len(self.refused) < self._limits.peer_data:
-            self.refused[sender] = now_s + self._contacts.refused_for_s
+            pause_s = _METERED_REFUSED_S if self.is_metered(sender) else self._contacts.refused_for_s
+            self.refused[sender] = now_s + pause_s
         self.refill(now_s, out, exclude=sender)  # W23
 
     def _on_shuffle(self, sender: PeerId, body: Shuffle, now_s: float, out: list[Output]) -> None:

@@ -109,4 +109,4 @@ def test_the_survey_is_bounded() -> None:
     survey = Survey(0, random.Random(1), lambda peer: False)
     for peer in range(1, 2 * PEERS_MAX):
         survey.evicted_by(peer, 0.0)
-    assert sum(len(survey.to_ping(0.0, lambda peer: False)) for _ in range(PEERS_MAX)) == PEERS_MAX
+    assert sum(len(survey.to_ping(60.0, lambda peer: False)) for _ in range(PEERS_MAX)) == PEERS_MAX
