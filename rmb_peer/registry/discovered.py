@@ -13,7 +13,7 @@ from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable
-from rmb_peer.registry.http import JsonClient
+from rmb_peer.registry.http import JsonClient, Reply
 from rmb_peer.registry.name_pins import NamePins
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from rmb_peer.registry.urls import HOW_TO_CHOOSE, http_of_relay, parse_registry_url, scheme_of
@@ -26,6 +26,15 @@ if TYPE_CHECKING:
 
 PAUSE_S = 1.0
 """Seconds to wait before asking the relays again for their registry's URL, after none of them supplied one."""
+
+
+async def describe_relay(url: str) -> Reply:
+    """Fetch the self-description of the relay at the WebSocket `url`, or raise `RegistryUnavailable`."""
+    client = JsonClient(http_of_relay(url) + urlsplit(url).path.rstrip("/"))
+    try:
+        return await client.request("GET", WELL_KNOWN_PATH)
+    finally:
+        await client.close()
 
 
 async def registry_of_relay(relay_url: str) -> str:

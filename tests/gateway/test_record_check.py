@@ -12,6 +12,7 @@ from rmb_peer.gateway.app import Gateway
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.identity import own_record, record_check
 from rmb_peer.gateway.monitoring.status import StatusCollector
+from rmb_peer.registry.http import JsonClient
 from rmb_peer.transport import relay_link
 from tests.support.chain import faults, keys, needs_chain_data, stand_in_node
 from tests.support.gateways import new_identity
@@ -36,21 +37,24 @@ async def site(tmp_path, monkeypatch):
     def write(*relays, **key):
         return node.put_twin(me.account, relay="_".join(relays) or None, **{"pk": me.public_key} | key)
 
+    async def describe_relay(*_):
+        return SimpleNamespace(status=200, body=site.description)
+
     monkeypatch.setattr(relay_link, "dial", refuse)
+    monkeypatch.setattr(JsonClient, "request", describe_relay)
     monkeypatch.setattr(record_check, "CHECK_S", 0.02)
     monkeypatch.setattr(StatusCollector, "set_running", note_running)
     me = new_identity()
     async with valkey(tmp_path, port=0) as (store, _), stand_in_node() as node:
         node.fund(me.account)
-        site = SimpleNamespace(node=node, me=me, redis=store.url, write=write)
+        site = SimpleNamespace(node=node, me=me, redis=store.url, write=write, description=None)
         yield site
 
 
 @asynccontextmanager
 async def running(site, **settings):
-    config = GatewayConfig(
-        key_type="ed25519", redis=site.redis, relay=(f"ws://{OURS}:81",), substrate=(site.node.url,), **settings
-    )
+    defaults = {"relay": (f"ws://{OURS}:81",), "substrate": (site.node.url,)}
+    config = GatewayConfig(key_type="ed25519", redis=site.redis, **defaults | settings)
     site.collector = None
     gateway = Gateway(config, site.me)
     task = asyncio.create_task(gateway.run())
@@ -62,9 +66,9 @@ async def running(site, **settings):
         await asyncio.wait_for(task, PATIENCE_S)
 
 
-def causes(site):
+def causes(site, code="own_record_wrong"):
     problems = [problem for source in site.collector.problem_sources for problem in source()]
-    return " ".join(problem.cause for problem in problems if problem.code == "own_record_wrong")
+    return " ".join(problem.cause for problem in problems if problem.code == code)
 
 
 def dialled(site):
@@ -93,6 +97,33 @@ async def test_a_rewritten_record_is_reported_and_not_written_back(site):
         site.node.write_state(keys.twin_of_account(site.me.account), (99).to_bytes(4, "little"))
         await until(lambda: "names twin 99" in causes(site))
     assert not [method for method in site.node.faults.asked if method.startswith("author_")]
+
+
+async def test_a_node_given_as_registry_is_written_to_only_at_startup(site, monkeypatch):
+    monkeypatch.setattr(own_record, "LOOK_S", 0.01)
+    monkeypatch.setattr(own_record, "_link_snapshot", lambda *_: looks.append(None) or len(looks))
+    looks = []
+    site.node.write_state(keys.terms_of_account(site.me.account), b"\0")
+    site.node.produce()
+    async with running(site, substrate=(), registry=site.node.url, relay=(f"ws://{OURS}",)):
+        assert site.node.twins[1].relay == OURS.encode()
+        site.write(OTHER)
+        before = len(looks)
+        await until(lambda: len(looks) > before + 2)
+        assert site.node.twins[1].relay == OTHER.encode()
+
+
+@pytest.mark.parametrize(
+    ("description", "verdict"),
+    [({"domains": [OTHER]}, (False, False)), ({"domains": [OURS]}, (True, False)), (None, (False, True))],
+)
+async def test_a_relay_may_be_reached_under_another_name(site, description, verdict):
+    site.description = description
+    site.write(OTHER)
+    async with running(site, no_update=True):
+        await until(lambda: (bool(causes(site)), bool(causes(site, "own_record_incomplete"))), equals=verdict)
+        site.write("third.test")
+        await until(lambda: "third.test" in causes(site))
 
 
 async def test_a_slow_write_needs_no_second_start(site, monkeypatch, caplog):

@@ -2,7 +2,6 @@
 
 import time
 from typing import TYPE_CHECKING, Any
-from urllib.parse import urlsplit
 
 from rmb_peer.protocol.errors import LocalError
 
@@ -44,15 +43,9 @@ async def ask_relay(url: str) -> "Reply":
     Raises:
         RegistryUnavailable: there is no response, or a reverse proxy responded instead of the relay.
     """
-    from rmb_peer.registry.discovered import WELL_KNOWN_PATH
-    from rmb_peer.registry.http import JsonClient
-    from rmb_peer.registry.urls import http_of_relay
+    from rmb_peer.registry.discovered import describe_relay
 
-    client = JsonClient(http_of_relay(url) + urlsplit(url).path.rstrip("/"))
-    try:
-        return await client.request("GET", WELL_KNOWN_PATH)
-    finally:
-        await client.close()
+    return await describe_relay(url)
 
 
 async def greet_ourselves(client: "DirectClient") -> float:

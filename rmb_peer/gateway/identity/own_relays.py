@@ -32,8 +32,9 @@ class OwnRelays:
         self.wish = DesiredRecord(
             relays=chain_relays(config.relay_names) if config.substrate else config.relay_names,
             no_update=config.no_update,
-            costs_a_fee=bool(config.substrate),
-            overwrite_relays=config.overwrite_relays,
+            costs_a_fee=config.is_on_tfchain,
+            overwrite_relays=config.overwrite_relays or not config.substrate,
+            creates_twin=not config.substrate,
             current_relays=self.plan.names if self._is_in_network else None,
         )
 

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.identity.own_record import OwnRecord
+from rmb_peer.gateway.identity.relay_aliases import RelayAliases
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.twin import Twin
@@ -44,6 +45,8 @@ class RecordCheck:
         self._pool = pool
         self._key = key
         self._unusable: str | None = None
+        self._aliases = RelayAliases()
+        self._first = record.latest
 
     def problems(self) -> Iterator[Problem]:
         """Yield the differences, as of the last read."""
@@ -58,6 +61,9 @@ class RecordCheck:
         """Read the record regularly, and log each new problem, until cancelled."""
         logged: list[Problem] = []
         while True:
+            if (twin := self._record.latest) is not None:
+                self._first = self._first or twin
+                await self._aliases.learn(link for link in self._pool.status() if _name(link.url) not in _listed(twin))
             problems = list(self.problems())
             for problem in problems:
                 if problem not in logged:
@@ -85,14 +91,23 @@ class RecordCheck:
                 event(_LOG, logging.INFO, "leaving a relay that our record no longer lists", relay=link.url)
                 await self._pool.remove(link.url)
 
+    def _names(self, url: str) -> set[str]:
+        return {_name(url), *self._aliases.names.get(url, ())}
+
     def _differences(self, twin: Twin) -> Iterator[Problem]:
         listed = _listed(twin)
+        unlisted = [url for url in self._config.relay if not self._names(url) & listed]
+        unused = listed.difference(*(self._names(link.url) for link in self._pool.status()))
+        is_as_started = self._config.no_update and twin.relays == (self._first or twin).relays
         if not listed:
             yield Problem("own_record_wrong", Severity.ERROR, "Our record on tfchain lists no relay", _REWRITE)
-        elif unused := listed - {_name(link.url) for link in self._pool.status()}:
+        elif unused and is_as_started and not all(map(self._aliases.names.get, unlisted)):
+            cause = f"Our record on tfchain sends peers to {', '.join(sorted(unused))}, which may not be our relay"
+            yield Problem("own_record_incomplete", Severity.WARNING, cause, "give --relay the name in the record")
+        elif unused:
             cause = f"Our record on tfchain sends peers to {', '.join(sorted(unused))}, which this gateway does not use"
             yield Problem("own_record_wrong", Severity.ERROR, cause, _REWRITE)
-        elif missing := set(map(_name, self._config.relay)) - listed:
+        elif missing := set(map(_name, unlisted)):
             cause = f"Our record on tfchain does not list {', '.join(sorted(missing))}"
             yield Problem("own_record_incomplete", Severity.WARNING, cause, _REWRITE)
         if twin.public_key != self._key:

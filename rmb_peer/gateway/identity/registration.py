@@ -1,8 +1,8 @@
 """Registration of the gateway's relays and encryption key in its registry record (spec rmb 7.3, spec tfchain 7).
 
-Where writes cost a fee (tfchain), the gateway never creates a twin and never rewrites an unchanged record. It removes
-relays from a multi-relay record only on request, or if it uses none of them, because other programs with the same key
-may use them. The caller retries if the registry is unavailable.
+Where writes cost a fee (tfchain), the gateway never rewrites an unchanged record. With `--substrate` it never creates a
+twin. It then removes relays from a multi-relay record only on request, or if it uses none of them, because other
+programs with the same key may use them. The caller retries if the registry is unavailable.
 """
 
 import logging
@@ -33,6 +33,7 @@ class DesiredRecord:
         costs_a_fee: whether a write costs a fee.
         overwrite_relays: whether relays may be removed from a multi-relay record where writes cost a fee.
         current_relays: if given, it returns the relay names for each write, in place of `relays`.
+        creates_twin: whether a missing twin is created even where that costs a fee.
     """
 
     relays: frozenset[str]
@@ -40,6 +41,7 @@ class DesiredRecord:
     costs_a_fee: bool = False
     overwrite_relays: bool = False
     current_relays: Callable[[], Awaitable[frozenset[str]]] | None = None
+    creates_twin: bool = False
 
     def without_fee(self) -> "DesiredRecord":
         """Return a copy that forbids writing the registry record (`no_update`) if a write would cost a fee."""
@@ -92,6 +94,8 @@ async def settle_own_record(
         return await registry.put(identity.signer, relays, identity.public_key)
     record = await registry.get_by_account(identity.account)
     if record is None:
+        if wish.creates_twin and not wish.no_update:
+            return await registry.put(identity.signer, wish.relays, identity.public_key)
         account = encode_account(identity.account)
         hint = (
             f"make one for {account} with `rmb-peer twin create --substrate URL`"

@@ -46,11 +46,13 @@ class NodeWatch:
         self,
         nodes: Nodes,
         read_own_tip: Callable[[], Awaitable[Tip]],
+        may_rest: Callable[[], Awaitable[bool]],
         pace: Pace,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._nodes = nodes
         self._read_own_tip = read_own_tip
+        self._may_rest = may_rest
         self._pace = pace
         self._clock = clock
         self._progress = Progress(pace.compare_s)
@@ -73,11 +75,13 @@ class NodeWatch:
             self._checking = asyncio.create_task(self._check(), name="check of chain nodes")
         await asyncio.wait([self._checking], timeout=wait_s)
 
-    async def up_to_date(self, read: Callable[[], Awaitable[Result]]) -> Result:
+    async def up_to_date(self, read: Callable[[], Awaitable[Result]], *, strict: bool = False) -> Result:
         """Return the result of `read`, and repeat it on a better node if its node turns out to be behind.
 
+        An old result is preferred to a long wait or an error, unless it is `None` or `strict` is set.
+
         Raises:
-            ChainUnavailable: no node is usable, or the result is `None` and its node is known to be behind.
+            ChainUnavailable: no node is usable, or the node is known to be behind and an old result will not do.
         """
         moves = self._moves
         try:
@@ -88,13 +92,14 @@ class NodeWatch:
         if len(self._nodes) == 1:
             return result
         is_unchecked = self._nodes.current != self._progress.url
-        if is_unchecked or (result is None and self._clock() - self._checked_at >= USUAL.check_s):
+        is_doubtful = result is None or (strict and (self._checked_at == -math.inf or self._progress.is_behind()))
+        if is_unchecked or (is_doubtful and self._clock() - self._checked_at >= USUAL.check_s):
             self._checked_at = -math.inf  # so that other reads that find nothing wait for this check too
-            await self.check(None if result is None else HOLD_S_MAX)
+            await self.check(None if strict or result is None else HOLD_S_MAX)
         if moves != self._moves:
             result = await read()
-        if result is None and self._progress.is_behind():
-            raise ChainUnavailable(f"{self._fault()}, so it may lack this twin: try again later")
+        if (strict or result is None) and self._progress.is_behind():
+            raise ChainUnavailable(f"{self._fault()}, so it may lack this twin or its changes: try again later")
         return result
 
     def problems(self) -> Iterator[Problem]:
@@ -111,13 +116,14 @@ class NodeWatch:
     async def _check(self) -> None:
         try:
             own = await self._read_own_tip()
+            self._progress.note(own.url, own.time_s, self._clock())
+            may_rest = self._progress.is_stalled() and await self._may_rest()
         except ChainUnavailable as error:
             self._note_fault(error.detail)
         else:
-            self._progress.note(own.url, own.time_s, self._clock())
             if self._progress.should_compare():
                 await self._compare(own)
-            self._note_fault(self._fault())
+            self._note_fault(self._fault(may_rest))
         self._checked_at = self._clock()
 
     async def _compare(self, own: Tip) -> None:
@@ -128,8 +134,8 @@ class NodeWatch:
             self._nodes.choose(better)
             self._moves += 1
 
-    def _fault(self) -> str | None:
-        fault = self._progress.fault()
+    def _fault(self, may_rest: bool = False) -> str | None:
+        fault = self._progress.fault(may_rest)
         return fault and f"the node {shown_url(self._progress.url)} {fault}"
 
     def _note_fault(self, fault: str | None) -> None:

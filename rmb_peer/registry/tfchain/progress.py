@@ -70,10 +70,14 @@ class Progress:
         """Return whether another node, which may be down by now, has shown much newer blocks than the one in use."""
         return any(other - self._latest.block_time_s > LAG_S_MAX for other in self._block_times.values())
 
-    def fault(self) -> str | None:
-        """Return why the node in use is not up to date, or `None`."""
+    def is_stalled(self) -> bool:
+        """Return whether the node in use has had no new block for `STALL_S`."""
+        return self._latest.seen_at - self._advanced.seen_at >= STALL_S
+
+    def fault(self, may_rest: bool) -> str | None:
+        """Return why the node in use is not up to date, or `None`. With `may_rest`, it needs no new blocks."""
         if self.is_behind():
             return "is behind another node, which cannot be used now"
-        if self._latest.seen_at - self._advanced.seen_at >= STALL_S:
+        if self.is_stalled() and not may_rest:
             return "gets no new blocks"
         return "is still catching up with the chain" if self._catching_up else None

@@ -168,6 +168,20 @@ def read_tip(node: Node) -> Tip:
     return Tip(node.url, node.genesis, int.from_bytes(value, "little") / 1000)
 
 
+def is_development_node(node: Node) -> bool:
+    """Return whether the node says that it runs a development chain alone. Such a node may make blocks only on demand.
+
+    Raises:
+        NodeFailed: see `Node.request`.
+    """
+    try:
+        health = node.request("system_health")
+        is_alone = isinstance(health, dict) and health.get("shouldHavePeers") is False
+        return is_alone and node.request("system_chainType") == "Development"
+    except NodeRefused:
+        return False
+
+
 def _record(twin_id: int, value: bytes | None) -> Record:
     if value is None:
         return None

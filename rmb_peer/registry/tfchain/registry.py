@@ -31,6 +31,7 @@ from rmb_peer.registry.tfchain.reading import (
     ChainCheck,
     Record,
     Unreadable,
+    is_development_node,
     read_best_hash,
     read_last_twin_id,
     read_tip,
@@ -100,7 +101,12 @@ class TfchainRegistry(Registry):
         self.chain_check = ChainCheck()
         self._connect = connect or (lambda nodes: ChainConnection(nodes, check=self.chain_check))
         self._reads = self._connect(self.nodes)
-        self._watch = NodeWatch(self.nodes, lambda: self._read(read_tip), METERED if metered else USUAL)
+        self._watch = NodeWatch(
+            self.nodes,
+            lambda: self._read(read_tip),
+            lambda: self._read(is_development_node),
+            METERED if metered else USUAL,
+        )
         self._batches: Batcher[Record] = Batcher(self._read_twins, READ_KEYS_MAX)
         self._read_s_max = read_s_max
         self._write_s_max = write_s_max
@@ -115,7 +121,7 @@ class TfchainRegistry(Registry):
         return await self._compared(_readable(record))
 
     async def get_by_account(self, account: bytes) -> Twin | None:
-        record = await self._watch.up_to_date(lambda: self._read(lambda node: read_twin_of(node, account)))
+        record = await self._watch.up_to_date(lambda: self._read(lambda node: read_twin_of(node, account)), strict=True)
         return await self._compared(_readable(record))
 
     async def put(self, signer: Signer, relays: frozenset[str], public_key: bytes | None) -> Twin:

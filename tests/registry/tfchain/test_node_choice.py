@@ -21,9 +21,9 @@ async def chain(monkeypatch):
     """A good node and a lagging one, which are level at first. Their blocks are dated 1970."""
     monkeypatch.setattr(node_watch, "HOLD_S_MAX", PATIENCE_S)
     monkeypatch.setattr(node_watch, "WORK_S_MAX", PATIENCE_S)
-    chain = SimpleNamespace(now_s=1000)
+    chain = SimpleNamespace(now_s=1000, owner=new_identity())
     async with stand_in_node(now_ms=lambda: chain.now_s * 1000) as chain.good:
-        have_twin(chain.good, new_identity())
+        have_twin(chain.good, chain.owner)
         async with chain.good.lagging() as chain.stuck:
             yield chain
 
@@ -55,6 +55,28 @@ async def test_a_new_twin_is_read_and_written_at_the_node_that_is_ahead(chain):
     async with registry_on(chain, chain.stuck, chain.good) as registry:
         await registry.update(owner.signer, frozenset({"new.test"}), None)
     assert chain.good.twins[2].relay == b"new.test"
+
+
+async def test_the_own_record_is_not_taken_from_a_node_that_is_behind(chain, monkeypatch):
+    monkeypatch.setattr(node_watch, "HOLD_S_MAX", 0)
+    chain.now_s += 60
+    chain.good.put_twin(chain.owner.account, relay="new.test", pk=None)
+    async with registry_on(chain, chain.stuck, chain.good) as registry:
+        assert (await registry.get_by_account(chain.owner.account)).relays == {"new.test"}
+        chain.good.faults.on("*", Fail(-32000, "busy"))
+        with pytest.raises(ChainUnavailable, match="is behind"):
+            await registry.get_by_account(chain.owner.account)
+        chain.good.faults.clear()
+        chain.now_s += 15
+        assert (await registry.get_by_account(chain.owner.account)).relays == {"new.test"}
+
+
+async def test_a_development_chain_may_rest(chain, monkeypatch):
+    monkeypatch.setattr(chain.good, "produce", lambda: None)
+    async with registry_on(chain, chain.good) as registry:
+        assert not await problems_after(chain, registry, 180)
+        chain.good.faults.on("system_chainType", Fail(-32601, "no such method"))
+        assert "no new blocks" in await problems_after(chain, registry, 45)
 
 
 async def test_a_transfer_is_seen_although_the_first_node_lacks_it(chain):

@@ -80,6 +80,7 @@ class StandIn(Node):
             other.listeners = Listeners()
             other.instant = False
             other.pool = []
+            other.faults.on("system_health", fault.Result({"peers": 0, "isSyncing": False, "shouldHavePeers": True}))
             yield other
 
     def drop_connections(self) -> None:
