@@ -41,12 +41,14 @@ class ConfiguredNames:
         ids: the twin id of each resolved name.
         holders: the twins that a deny rule with each name applies to, if any are known.
         failures: the reason for each name that is not resolved.
+        unanswered: those of `failures` about which the registry could not be asked.
     """
 
     def __init__(self) -> None:
         self.ids: dict[str, int] = {}
         self.holders: dict[str, Collection[int]] = {}
         self.failures: dict[str, str] = {}
+        self.unanswered: set[str] = set()
         self._warnings: list[tuple[str, str]] = []
 
     def warn(self, warnings: list[tuple[str, str]]) -> None:
@@ -64,6 +66,7 @@ class ConfiguredNames:
         ids: dict[str, int] = {}
         holders: dict[str, Collection[int]] = {}
         failures: dict[str, str] = {}
+        unanswered: set[str] = set()
         slots = asyncio.Semaphore(LOOKUPS_MAX)
 
         async def resolve(name: str) -> None:
@@ -80,6 +83,7 @@ class ConfiguredNames:
                 if name in self.ids:
                     ids[name] = self.ids[name]
                 else:
+                    unanswered.add(name)
                     reason = without_wire_prefix(str(error))
                     failures[name] = reason or f"the registry did not answer within {LOOKUP_S_MAX:g} seconds"
             if known := names.holders(name) or (None if is_answered else self.holders.get(name)):
@@ -97,4 +101,5 @@ class ConfiguredNames:
         self.ids = ids
         self.holders = holders
         self.failures = failures
+        self.unanswered = unanswered
         return changed

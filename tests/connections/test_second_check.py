@@ -9,6 +9,7 @@ import pytest
 from redis import Redis
 
 from rmb_peer.protocol.directory.facts import Membership
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime.tunnel_reports import Outline, Question, Report, Verdict
 from rmb_peer.sdk import Service
 from tests.commands.conftest import redis as redis
@@ -68,3 +69,24 @@ async def test_a_stop_leaves_an_undecided_request_in_its_place(redis_url):
         await service.serve()
         assert redis.lrange("msgbus.order", 0, -1) == before
         assert not redis.exists("replies")
+
+
+@pytest.mark.parametrize(
+    ("word", "deny", "waits"),
+    [("faro", (), True), (str(SHOP), ("faro:db",), True), ("faro", (f"{SHOP}:db",), False), ("99", (), False)],
+)
+async def test_a_name_that_cannot_be_looked_up_is_no_denial(monkeypatch, word, deny, waits):
+    async def unavailable(_name):
+        raise RegistryUnavailable("the relay is down")
+
+    site = Site()
+    tables = Outline(("serve db",), (("db", (word,)),), word, sites=("faro",))
+    site.reloads.reload(lambda: replace(site.reloads.config, tables=tables, deny=deny))
+    names = site.rules._names()
+    with monkeypatch.context() as outage:
+        outage.setattr(names, "resolve", unavailable)
+        await site.rules.refresher.refresh(names)
+    site.rules.restrict(site.gate)
+    assert words(site, word) == (None if waits else [])
+    await site.rules.refresher.refresh(names)
+    assert words(site, word) == []

@@ -64,7 +64,8 @@ class Reporter:
     async def allowed_as(self, twin: int, command: str) -> list[str]:
         """Ask the gateway, until it knows, which words of a table allow a twin. A gateway of 0.5.0 names none."""
         id_ = secrets.token_hex(8)
-        answered = self._questions[id_] = asyncio.get_running_loop().create_future()
+        answered: asyncio.Future[Verdict] = asyncio.get_running_loop().create_future()
+        self._questions[id_] = answered
         pause_s = LOOK_S_MIN
         try:
             while self._gateway_answers:

@@ -44,6 +44,7 @@ PEERS_PER_GROUP = 8
 _WAITING_MAX = 16_384
 _WAIT_AGAIN_S = 600.0
 _HELD = "No `allow` rule names an own site any more, so the gateway stays closed to own sites"
+_NO_TWIN = 0
 _LOG = get_logger("gateway")
 
 
@@ -197,7 +198,16 @@ class LiveRules:
             return None
         if self._policy.may_call(twin, command):
             return list(self._policy.allowed_as(twin, command))
-        return None if self._is_undecided(twin, command) else []
+        return None if self._is_undecided(twin, command) or self._awaits_names(twin, command) else []
+
+    def _awaits_names(self, twin: int, command: str) -> bool:
+        """Return whether a denial could be lifted by the names about which the registry has not answered."""
+        unanswered = self.refresher.unanswered()
+        at_best = self.access.resolved_by(
+            lambda name: twin if name in unanswered else self.id_of(name),
+            holders_of=lambda name: self._holders_of(name) or ([_NO_TWIN] if name in unanswered else []),
+        )
+        return at_best.lenient().permits(twin, command)
 
     def _is_undecided(self, twin: int, command: str | None) -> bool:
         """Return whether news from the directory could lift a denial. The first call starts the twin's `JOINING_S`."""

@@ -40,6 +40,10 @@ class NameRefresher:
         """Return the reason for each name that is not resolved."""
         return self._configured.failures
 
+    def unanswered(self) -> Collection[str]:
+        """Return the names that are not resolved because the registry could not be asked."""
+        return self._configured.unanswered
+
     def wake(self) -> None:
         """Resolve the names again at once, because the settings or the guests have changed."""
         self._reloaded.set()
