@@ -16,7 +16,7 @@ from rmb_peer.remaphore.core import durations, subjects
 from rmb_peer.remaphore.core.envelopes import CannotSign, MessageDraft, Refused, check_draft, open_reply, sign
 from rmb_peer.remaphore.core.settings import ANY_VERB, Settings
 from rmb_peer.remaphore.core.text import to_bytes, to_text, without_controls
-from rmb_peer.remaphore.durable import JETSTREAM_S, ask, ask_if_permitted
+from rmb_peer.remaphore.durable import JETSTREAM_S, ask_if_permitted
 from rmb_peer.remaphore.intake import CLOCK_DESTINATION
 from rmb_peer.remaphore.links import Connection, Denied, Dialer, LinkError, Lost
 from rmb_peer.remaphore.locking import REPLICAS
@@ -136,7 +136,7 @@ async def _permissions(report: Report, connection: Connection, settings: Setting
 
 async def _jetstream(report: Report, connection: Connection, settings: Settings) -> None:
     try:
-        info = await ask(connection, connection.client.jetstream(timeout=JETSTREAM_S).account_info())
+        info = await ask_if_permitted(connection, connection.client.jetstream(timeout=JETSTREAM_S).account_info())
     except (LinkError, nats.errors.Error):
         report.warn("no JetStream: --durable, wait and lock are not available")
         return

@@ -115,6 +115,11 @@ class Connection:
         """The maximum message size that the server accepts, in bytes."""
         return self.client.max_payload
 
+    @property
+    def is_clustered(self) -> bool:
+        """Whether the server says that it belongs to a cluster."""
+        return bool(self.client._server_info.get("cluster"))
+
     async def publish(self, subject: str, payload: bytes) -> None:
         """Queue a message for publishing; call `flush` to confirm that the server received it.
 
@@ -165,6 +170,7 @@ class Connection:
         """Await a nats-py call, and abort it if the connection is lost.
 
         Raises:
+            Denied: the call timed out after the server had reported a permissions violation.
             LinkError: the call timed out.
             Lost: the connection was lost.
         """
@@ -176,6 +182,8 @@ class Connection:
         except nats.errors.TimeoutError:
             if self.lost.done():
                 raise Lost(self.why_lost) from None
+            if self._denied:
+                raise Denied(self._denied.pop(0)) from None
             raise LinkError("nats: timeout") from None
         except (nats.errors.ConnectionClosedError, nats.errors.OutboundBufferLimitError, OSError):
             raise Lost(self.why_lost) from None

@@ -28,7 +28,7 @@ from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.core.text import to_text
 from rmb_peer.remaphore.diagnostics import StderrWriter
 from rmb_peer.remaphore.durable import JETSTREAM_S, ask, knows_message_ttl, open_bucket
-from rmb_peer.remaphore.links import Connection, Dialer, LinkError, Lost
+from rmb_peer.remaphore.links import Connection, Denied, Dialer, LinkError, Lost
 from rmb_peer.remaphore.supervised import Supervised
 from rmb_peer.remaphore.timeouts import RunDeadlines
 from rmb_peer.runtime.former_names import keep_former_names
@@ -94,7 +94,7 @@ class Lock:
         self._connection: Connection | None = None
         self._bucket: KeyValue | None = None
         self._holder_reported = False
-        self._may_be_replicated = len(subjects.server_urls(what.settings.servers)) > 1
+        self._may_be_replicated = False
         self.failure: LinkError | None = None
         """The error that `acquire` is retrying."""
         self.revision = 0
@@ -105,7 +105,9 @@ class Lock:
         if self._connection is not None and not self._connection.lost.done() and self._bucket is not None:
             return self._connection, self._bucket
         await self.close()
+        self._may_be_replicated = False  # no election cures a rejected login
         connection = self._connection = await self._dialer.dial()
+        self._may_be_replicated = connection.is_clustered or len(subjects.server_urls(self._what.settings.servers)) > 1
         name = subjects.bucket(self._what.settings.subject, subjects.LOCKS)
         made_with = KeyValueConfig(bucket=name, history=1, max_bytes=BUCKET_BYTES_MAX, replicas=REPLICAS)
         bucket = await open_bucket(connection, made_with, needs_message_ttl=True)
@@ -169,7 +171,7 @@ class Lock:
             except LinkError as error:
                 if self.failure is None:
                     give_up_s = loop.time() + ELECTION_S
-                if not self._may_be_replicated or loop.time() > give_up_s:
+                if isinstance(error, Denied) or not self._may_be_replicated or loop.time() > give_up_s:
                     raise
                 self.failure = error
                 self._notes.log(f"lock {self._what.name} could not be requested: {error}")

@@ -3,11 +3,12 @@
 import asyncio
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
+from types import SimpleNamespace
 
 import nats as nats_library
 import pytest
 
-from rmb_peer.remaphore import checking
+from rmb_peer.remaphore import checking, durable, links, locking
 from rmb_peer.remaphore.core.settings import Peer
 from tests.support.ports import CLOSED, server_port
 from tests.support.remaphore import Nodes, Running, nats
@@ -86,3 +87,43 @@ async def test_check_notices_a_destination_that_was_not_set(tmp_path, check, des
     _, out = await check(replace(settings, destination=destination, peers=peers), 0.001)
     assert ("set `destination: left`" in out) == (has_own_line and destination == b"all")
     assert ("set `destination" in out) == (destination == b"all")
+
+
+WITHOUT_JETSTREAM = 'authorization: {users: [{user: u, password: p, permissions: {publish: {deny: ["$JS.>"]}}}]}'
+
+
+@pytest.mark.slow
+async def test_a_login_without_jetstream_may_still_publish(tmp_path, check):
+    async with nats(tmp_path, WITHOUT_JETSTREAM) as server:
+        code, out = await check(Nodes(tmp_path, server.url.replace("//", "//u:p@"), ["a"]).settings("a"))
+    assert code == 0 and "no JetStream" in out and "ok   may publish messages" in out
+
+
+async def retries_of_lock(folder, urls, error):
+    """Return the log of a lock that fails with `error`."""
+    settings = replace(Nodes(folder, urls[0], ["a"]).settings("a"), servers=tuple(urls))
+    lines = []
+    options = locking.LockOptions(settings, "job", 30, 0, ["true"])
+    with pytest.raises(links.LinkError, match=error):
+        await locking.lock(options, links.Dialer(urls, ""), SimpleNamespace(log=lines.append))
+    return lines
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("password", "error"), [("typo", "refused the login"), ("p", "permissions violation")])
+async def test_a_lock_does_not_retry_what_the_login_may_not_do(tmp_path, monkeypatch, password, error):
+    monkeypatch.setattr(links, "RETRY_S", 0)
+    monkeypatch.setattr(durable, "JETSTREAM_S", 2)
+    monkeypatch.setattr(locking, "ELECTION_S", 1)
+    async with nats(tmp_path, WITHOUT_JETSTREAM) as server:
+        urls = [server.url.replace("nats://", f"nats://{user}:{password}@") for user in ("u", "other")]
+        assert await retries_of_lock(tmp_path, urls, error) == []
+
+
+@pytest.mark.slow
+async def test_a_lock_waits_for_a_leader_behind_a_single_address(tmp_path, monkeypatch):
+    monkeypatch.setattr(durable, "JETSTREAM_S", 0.1)
+    monkeypatch.setattr(locking, "ELECTION_S", 1)
+    alone = f'cluster {{ name: c, listen: "127.0.0.1:{server_port()}", routes: ["nats://127.0.0.1:{CLOSED}"] }}'
+    async with nats(tmp_path, alone) as server:
+        assert await retries_of_lock(tmp_path, [server.url.replace("//", "//u:p@")], "JetStream|timeout")
