@@ -23,7 +23,7 @@ KEY, OTHER = b"k" * 32, b"o" * 32
 async def test_a_recorded_message_does_not_run_the_next_turn_of_a_loop(tmp_path: Path) -> None:
     """Receivers that run at the same time all get it; those that begin later get a replay."""
     async with nats(tmp_path) as server:
-        nodes = Nodes(tmp_path, server.url, [A, B])
+        nodes = Nodes(tmp_path, server.url, [A, B], skew_ns=600 * 10**9)  # three programs start within it
         message = envelopes.sign(nodes.identities[A], MessageDraft(b"**", b"ping", b"", False, b"u"), time.time_ns())
         client = await nats_library.connect(server.url)
 
