@@ -46,10 +46,12 @@ class GapLedger:
     Attributes:
         began_s: Unix time since which marks are kept.
         marks: by publisher, least recently active first.
+        away_s: Unix time at which the gateway last restarted or was out of contact, after the ledger had begun.
     """
 
     began_s: float
     marks: dict[PeerId, Mark] = field(default_factory=dict)
+    away_s: float = 0.0
     _claims: dict[PeerId, _Claim] = field(default_factory=dict)
 
     def claimed(self, held: Held, now_s: float) -> None:
@@ -86,10 +88,10 @@ class GapLedger:
         return losses
 
     def _before_s(self, author: PeerId, now_s: float) -> float:
-        """An unknown publisher's batches that have expired are older than any younger subscription, or ledger."""
+        """An unknown publisher's lost batches date from our last absence, or are older than the retention."""
         if author in self.marks:
             return now_s
-        return now_s - KEPT_S if self.began_s < now_s - KEPT_S else 0.0
+        return max(self.away_s, now_s - KEPT_S if self.began_s < now_s - KEPT_S else 0.0)
 
     def _mark(self, author: PeerId, mark: Mark) -> None:
         self.marks.pop(author, None)

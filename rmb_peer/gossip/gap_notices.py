@@ -35,12 +35,14 @@ class _Watch:
         contact_s: Unix time at which the gateway last had a relay or a neighbor.
         owed: by list, the text of a notice that is yet to be pushed.
         recalled: the ledger's marks when the gateway started.
+        had_contact: whether it has had a relay or a neighbor since it started.
     """
 
     ledger: GapLedger
     contact_s: float
     owed: dict[str, str] = field(default_factory=dict)
     recalled: dict[PeerId, Mark] = field(default_factory=dict)
+    had_contact: bool = False
 
 
 class GapNotices:
@@ -71,7 +73,8 @@ class GapNotices:
         for name, value in self._stored.items():
             began_s, contact_s, rows, owed = orjson.loads(value)
             marks = {author: Mark((life, number), given_s) for author, life, number, given_s in rows}
-            self._watches[name] = _Watch(GapLedger(began_s, marks), contact_s, owed, dict(marks))
+            ledger = GapLedger(began_s, marks, away_s=self._wall_clock())
+            self._watches[name] = _Watch(ledger, contact_s, owed, dict(marks))
 
     async def rewrite(self) -> None:
         """Store the state again, after Redis has lost data."""
@@ -87,7 +90,10 @@ class GapNotices:
         if topic.subscribers:
             now_s = self._wall_clock()
             sent_s = min(first.sent_at_s, now_s) if replayed else now_s
-            loss = self._watch(topic).ledger.delivered(stamp, sent_s, now_s)
+            ledger = self._watch(topic).ledger
+            if replayed and stamp.author not in ledger.marks:  # a slow clock can make it pass for history
+                self._owe(topic, Loss(stamp.author, sent_s, ledger.away_s))
+            loss = ledger.delivered(stamp, sent_s, now_s)
             if loss and first.number > 1:
                 self._owe(topic, loss._replace(after_s=max(loss.after_s, first.local_s(first.epoch, now_s))))
 
@@ -107,6 +113,8 @@ class GapNotices:
             if topic.subscribers:
                 if in_contact:
                     self._review(topic)
+                elif self._watch(topic).had_contact:
+                    self._watch(topic).ledger.away_s = self._wall_clock()
                 marks = self._watch(topic).ledger.marks
                 rows[topic] = [(author, *mark.batch, mark.given_s) for author, mark in marks.items()]
         self._watches = {topic.name: self._watch(topic) for topic in rows}
@@ -135,6 +143,7 @@ class GapNotices:
             for name, subscriber in topic.subscribers.items():
                 if abs(now_s - subscriber.since_s) > KEPT_S:
                     watch.owed[name] = _AWAY
+        watch.had_contact = True
         watch.contact_s = now_s - now_s % CONTACT_STEP_S
         for loss in watch.ledger.settle(partial(self._lacks, topic.id)):
             self._owe(topic, loss)
@@ -143,7 +152,7 @@ class GapNotices:
         if self._ignores(loss.author) or not self._membership.closed.lists(topic.id, loss.author):
             return
         owed = self._watch(topic).owed
-        text = f"messages of twin {loss.author} could not be fetched, and may be missing"
+        text = f"messages of twin {loss.author} may be missing"
         for name, subscriber in topic.subscribers.items():
             is_concerned = subscriber.accepts(loss.author) and loss.after_s <= subscriber.since_s < loss.before_s
             if is_concerned and owed.setdefault(name, text) not in (text, _AWAY):

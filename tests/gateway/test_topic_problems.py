@@ -15,6 +15,7 @@ RULE = '"*:rmb.topic*"'
     [
         ({}, [], None),
         ({"own_sites": "deny"}, [], ("error", RULE)),
+        ({"own_sites": "deny"}, [], ("error", '"news=1" to `topic-members`')),
         ({"allow": ["7:pg"]}, [7], ("error", RULE)),
         ({"own_sites": "deny", "allow": ["*:rmb.topic*"]}, [], None),
         ({"allow": ["7:*"]}, [7], None),

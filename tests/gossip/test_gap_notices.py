@@ -92,6 +92,23 @@ async def test_a_lost_start(site, first, notices):
     assert await site.run() == notices
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize(("first", "notices"), [((1, 3), 1), (None, 1), ((1, 1), 0)])
+async def test_a_young_subscription_loses_a_start_during_an_absence(site, restarts, first, notices):
+    await (site.start() if restarts else site.run(has_relay=False))
+    site.claim(1, 1)
+    if first:
+        site.deliver(*first)
+    assert await site.run() == notices
+
+
+async def test_a_slow_clock_makes_a_message_from_an_absence_look_like_history(site):
+    await site.start()
+    first = site.publication()._replace(number=1, sent_at_ms=int(site.subscriber.since_s - 30) * 1000)
+    site.gaps.delivered(site.topic, Stamp(AUTHOR, 1, 1), first, replayed=True)
+    assert await site.run() == 1
+
+
 async def test_a_lost_middle_is_left_to_the_numbers(site):
     site.deliver(1, 1)
     site.claim(1, 5)

@@ -75,6 +75,8 @@ def _reasons_for_isolation(name: str, members: Members | None, access: Access, m
         yield Problem("topic_without_allowed_site", Severity.WARNING, cause, f"subscribe at one of them, or {remedy}")
     else:
         cause = f"This gateway's rules let no other site exchange the topic {name!r} with it"
+        if members is None:
+            remedy += f'. If the topic is only for this site, add "{name}={me}" to `topic-members` instead'
         yield Problem("topic_shut_out", Severity.ERROR, cause, remedy)
 
 
