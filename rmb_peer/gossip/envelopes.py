@@ -12,10 +12,13 @@ from rmb_peer.protocol.errors import InvalidPayloadData, RefusedByRelay, RmbErro
 from rmb_peer.protocol.names import TOPIC_COMMAND
 
 LIFETIME_S = 20
-"""Seconds for which an envelope with gossip messages is valid.
+"""Seconds that gossip messages may take to arrive.
 
 It is short because messages about neighbor relationships quickly become stale.
 """
+
+_CLOCK_MARGIN_S = 60
+"""Added to an envelope's lifetime, because a clock may differ by this much without being reported as wrong."""
 
 _FAIL_FAST = "fail-fast"
 
@@ -56,7 +59,7 @@ class Envelopes:
         if uid is None:
             uid = self._uids[peer] = f"topic-{os.urandom(8).hex()}"
             self._endpoint.expect(uid, lambda arrival: self._on_response(peer, arrival))
-        envelope = Envelope(uid=uid, expiration=LIFETIME_S, tags=_FAIL_FAST, plain=bundle)
+        envelope = Envelope(uid=uid, expiration=LIFETIME_S + _CLOCK_MARGIN_S, tags=_FAIL_FAST, plain=bundle)
         envelope.request.command = TOPIC_COMMAND
         envelope.destination.twin = peer
 
