@@ -32,17 +32,19 @@ Other errors from a peer, such as for an expired envelope, only show that the pe
 class Envelopes:
     """The transport (`Route`) that sends batches of gossip messages through relays, and so reaches every gateway.
 
-    Set both callbacks before the endpoint runs.
+    Set the callbacks before the endpoint runs.
 
     Attributes:
         arrived: called with each received batch (bundle).
         lost: called when a peer is unreachable.
+        dated: called with the sender's time of each received batch.
     """
 
     def __init__(self, endpoint: Endpoint) -> None:
         """Register with the endpoint to receive the gossip that other gateways send as `TOPIC_COMMAND` requests."""
         self.arrived: Callable[[PeerId, bytes], None] = lambda peer, bundle: None
         self.lost: Callable[[PeerId], None] = lambda peer: None
+        self.dated: Callable[[PeerId, float], None] = lambda peer, sent_s: None
         self._endpoint = endpoint
         self._uids: dict[PeerId, str] = {}
         """For each peer, the correlation id of all envelopes sent to it, so that an error response identifies that
@@ -99,4 +101,5 @@ class Envelopes:
         peer = arrival.source.twin
         if peer == self._endpoint.who.twin_id or arrival.source.session is not None:
             raise InvalidPayloadData("topics are for gateways")
+        self.dated(peer, arrival.envelope.timestamp)
         self.arrived(peer, arrival.payload)

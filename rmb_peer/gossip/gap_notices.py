@@ -85,11 +85,13 @@ class GapNotices:
         for held in digest.entries if topic.subscribers else ():
             self._watch(topic).ledger.claimed(held, self._wall_clock())
 
-    def delivered(self, topic: JoinedTopic, stamp: Stamp, first: Publication, *, replayed: bool) -> None:
+    def delivered(
+        self, topic: JoinedTopic, stamp: Stamp, first: Publication, *, replayed: bool, lag_s: float = 0.0
+    ) -> None:
         """Note a batch that has arrived and begins with the publication `first`."""
         if topic.subscribers:
             now_s = self._wall_clock()
-            sent_s = min(first.sent_at_s, now_s) if replayed else now_s
+            sent_s = min(first.sent_at_s + lag_s, now_s) if replayed else now_s
             ledger = self._watch(topic).ledger
             if replayed and stamp.author not in ledger.marks:  # a slow clock can make it pass for history
                 self._owe(topic, Loss(stamp.author, sent_s, ledger.away_s))

@@ -61,12 +61,14 @@ class Subscriptions:
         denies: Callable[[PeerId], bool] = lambda author: False,
         names: SiteNames | None = None,
         share: ShareOf = share_of,
+        lag_s: Callable[[PeerId], float] = lambda author: 0.0,
     ) -> None:
         """Start with no topic subscriptions.
 
         `denies` returns whether the access rules block a publisher, whose earlier messages are then not replayed to new
-        subscribers. `names` resolves site names.
+        subscribers. `names` resolves site names. `lag_s` returns how far a publisher's clock is behind ours.
         """
+        self._lag_s = lag_s
         self._denies = denies
         self._names = names
         self._me = me
@@ -120,7 +122,7 @@ class Subscriptions:
         if replayed and author == self._me:  # stored together with the lists' positions, so its number alone decides
             publication = publication._replace(run=0)
         for subscriber in topic.subscribers.values():
-            old = replayed and subscriber.began_after(publication.sent_at_s, self._wall_clock())
+            old = replayed and subscriber.began_after(publication.sent_at_s + self._lag_s(author), self._wall_clock())
             self._lists.give(subscriber, author, publication, value, old=old)
 
     def missed(self, topic: JoinedTopic, author: PeerId, publication: Publication) -> None:

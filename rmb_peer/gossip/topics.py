@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.gossip.arrivals import Arrivals, ReceivedPublication
 from rmb_peer.gossip.bundles import Bundles
+from rmb_peer.gossip.clock_lags import ClockLags
 from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.core import publication as publications
 from rmb_peer.gossip.core.config import Profile
@@ -176,7 +177,8 @@ class Topics:
             self._guest_links = guest_links.GuestLinks(self._border, self._membership, swarm, carrier)
             closed.guard_by(self._border)
         parts = (me, self._membership, swarm, self._large, queues, store)
-        self._subscriptions = Subscriptions(*parts, wall_clock, self._denies, names, share=share)
+        self._lags = ClockLags(wall_clock)
+        self._subscriptions = Subscriptions(*parts, wall_clock, self._denies, names, share, self._lags.lag_s)
         self._publisher = Publisher(*parts, self._subscriptions.give, wall_clock, names)
         self._has_relay = endpoint.pool.anyone_connected.is_set
         self._gaps = GapNotices(
@@ -194,6 +196,7 @@ class Topics:
         )
         relays.arrived = carrier.arrived
         relays.lost = self._lost
+        relays.dated = self._lags.note
         self._signatures.received = self._verified
         registry.exclusions.listeners.append(self._drop_excluded)
         if self._direct is not None:
@@ -394,7 +397,7 @@ class Topics:
         topic.counts["batches"] += 1
         topic.counts["received"] += len(batch)
         if batch:
-            self._gaps.delivered(topic, event.id, batch[0], replayed=event.replayed)
+            self._gaps.delivered(topic, event.id, batch[0], replayed=event.replayed, lag_s=self._lags.lag_s(author))
         for publication in batch:
             complete = number if publication is batch[-1] else number - 1
             self._arrivals.came(

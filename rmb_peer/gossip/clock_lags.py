@@ -1,0 +1,32 @@
+"""Estimates how far other gateways' clocks are behind ours, so that their new messages do not pass for history."""
+
+from collections import deque
+from collections.abc import Callable
+
+from rmb_peer.gossip.core.messages import PeerId
+from rmb_peer.runtime.lru import Lru
+
+SAMPLES = 8
+PEERS_MAX = 4096
+
+NOISE_S = 2.0
+"""The largest lag that is ignored. An envelope's time has whole seconds, and the envelope takes time to travel."""
+
+
+class ClockLags:
+    """The apparent ages of each peer's latest envelopes. The smallest includes the least travel time."""
+
+    def __init__(self, wall_clock: Callable[[], float]) -> None:
+        self._wall_clock = wall_clock
+        self._ages_s: Lru[PeerId, deque[float]] = Lru(PEERS_MAX)
+
+    def note(self, peer: PeerId, sent_s: float) -> None:
+        """Record that an envelope has arrived, which `peer` dated `sent_s`."""
+        ages_s = self._ages_s.get(peer) or deque(maxlen=SAMPLES)
+        ages_s.append(self._wall_clock() - sent_s)
+        self._ages_s.put(peer, ages_s)
+
+    def lag_s(self, peer: PeerId) -> float:
+        """Return the seconds to add to a time by the clock of `peer`; 0 if it is not known to be behind."""
+        lag_s = min(self._ages_s.get(peer) or (0.0,))
+        return lag_s if lag_s > NOISE_S else 0.0
