@@ -20,6 +20,17 @@ pytestmark = [
 ]
 
 
+@pytest.mark.parametrize("contact", ["ours", "theirs"])
+async def test_a_third_node_is_introduced_to_the_node_that_it_has_no_ticket_of(tmp_path, contact):
+    """Only the third is certain of a second neighbor: a later introduction can return to its sender, and end there."""
+    async with network(tmp_path, ()) as net, AsyncExitStack() as stack:
+        theirs = await start_node(stack, PROGRAM, ticket_text(os.urandom(32), ()))
+        ours = await start_join(stack, net.sites[0], "news", "--ticket", theirs.ticket)
+        await ours.until(lambda node: node.neighbors)
+        third = await start_node(stack, PROGRAM, (ours if contact == "ours" else theirs).ticket)
+        await third.until(lambda node: len(node.neighbors) == 2)
+
+
 async def test_nothing_is_missed_in_ten_thousand_messages(tmp_path):
     """We join by their ticket and they by ours. Half is said by them in turn, half on a gateway that knows no iroh."""
     async with network(tmp_path, (), ()) as net, AsyncExitStack() as stack:
@@ -32,7 +43,7 @@ async def test_nothing_is_missed_in_ten_thousand_messages(tmp_path):
         await ours.until(lambda node: node.neighbors)
         for number in range(9):
             nodes.append(await start_node(stack, PROGRAM, (nodes[-1] if number % 2 else ours).ticket))
-            await nodes[-1].until(lambda node: len(node.neighbors) > 1)  # one of them is known through the swarm alone
+            await nodes[-1].until(lambda node: node.neighbors)
         for turn in range(ROUNDS):
             size = 4057 if turn == 10 else 500
             theirs, mine = ([f"{who}-{turn}-{n}".ljust(size, ".") for n in range(EACH)] for who in ("rust", "redis"))
