@@ -8,7 +8,7 @@ import pytest
 
 from rmb_peer.commands import forward
 from tests.support.ipv6 import needs_ipv6
-from tests.support.ports import CLOSED
+from tests.support.ports import CLOSED, server_port
 from tests.support.waiting import PATIENCE_S
 
 NO_REDIS = ("-r", f"redis://127.0.0.1:{CLOSED}")
@@ -33,8 +33,8 @@ def test_wrong_words_get_both_forms(words, capsys):
 def test_the_address_that_is_in_use_is_named(host, capsys, monkeypatch):
     monkeypatch.setattr("rmb_peer.runtime.logs.setup_logging", lambda *_: None)
     monkeypatch.setattr("rmb_peer.runtime.server.run_until_signalled", lambda *_, **__: None)
-    with socket.create_server(("::1", 0), family=socket.AF_INET6) as other:
-        port = other.getsockname()[1]
+    port = server_port()  # free on 127.0.0.1 too
+    with socket.create_server(("::1", port), family=socket.AF_INET6):
         assert forward.main([f"{host}{port}", "lisbon", "pg", *NO_REDIS]) == 1
     assert f"cannot listen on [::1]:{port}: Address already in use" in capsys.readouterr().err
 
