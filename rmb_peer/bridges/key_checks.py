@@ -1,9 +1,10 @@
-"""When the copy of a KV bucket is compared with its source, and what the last comparison found (spec bridge 5.4)."""
+"""When the copy of a KV bucket or object store is compared with its source, and what was found (spec bridge 5.4)."""
 
 import logging
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
 from dataclasses import dataclass
 
 from rmb_peer.bridges.core.errors import BadRecord
@@ -12,10 +13,19 @@ from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.records import Record
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
+from rmb_peer.bridges.core.stores import (
+    chunk_count,
+    is_object_info,
+    is_object_stream,
+    is_whole_object_store,
+    object_info,
+    store_prefix,
+)
 from rmb_peer.bridges.core.subjects import covers, intersection
 from rmb_peer.bridges.key_repair import KeyRepair
 from rmb_peer.bridges.nats.keys import bucket_with
 from rmb_peer.bridges.nats.target import Target
+from rmb_peer.bridges.object_repair import ObjectRepair
 from rmb_peer.bridges.restarts import short
 from rmb_peer.bridges.subscription import Subscription
 from rmb_peer.runtime.logs import event, get_logger
@@ -26,6 +36,9 @@ PAUSE_FACTOR = 50
 
 BEHIND_S_MAX = 60.0
 """Seconds for which a comparison waits for the end of a backlog."""
+
+UPLOADS_MAX = 256
+"""Number of unfinished uploads to an object store that are remembered, to tell their metadata from a rename."""
 
 _LOG = get_logger("bridge")
 
@@ -61,6 +74,8 @@ class KeyChecks:
         self._next_s = 0.0
         self._orphans: set[str] = set()
         self._difference = ""
+        self._uploads: deque[str] = deque(maxlen=UPLOADS_MAX)
+        self._unsettled: set[str] = set()
 
     @property
     def warning(self) -> str:
@@ -76,16 +91,37 @@ class KeyChecks:
     def stored(self, made: Step, pending: int) -> None:
         """Note that the response `made` is stored, and that `pending` messages follow."""
         has_gap = made.end.sequence - made.start.sequence > len(made.records)
-        everything = f"$KV.{self.stream.removeprefix('KV_')}.>"
+        everything = f"{store_prefix(self.stream)}.>"
         sees_all = any(covers(filter_, everything) for filter_ in self._filters)
         # Who reads only some keys sees gaps all the time, but can miss a message only while it lags.
         if made.start != self._position or (has_gap and (sees_all or self._was_interrupted or self._was_behind)):
             self._is_due = True
+        if is_whole_object_store(self.stream, self._filters):
+            self._note_renames(made)
         if self._orphans:
             subjects = filter(self.subscription.takes, (record.subject for record in made.records))
             self._orphans.difference_update(map(self.subscription.target_of, subjects))
         self._position = made.end
         self._was_behind = bool(pending)
+
+    def _note_renames(self, made: Step) -> None:
+        """Make a comparison due after metadata without new chunks: no message says which name the object had."""
+        for record in made.records:
+            if not is_object_info(record.subject):
+                if (nuid := record.subject.rpartition(".")[2]) not in self._uploads:
+                    self._uploads.append(nuid)
+            elif (info := object_info(record.payload)) and info.nuid in self._uploads:
+                self._uploads.remove(info.nuid)
+            elif info and not info.is_deleted and chunk_count(record.payload):
+                self._is_due = True
+
+    async def make_room(self, progress: Progress) -> None:
+        """Purge from the full copy of an object store what the source has replaced."""
+        if is_whole_object_store(self.stream, progress.coverage.share):
+            self._position = progress.position
+            with suppress(_Unsupported):
+                await self._compare(progress, needs_room=True)
+            self._is_due = True
 
     async def compare_if_due(self, progress: Progress) -> None:
         """Compare, if the copy may have missed a change. If this raises, a later call tries again."""
@@ -96,27 +132,35 @@ class KeyChecks:
             BEHIND_S_MAX if self._was_behind else 0
         ):
             return
+        unsettled = self._unsettled
         try:
             await self._compare(progress)
         except _Unsupported:
             self.error = ""
             self._difference = f"the keys of {self.stream} are not compared, because its publisher is older than 0.6.0"
             self._filters = ()
+            if is_object_stream(self.stream):  # or chunks would wait for a comparison
+                progress.gap = 0
         finally:
             self._next_s = time.monotonic() + PAUSE_S_MIN
         self._next_s += PAUSE_FACTOR * (time.monotonic() - began_s)
-        self._is_due = False
+        self._is_due = bool(self._unsettled - unsettled)
         self._was_interrupted = False
 
-    async def _compare(self, progress: Progress) -> None:
+    async def _compare(self, progress: Progress, *, needs_room: bool = False) -> None:
         subscription = self.subscription
-        page, _ = await self._ask_keys(self._position.sequence, False)
+        page, _ = await self._ask_keys((subscription.subject,), self._position.sequence, False)
         has_unseen = page.last > max(self._position.sequence, self._compared_through)
-        if not (self._is_due or self.error or has_unseen or page.filters != self._filters):
+        if not (self._is_due or needs_room or self.error or has_unseen or page.filters != self._filters):
             return
         shared = [both for filter_ in page.filters if (both := intersection(filter_, subscription.subject))]
-        bucket = await bucket_with(self.target.connection, [subscription.target_of(filter_) for filter_ in shared])
-        repair = KeyRepair(subscription, self.stream, page.filters, progress, self.target, bucket or "", self._ask_keys)
+        of_objects = is_whole_object_store(self.stream, shared)
+        bucket = await bucket_with(
+            self.target.connection, [*map(subscription.target_of, shared)], of_objects=of_objects
+        )
+        filters = (f"{store_prefix(self.stream)}.M.>",) if of_objects else page.filters
+        arguments = (subscription, self.stream, filters, progress, self.target, bucket or "", self._ask_keys)
+        repair = ObjectRepair(*arguments, needs_room=needs_room) if of_objects else KeyRepair(*arguments)
         try:
             if bucket is not None:
                 await repair.run()
@@ -126,15 +170,18 @@ class KeyChecks:
                 event(_LOG, logging.WARNING, "keys were repaired", stream=self.stream, count=repair.repaired)
         self._filters = page.filters
         self._compared_through = page.last
+        self._unsettled = repair.unsettled
         self._orphans = set(repair.orphans)
         self._difference = _about(repair.differing, "were changed or removed here, or cannot be stored")
         self.error = ""
 
-    async def _ask_keys(self, after: int, with_value: bool) -> tuple[KeyPage, list[tuple[Record, bytes]]]:
+    async def _ask_keys(
+        self, filters: tuple[str, ...], after: int, with_value: bool
+    ) -> tuple[KeyPage, list[tuple[Record, bytes]]]:
         question = MessagesRequest(
             self.network,
             self.subscription.author,
-            (self.subscription.subject,),
+            filters if is_object_stream(self.stream) else (self.subscription.subject,),
             self.stream,
             after=after,
             bytes_max=1,  # an older publisher responds with records

@@ -11,7 +11,7 @@ from rmb_peer.bridges.core.records import PUBLIC_KEY, Record, from_stored, why_u
 from rmb_peer.bridges.core.stores import TTL
 from rmb_peer.bridges.core.subjects import matches
 from rmb_peer.bridges.nats.cursor import StreamMessage
-from rmb_peer.bridges.nats.keys import delete_key, headers_in, is_intact
+from rmb_peer.bridges.nats.keys import delete_key, is_intact, latest_in
 from rmb_peer.bridges.nats.target import NotStored, Placement, Target
 from rmb_peer.bridges.subscription import Subscription
 
@@ -21,8 +21,8 @@ ABSENT_MAX = 10_000
 _REPAIR_GENERATIONS = 2**32
 """Start of the counters in the message ids of repairs, which the target must not drop as duplicates."""
 
-AskKeys = Callable[[int, bool], Awaitable[tuple[KeyPage, list[tuple[Record, bytes]]]]]
-"""Callback `(after, with value)` that returns the source's next revisions, and the signed value if requested."""
+AskKeys = Callable[[tuple[str, ...], int, bool], Awaitable[tuple[KeyPage, list[tuple[Record, bytes]]]]]
+"""Callback `(filters, after, with value)` that returns the source's next revisions, and the signed value if wanted."""
 
 
 @dataclass
@@ -33,6 +33,7 @@ class KeyRepair:
         repaired: the number of keys that were deleted or written again.
         differing: keys that were changed or removed at the target, or whose value it cannot store.
         orphans: keys that the source lacks, without evidence of a deletion. The copy keeps them.
+        unsettled: chunk ids with several names, as in the middle of a rename.
     """
 
     subscription: Subscription
@@ -45,29 +46,45 @@ class KeyRepair:
     repaired: int = 0
     differing: list[str] = field(default_factory=list)
     orphans: list[str] = field(default_factory=list)
+    unsettled: set[str] = field(default_factory=set)
 
     async def run(self) -> None:
         """Compare and repair. Nothing is changed unless the source has listed all its keys."""
+        await self._compare()
+
+    async def _compare(self) -> dict[str, Revision]:
         connection = self.target.connection
         position = self.progress.position
-        copy = await headers_in(connection, self.bucket, self.subscription.target_filter, self._held)
+        copy = await self._read_copy()
         source, first, gap = await self._list(copy)
         # NATS can move the creation time of a bucket that keeps its messages.
         is_older = any(0 < revision.time_ns < position.incarnation_ns for revision in source.values())
         created_ns = 0 if is_older else position.incarnation_ns
         for key, difference in differences(source, copy, position.sequence, self.progress.floor_ns).items():
             if difference == "absent" and (
-                (copy[key].time_ns or 0) < created_ns or not was_deleted(copy[key], first, gap)
+                (copy[key].time_ns or 0) < created_ns or not self._was_removed(key, copy[key], first, gap)
             ):
                 self.orphans.append(key)
             elif difference == "changed here" or not await is_intact(connection, self.bucket, key, copy[key]):
                 self.differing.append(key)
-            elif difference == "outdated":
-                await self._write_again(key, source[key], copy[key])
-            else:
-                await delete_key(connection, self.bucket, key, copy[key].sequence, self.subscription.author)
+            elif difference == "absent":
+                await self._delete(key, copy[key])
                 self.repaired += 1
+            elif await self._write_again(key, source[key], copy[key].sequence):
+                self.repaired += 1
+            else:
+                self.differing.append(key)
         self.progress.gap = 0
+        return source
+
+    async def _read_copy(self) -> dict[str, Held]:
+        return await latest_in(self.target.connection, self.bucket, self.subscription.target_filter, self._held)
+
+    def _was_removed(self, key: str, held: Held, first: int, gap: int) -> bool:
+        return was_deleted(held, first, gap)
+
+    async def _delete(self, key: str, held: Held) -> None:
+        await delete_key(self.target.connection, self.bucket, key, held.sequence, self.subscription.author)
 
     def _key_of(self, subject: str) -> str | None:
         """Return the target's subject for a subject of the source, or `None` if it is not compared."""
@@ -95,9 +112,7 @@ class KeyRepair:
         source: dict[str, Revision] = {}
         after = 0
         while True:
-            page, _ = await self.ask(after, False)
-            if page.filters != self.filters:
-                raise BadRecord("the publication changed during the comparison")
+            page = await self._page(self.filters, after)
             for revision in page.revisions:
                 unread += revision.sequence > position
                 key = self._key_of(revision.subject)
@@ -105,22 +120,29 @@ class KeyRepair:
                     source[key] = revision
             if not page.more:
                 return source, page.first, max(self.progress.gap, page.last if position + unread < page.last else 0)
-            if not page.revisions or page.revisions[-1].sequence <= after:
-                raise BadRecord("the publisher's list of keys does not advance")
             after = page.revisions[-1].sequence
 
-    async def _write_again(self, key: str, revision: Revision, held: Held) -> None:
-        _, values = await self.ask(revision.sequence - 1, True)
+    async def _page(self, filters: tuple[str, ...], after: int) -> KeyPage:
+        page, _ = await self.ask(filters, after, False)
+        if page.filters != filters:
+            raise BadRecord("the publication changed during the comparison")
+        if page.more and (not page.revisions or page.revisions[-1].sequence <= after):
+            raise BadRecord("the publisher's list of keys does not advance")
+        return page
+
+    async def _write_again(self, key: str, revision: Revision, attempt: int) -> bool:
+        """Copy one message, with `attempt` in its id. Return whether the target can store it."""
+        _, values = await self.ask((self.subscription.subject,), revision.sequence - 1, True)
         if [(record.subject, record.sequence) for record, _ in values] != [revision[:2]]:
             raise BadRecord(f"{key} changed during the comparison")
         if why_unstorable(*values[0], key) or revision.sequence in dict(self.progress.skipped):
-            self.differing.append(key)
-            return
-        placement = Placement(key, self.subscription.target_of, _REPAIR_GENERATIONS + held.sequence)
+            return False
+        placement = Placement(key, self.subscription.target_of, _REPAIR_GENERATIONS + attempt)
         try:
             async for _stored in self.target.store(values, placement):
-                self.repaired += 1
+                pass
         except NotStored as error:
             if not error.is_oversized:
                 raise
-            self.differing.append(key)
+            return False
+        return True

@@ -14,7 +14,7 @@ from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.records import Record, why_unstorable
 from rmb_peer.bridges.core.requests import NUMBER_MAX
 from rmb_peer.bridges.core.start import ALL, NEW, Start
-from rmb_peer.bridges.core.stores import is_kv_stream
+from rmb_peer.bridges.core.stores import is_kv_stream, is_object_stream, is_whole_object_store
 from rmb_peer.bridges.core.subjects import why_reserved
 from rmb_peer.bridges.core.succession import change_share
 from rmb_peer.bridges.earlier_filters import Sample
@@ -247,8 +247,11 @@ class StreamCopy:
         return bool(before)
 
     async def rewind(self, start: Start) -> None:
-        """Restart copying the remote stream from `start`; messages that the local NATS already has are copied again."""
-        ends = {facts.name: facts.last for facts in await self._targets()}
+        """Restart copying the remote stream from `start`; messages that the local NATS already has are copied again.
+
+        A repeated chunk would corrupt its object, so the next `load` searches an object store for what it has.
+        """
+        ends = {facts.name: 0 if is_object_stream(facts.name) else facts.last for facts in await self._targets()}
         self.progress.restart(start, is_repeat=True)
         self.progress.local.update(ends)
         self.blocked = None
@@ -270,7 +273,7 @@ class StreamCopy:
         progress = self.progress
         has_begun = progress.position != Position() or bool(progress.coverage.marks)
         progress.enter(made.start.incarnation_ns)
-        if is_kv_stream(self._stream):
+        if is_kv_stream(self._stream) or is_whole_object_store(self._stream, progress.coverage.share):
             sequences = (record.sequence for record in made.records)
             progress.gap = max(progress.gap, last_gap(made.start.sequence, made.end.sequence, sequences))
         first = made.start.sequence + made.missed + 1
@@ -362,6 +365,11 @@ class StreamCopy:
                 progress.generation + subscription.generation_offset,
                 subscription.options.max_in_flight,
                 self._expect,
+                # A missed message may have given the chunks another name. The comparison then purges them.
+                frees_chunks=not (
+                    from_author and progress.gap and is_whole_object_store(self._stream, progress.coverage.share)
+                ),
+                earlier_keys=await self._record.authors() if is_object_stream(self._stream) else (),
             ),
             stop,
         )

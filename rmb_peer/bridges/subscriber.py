@@ -23,7 +23,7 @@ from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.reply_checks import action_for, checked_step
 from rmb_peer.bridges.core.requests import MESSAGES, WAIT_S_MAX, MessagesRequest, Reply, share_digest
 from rmb_peer.bridges.core.start import ALL
-from rmb_peer.bridges.core.stores import is_kv_stream
+from rmb_peer.bridges.core.stores import is_kv_stream, is_object_stream
 from rmb_peer.bridges.core.subjects import is_stream_name
 from rmb_peer.bridges.key_checks import KeyChecks
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsUnavailable
@@ -321,7 +321,7 @@ class Follower:
             elif name not in self._tasks:
                 copy = StreamCopy(self.subscription, name, self._target, self._positions, self.counts, self._wall_clock)
                 self.copies.setdefault(name, copy)
-                if is_kv_stream(name):
+                if is_kv_stream(name) or is_object_stream(name):
                     self.key_checks[name] = KeyChecks(
                         self._network, self.subscription, name, self._target, self._ask_author, self.counts
                     )
@@ -397,8 +397,10 @@ class Follower:
                 self.pending[stream] = pending + len(made.records)
                 try:
                     await _store(copy, made, signatures, from_author=True)
-                except NotStored:
+                except NotStored as error:
                     self.pending[stream] = pending + sum(one.sequence > copy.confirmed for one in made.records)
+                    if keys and error.lacks_room:
+                        await keys.make_room(progress)
                     raise
                 if keys:
                     keys.stored(made, pending)

@@ -113,7 +113,7 @@ class Progress:
         rejected: sequence and timestamp of the latest records that were skipped because the target rejected them.
         is_restored: this state comes from a backup, and has not been compared with the target yet.
         repeats: when and why a restore last made the bridge copy messages again.
-        gap: in a KV bucket, the highest sequence that was missed or undone since the keys were last compared.
+        gap: in a KV bucket or object store, the highest sequence that was missed or undone since the last comparison.
         overflowed: `ahead` was too full for some stored records; reload the state before reading from another peer.
         coverage: the subjects that the position holds for, and how far others were copied.
     """

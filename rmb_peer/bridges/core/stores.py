@@ -7,10 +7,11 @@ subject, and only for KV and object subjects.
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
 from rmb_peer.bridges.core.headers import Headers, value_of
+from rmb_peer.bridges.core.subjects import covers
 
 ROLLUP = b"Nats-Rollup"
 TTL = b"Nats-TTL"
@@ -40,6 +41,21 @@ def keeps_subjects(config: Mapping[str, Any]) -> bool:
 def is_kv_stream(name: str) -> bool:
     """Return whether NATS clients treat the stream with this name as a KV bucket."""
     return name.startswith("KV_")
+
+
+def is_object_stream(name: str) -> bool:
+    """Return whether NATS clients treat the stream with this name as an object store."""
+    return name.startswith("OBJ_")
+
+
+def store_prefix(stream: str) -> str:
+    """Return the first two tokens of the subjects of a KV bucket's or an object store's stream."""
+    return f"{'$KV' if is_kv_stream(stream) else '$O'}.{stream.partition('_')[2]}"
+
+
+def is_whole_object_store(stream: str, filters: Iterable[str]) -> bool:
+    """Return whether `stream` is an object store, and one of `filters` selects all its metadata and chunks."""
+    return is_object_stream(stream) and any(covers(filter_, f"{store_prefix(stream)}.>") for filter_ in filters)
 
 
 def is_object_info(subject: str) -> bool:
@@ -110,6 +126,11 @@ def object_info(payload: bytes) -> ObjectInfo | None:
     if not isinstance(info, dict) or not isinstance(nuid := info.get("nuid"), str) or not _NUID.fullmatch(nuid):
         return None
     return ObjectInfo(nuid, info.get("deleted") is True)
+
+
+def chunk_count(payload: bytes) -> int:
+    """Return the number of chunks that an object's metadata states, or 0. `object_info` must have accepted it."""
+    return count if isinstance(count := json.loads(payload).get("chunks"), int) else 0
 
 
 def bucket_prefix(info_subject: str) -> str:

@@ -1,4 +1,4 @@
-"""Reading and deleting the keys in the local copy of a KV bucket."""
+"""Reading and deleting the keys in the local copy of a KV bucket or an object store."""
 
 from collections.abc import Callable
 
@@ -7,7 +7,7 @@ import orjson
 from rmb_peer.bridges.core.key_lists import OPERATION, Held
 from rmb_peer.bridges.core.records import PUBLIC_KEY, Record, from_stored, is_unchanged
 from rmb_peer.bridges.core.signatures import Verifier
-from rmb_peer.bridges.core.stores import is_kv_stream, keeps_subjects
+from rmb_peer.bridges.core.stores import ROLLUP, allows_rollup, is_kv_stream, keeps_subjects
 from rmb_peer.bridges.nats.connection import ANSWER_S_MAX, NatsConnection
 from rmb_peer.bridges.nats.cursor import Cursor, StreamMessage
 from rmb_peer.bridges.nats.stamps import message_at
@@ -17,21 +17,26 @@ from rmb_peer.bridges.nats.target import NotStored
 _SCAN_BYTES = 1024 * 1024
 
 
-async def bucket_with(connection: NatsConnection, filters: list[str]) -> str | None:
-    """Return the KV stream that stores these subjects unchanged, or `None` if they go elsewhere."""
+async def bucket_with(connection: NatsConnection, filters: list[str], *, of_objects: bool = False) -> str | None:
+    """Return the KV bucket or object store that stores these subjects unchanged, or `None` if they go elsewhere."""
     names = await streams_with(connection, filters)
-    if len(names) != 1 or not is_kv_stream(names[0]):
+    if len(names) != 1 or not (of_objects or is_kv_stream(names[0])):
         return None
     config = (await connection.api(f"STREAM.INFO.{names[0]}"))["config"]
-    return names[0] if keeps_subjects(config) else None
+    return names[0] if keeps_subjects(config) and (not of_objects or allows_rollup(config)) else None
 
 
-async def headers_in(
-    connection: NatsConnection, bucket: str, filter_: str, describe: Callable[[StreamMessage], Held]
+async def latest_in(
+    connection: NatsConnection,
+    bucket: str,
+    filter_: str,
+    describe: Callable[[StreamMessage], Held],
+    *,
+    headers_only: bool = True,
 ) -> dict[str, Held]:
-    """Return what `describe` makes of the latest message of each key, which it gets without the value."""
+    """Return what `describe` makes of the latest message of each key."""
     latest: dict[str, Held] = {}
-    cursor = Cursor(connection, bucket, (filter_,), 0, headers_only=True)
+    cursor = Cursor(connection, bucket, (filter_,), 0, headers_only=headers_only)
     await cursor.open()
     try:
         while cursor.pending:
@@ -58,8 +63,12 @@ async def is_intact(connection: NatsConnection, bucket: str, key: str, held: Hel
     return found is not None and is_unchanged(*found, Verifier(found[0].author))
 
 
-async def delete_key(connection: NatsConnection, bucket: str, key: str, sequence: int, author: bytes) -> None:
+async def delete_key(
+    connection: NatsConnection, bucket: str, key: str, sequence: int, author: bytes, info: str = ""
+) -> None:
     """Write a key's delete marker, if `sequence` is still its latest. No bridge sends the marker on to other sites.
+
+    The marker of an object has the metadata `info`.
 
     Raises:
         NotStored: the bucket did not confirm it.
@@ -68,9 +77,12 @@ async def delete_key(connection: NatsConnection, bucket: str, key: str, sequence
         OPERATION.decode(): "DEL",
         "Nats-Expected-Last-Subject-Sequence": str(sequence),
         PUBLIC_KEY.decode(): author.hex(),
+        **({ROLLUP.decode(): "sub"} if info else {}),
     }
     subject = connection.publish_subject(key)
-    reply = await connection.calling(lambda client: client.request(subject, b"", timeout=ANSWER_S_MAX, headers=headers))
+    reply = await connection.calling(
+        lambda client: client.request(subject, info.encode(), timeout=ANSWER_S_MAX, headers=headers)
+    )
     try:
         ack = orjson.loads(reply.data)
     except orjson.JSONDecodeError:

@@ -4,7 +4,7 @@ At the publishing site a NATS client purges them, and a purge is not a message, 
 """
 
 import base64
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 from rmb_peer.bridges.core.headers import parse_stored
@@ -18,12 +18,18 @@ _SCAN_BYTES = 1024 * 1024
 
 
 async def free_replaced(
-    connection: NatsConnection, stream: str, config: Mapping[str, Any], filter_: str, subject: str, record: Record
+    connection: NatsConnection,
+    stream: str,
+    config: Mapping[str, Any],
+    filter_: str,
+    subject: str,
+    record: Record,
+    earlier_keys: Collection[bytes] = (),
 ) -> None:
     """Purge the chunks of a NATS object's previous version.
 
     `record` is the metadata message that replaces or deletes that version. Only chunks that match the subscription's
-    `filter_` are purged.
+    `filter_` are purged, and only if its author wrote that version, possibly with one of its `earlier_keys`.
 
     Call this after all earlier messages are stored, and before `record` is published. Publishing `record` deletes the
     previous metadata. In this order a crash leaves no chunks behind, and the call is idempotent.
@@ -46,7 +52,7 @@ async def free_replaced(
     if old is None or stored is None or (old.nuid == new.nuid and not new.is_deleted):
         return
     previous = stored[0]
-    if previous.author != record.author or _is_duplicate(record, previous):
+    if previous.author not in (record.author, *earlier_keys) or _is_duplicate(record, previous):
         return
     prefix = bucket_prefix(subject)
     chunks = f"{prefix}.C.{old.nuid}"

@@ -56,6 +56,17 @@ async def removed_after(connection: NatsConnection, name: str, sequence: int) ->
     return int(max(0, min(state["last_seq"] - sequence, at_start + state.get("num_deleted", 0))))
 
 
+async def subject_counts(connection: NatsConnection, name: str, filter_: str) -> dict[str, int]:
+    """Return the number of messages on each subject of a stream that matches `filter_`."""
+    counts: dict[str, int] = {}
+    while True:
+        response = await connection.api(f"STREAM.INFO.{name}", {"subjects_filter": filter_, "offset": len(counts)})
+        page = response["state"].get("subjects") or {}
+        if page.keys() <= counts.keys():
+            return counts
+        counts |= page
+
+
 async def streams_with(connection: NatsConnection, filters: Sequence[str]) -> list[str]:
     """Return the sorted names of the streams that capture any of these subjects.
 

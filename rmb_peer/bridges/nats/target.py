@@ -60,6 +60,8 @@ If the NATS user may not subscribe to it, the cache is refreshed only when it ex
 _OVERSIZED = (10054, 10097)
 """JetStream's error codes for a message and for headers that are too large."""
 
+_FULL = ("maximum bytes exceeded", "resource limits exceeded for account", "insufficient resources")
+
 _LOG = get_logger("bridge")
 
 
@@ -77,6 +79,11 @@ class NotStored(Exception):
         super().__init__(text)
         self.record = record
         self.is_oversized = is_oversized
+
+    @property
+    def lacks_room(self) -> bool:
+        """Whether the stream, its account or its server has reached a limit on stored bytes."""
+        return str(self).endswith(_FULL)
 
 
 class StreamPosition(NamedTuple):
@@ -96,6 +103,8 @@ class Placement(NamedTuple):
             rewind; see `headers_at_target`.
         window: maximum number of records in flight.
         check_stream: called with the name and creation time of each stream before it is written; it may raise.
+        frees_chunks: an object's metadata purges the chunks of its previous version.
+        earlier_keys: other keys with which the author may have signed that version.
     """
 
     filter_: str = ">"
@@ -103,6 +112,8 @@ class Placement(NamedTuple):
     generation: int = 0
     window: int = WINDOW
     check_stream: Callable[[str, int], None] = lambda name, created_ns: None
+    frees_chunks: bool = True
+    earlier_keys: Sequence[bytes] = ()
 
 
 _UNCHANGED = Placement()
@@ -215,9 +226,11 @@ class Target:
                     record = first.record
                     subject = first.subject
                     stream = first.stream
-                    if is_object_info(subject):
+                    if placement.frees_chunks and is_object_info(subject):
                         config = batch.streams[subject].config
-                        await free_replaced(self.connection, stream, config, placement.filter_, subject, record)
+                        await free_replaced(
+                            self.connection, stream, config, placement.filter_, subject, record, placement.earlier_keys
+                        )
                     await self._publish(batch, indexes)
                     sent = indexes.stop
                 confirmed = []

@@ -24,13 +24,13 @@ async def test_which_chunks_are_freed(tmp_path):
             record = Record(
                 "n", bytes([author]) * 32, "O", 1, sequence, sequence, subject, ((ROLLUP, b"sub"),), payload
             )
-            await free_replaced(connection, "O", CONFIG, filter_, subject, record)
+            await free_replaced(connection, "O", CONFIG, filter_, subject, record, [bytes([3]) * 32])
             headers = control_headers(subject, record.headers, CONFIG) + headers_at_target(record, bytes(64))
             await client.write(hpub_cmd(subject, "", serialize(headers), payload))
             await connection.request("$O.barrier", b"")
 
         kept = ["foreign", "outside", "renamed", "current", "updated"]
-        for nuid in ("replaced", *kept):
+        for nuid in ("replaced", "rotated", *kept):
             await connection.request(f"$O.b.C.{nuid}", b"chunk")
         for arguments in [
             (1, "a", "replaced"), (2, "a", "new"),
@@ -40,6 +40,7 @@ async def test_which_chunks_are_freed(tmp_path):
             (11, "f", "current"), (10, "f", "older"),
             (12, "g", "updated"), (13, "g", "updated"),
             (14, "h", ">"), (15, "h", "new"),
+            (16, "i", "rotated", 3), (17, "i", "new"),
         ]:  # fmt: skip
             await store(*arguments)
         state = (await connection.api("STREAM.INFO.O", {"subjects_filter": "$O.b.C.>"}))["state"]

@@ -1,0 +1,172 @@
+"""The copy of an object store ends up equal to its source, whatever NATS has purged there without a message."""
+
+import json
+from base64 import urlsafe_b64encode
+
+import pytest
+
+from rmb_peer.bridges import key_checks, key_server
+from rmb_peer.bridges.core.requests import MessagesRequest
+from rmb_peer.bridges.core.start import ALL
+from rmb_peer.bridges.errors import OriginAway
+from rmb_peer.bridges.message_server import Publication
+from rmb_peer.bridges.nats.stream import stream_facts
+from rmb_peer.bridges.stream_commands import rewind
+from tests.bridges.test_discontinuities import copy_through
+from tests.bridges.test_replication import back_up, pair, restore, short_pauses
+from tests.support.nats import make_stream
+from tests.support.waiting import until
+
+__all__ = ["pair", "short_pauses"]
+
+pytestmark = pytest.mark.slow
+
+SUBJECTS = "$O.b.>"
+
+
+@pytest.fixture
+async def stores(pair, monkeypatch):
+    """Both sides with the objects a and b, and room for one more."""
+    monkeypatch.setattr(key_server, "PAGE_BYTES", 1)
+    monkeypatch.setattr(key_checks, "PAUSE_S_MIN", 0)
+    monkeypatch.setattr(key_checks, "PAUSE_FACTOR", 0)
+    for side in pair:
+        await make_stream(side.connection, "OBJ_b", SUBJECTS, allow_rollup_hdrs=True, max_bytes=140_000, discard="new")
+    pair[0].publish(Publication(SUBJECTS, "OBJ_b", None))
+    await put(pair[0], "a", "A")
+    await put(pair[0], "b", "B")
+    await catch_up(*pair)
+    return pair
+
+
+def info_subject(name):
+    return f"$O.b.M.{urlsafe_b64encode(name.encode()).decode()}"
+
+
+async def purge(side, subject):
+    await side.connection.api("STREAM.PURGE.OBJ_b", {"filter": subject})
+
+
+async def upload(side, nuid):
+    for digit in (b"1", b"2"):
+        await side.connection.request(f"$O.b.C.{nuid}", digit * 20_000)
+
+
+async def describe(side, name, nuid, **more):
+    client = await side.connection.client()
+    info = json.dumps({"name": name, "nuid": nuid, "chunks": 2} | more).encode()
+    await client.request(info_subject(name), info, timeout=20, headers={"Nats-Rollup": "sub"})
+
+
+async def put(side, name, nuid):
+    await upload(side, nuid)
+    await describe(side, name, nuid)
+
+
+async def delete(side, name, nuid):
+    await describe(side, name, nuid, deleted=True, chunks=0)
+    await purge(side, f"$O.b.C.{nuid}")
+
+
+async def rename(side, old, new, nuid):
+    await describe(side, new, nuid)
+    await purge(side, info_subject(old))
+
+
+async def contents(side):
+    """Return the beginnings of the chunks and of the live objects' metadata, by subject."""
+    found = {}
+    for message in await side.stored("OBJ_b"):
+        if b'"deleted"' not in message.payload:
+            found.setdefault(message.subject, []).append(message.payload[:40])
+    return found
+
+
+async def catch_up(source, target):
+    return await copy_through(source, target, (await stream_facts(source.connection, "OBJ_b")).last, SUBJECTS, "OBJ_b")
+
+
+async def ends_equal(source, target):
+    async with target.following(source, SUBJECTS) as follower:
+        await until(lambda: not follower.last_error)
+        await until(lambda: contents(target), equals=await contents(source))
+        assert not follower.key_checks["OBJ_b"].warning
+    return follower
+
+
+async def test_a_rewind_copies_only_what_is_missing(stores):
+    source, target = stores
+    await purge(target, info_subject("b"))
+    async with target.following(source, SUBJECTS) as follower:
+        await until(lambda: not follower.last_error)
+        await rewind(follower, "OBJ_b", ALL)
+        await until(lambda: follower.copies["OBJ_b"].confirmed, equals=6)
+    assert follower.counts["stored"] == 1
+    assert await contents(target) == await contents(source)
+
+
+async def test_a_missed_rename_keeps_its_chunks(stores):
+    source, target = stores
+    await rename(source, "a", "previous", "A")
+    await put(source, "a", "C")
+    await describe(source, "previous", "A")
+    assert not (await ends_equal(source, target)).counts["keys repaired"]
+
+
+async def test_a_full_store_makes_room_for_a_replacement(stores):
+    source, target = stores
+    await put(source, "c", "C")
+    await delete(source, "a", "A")
+    await put(source, "a", "D")
+    await ends_equal(source, target)
+
+
+async def test_former_names_and_unfinished_uploads_go(stores):
+    source, target = stores
+    await upload(source, "C")
+    async with target.following(source, SUBJECTS) as follower:
+        await until(lambda: not follower.last_error)
+        await rename(source, "b", "c", "B")
+        await until(lambda: contents(target), equals=await contents(source))
+    await purge(source, "$O.b.C.C")
+    await rename(source, "a", "d", "A")
+    await delete(source, "d", "A")
+    await ends_equal(source, target)
+
+
+async def test_objects_follow_a_restored_source_and_an_interrupted_repair_resumes(stores, monkeypatch):
+    source, target = stores
+    back_up(source)
+    await delete(source, "b", "B")
+    await purge(source, info_subject("b"))
+    await ends_equal(source, target)
+    await delete(source, "a", "A")
+    await put(source, "a", "C")
+    await ends_equal(source, target)
+    await restore(source)
+    answer = source.server.answer
+    fetched = []
+
+    async def failing_once(twin, data):
+        question = MessagesRequest.from_bytes(data)
+        if question.key_value and question.after < 2:
+            fetched.append(question.after + 1)
+            if fetched == [1, 2]:
+                raise OriginAway("lost")
+        return await answer(twin, data)
+
+    monkeypatch.setattr(source.server, "answer", failing_once)
+    await ends_equal(source, target)
+    assert fetched == [1, 2, 2]
+
+
+async def test_a_purged_source_takes_neither_objects_nor_local_uploads(stores):
+    source, target = stores
+    await upload(target, "local")
+    before = await contents(target)
+    await delete(source, "unrelated", "C")
+    await purge(source, SUBJECTS)
+    await delete(source, "unrelated", "C")
+    follower = await catch_up(source, target)
+    assert await contents(target) == before
+    assert "are kept" in follower.key_checks["OBJ_b"].warning
