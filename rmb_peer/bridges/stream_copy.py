@@ -101,6 +101,10 @@ class StreamCopy:
             self._lacks_record = not self.progress.is_used and self.progress.start != NEW
         progress = self.progress
         targets = await self._targets()
+        known = {*progress.created, *progress.local}
+        if progress.written and (new := [facts.name for facts in targets if facts.name not in known]):
+            for deleted in progress.written.keys() - await streams_with(self._target.connection, (">",)):
+                progress.replace_target(deleted, new[0])
         went_back = [await self._check(facts) for facts in targets]
         self._was_restored |= progress.is_restored
         if progress.is_restored or self._lacks_record:
@@ -161,6 +165,8 @@ class StreamCopy:
         If so, the saved record of which messages are copied must be loaded again.
         """
         targets = await self._targets()
+        if self.progress.written and any(facts.name not in self.progress.created for facts in targets):
+            return True
         state = (await self._target.connection.client(), targets, dict(self.progress.written))
         if state != self._checked and any([await self._went_back(facts) for facts in targets]):
             return True
@@ -406,6 +412,8 @@ class StreamCopy:
         """Raise `NotStored` if the local NATS `stream` was recreated: its creation time `created_ns` is not the saved
         time.
         """
+        if self.progress.written and stream not in self.progress.created:
+            raise NotStored(f"the target stream {stream} is new: checking whether it replaces another")
         if self.progress.created.setdefault(stream, created_ns) != created_ns:
             raise NotStored(f"the target stream {stream} was recreated")
 

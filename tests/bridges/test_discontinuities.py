@@ -9,9 +9,10 @@ from rmb_peer.bridges import key_checks, key_server
 from rmb_peer.bridges.backup_files import snapshots
 from rmb_peer.bridges.core.key_lists import is_marker
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
+from rmb_peer.bridges.core.start import Start
 from rmb_peer.bridges.errors import OriginAway
 from rmb_peer.bridges.message_server import Publication
-from rmb_peer.bridges.stream_commands import skip
+from rmb_peer.bridges.stream_commands import rewind, skip
 from tests.bridges.test_replication import back_up, holds, pair, recreate, restore, short_pauses, update, write
 from tests.support.bridges import NETWORK
 from tests.support.nats import make_stream
@@ -65,6 +66,31 @@ async def test_a_restored_target_gets_no_skipped_message_after_later_ones(pair, 
     await recreate(target)
     async with target.following(source, "s.>"):
         await holds(target, [0, 1, 2])
+
+
+@pytest.mark.parametrize(("to", "first"), [(2, 2), (4, 3)])
+async def test_a_rewind_backwards_hides_nothing_from_a_recreated_target(pair, to, first):
+    source, target = pair
+    await write(source, range(1, 5))
+    async with target.following(source, "s.>", start=Start(3)) as follower:
+        await until(lambda: not follower.last_error and follower.copies["S"].confirmed == 4)
+        await rewind(follower, "S", Start(to))
+    await copy_through(source, target, 4)
+    await recreate(target)
+    async with target.following(source, "s.>"):
+        await holds(target, list(range(first, 5)))
+
+
+@pytest.mark.parametrize("is_deleted", [True, False])
+async def test_a_target_with_another_name_is_filled_if_the_former_is_gone(pair, is_deleted):
+    source, target = pair
+    await write(source, [0])
+    async with target.following(source, "s.>") as follower:
+        await until(lambda: follower.counts["stored"])
+        await (target.connection.api("STREAM.DELETE.S") if is_deleted else update(target, "archive"))
+        await make_stream(target.connection, "T", "s.>")
+        await write(source, [1])
+        await holds(target, [0, 1] if is_deleted else [1], "T")
 
 
 async def test_a_stopping_publisher_gives_that_as_the_reason(pair):

@@ -107,6 +107,7 @@ class Progress:
         generation: how often source sequences were reused; part of the message ids by which the target deduplicates.
         start: a requested start sequence or time that the author has yet to resolve to a position.
         floor_ns: messages with a timestamp up to this one precede the requested start.
+        keeps_floor: `start` is that of a rewind backwards, which can only lower `floor_ns`.
         lost: name of a target stream that has lost messages, until the operator runs `bridge rewind` or `bridge skip`.
         skipped: sequence and reason of the latest skipped records.
         skipped_total: the total number of skipped records.
@@ -134,6 +135,7 @@ class Progress:
     overflowed: bool = False
     written_ns: dict[str, int] = field(default_factory=dict)
     coverage: Coverage = field(default_factory=Coverage)
+    keeps_floor: bool = False
     is_restored: bool = False
     repeats: str = ""
     gap: int = 0
@@ -159,6 +161,7 @@ class Progress:
             "generation": self.generation,
             "start": self.start,
             "floor_ns": self.floor_ns,
+            "keeps_floor": self.keeps_floor,
             "repeats": self.repeats,
             "gap": self.gap,
             "rejected": self.rejected,
@@ -194,6 +197,7 @@ class Progress:
             Start(*saved.get("start", ())),
             saved.get("floor_ns", 0),
             saved.get("lost", ""),
+            keeps_floor=saved.get("keeps_floor", False),
             is_restored=saved.get("restored", False),
             repeats=saved.get("repeats", ""),
             gap=saved.get("gap", 0),
@@ -301,7 +305,8 @@ class Progress:
             self.gap = max(self.gap, self.position.sequence + 1)
         if self.start != ALL:
             self.start = ALL
-            self.floor_ns = self.floor_ns if self.coverage.marks else position.time_ns
+            if not self.coverage.marks:
+                self.floor_ns = min(self.floor_ns, position.time_ns) if self.keeps_floor else position.time_ns
         self.position = position
 
     def restart(self, start: Start, *, is_repeat: bool) -> None:
@@ -309,15 +314,25 @@ class Progress:
 
         With `is_repeat`, the copies get new message ids, so that the target stream does not drop them as duplicates.
         """
+        reached = self.reached
+        is_backwards = 0 < start.sequence <= reached.sequence + 1 or 0 < start.time_ns <= reached.time_ns
+        self.keeps_floor = is_repeat and is_backwards
         self.position = Position()
         self.ahead = Sequences()
         self.coverage = Coverage()
         self.start = start
         self.generation += is_repeat
         if is_repeat:
-            self.floor_ns = 0
+            self.floor_ns = self.floor_ns if is_backwards else 0
             self.lost = ""
             self.rejected = []
+
+    def replace_target(self, deleted: str, successor: str) -> None:
+        """Record that a new target stream has taken the place of a deleted one, so that it counts as recreated."""
+        self.written[successor] = self.written.pop(deleted)
+        self.local[successor] = NUMBER_MAX
+        for by_target in (self.local, self.created, self.written_ns):
+            by_target.pop(deleted, None)
 
     def advance(self, position: Position) -> None:
         """Record that the publisher has confirmed that no message of the source stream is missing up to `position`.
