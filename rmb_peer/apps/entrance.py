@@ -17,7 +17,7 @@ from redis.exceptions import ResponseError
 
 from rmb_peer.apps.forwarder import LAST_REPLIES_S_MAX
 from rmb_peer.apps.forwarder_process import ForwarderProcess, Report
-from rmb_peer.apps.listening import listen, remove_unused
+from rmb_peer.apps.listening import file_at, listen, remove_unused
 from rmb_peer.apps.logins import APPLIED, CHANGED, LOGINS, SEEN, Login, read_logins
 from rmb_peer.apps.passwords import Account
 from rmb_peer.apps.rights import acl_rules
@@ -57,6 +57,7 @@ class Entrance:
         self._logins: list[Login] = []
         self._stored: dict[bytes, bytes] = {}
         self._listeners: dict[tuple[str, int | None], socket.socket] = {}
+        self._files: dict[str, tuple[int, int] | None] = {}
         self._forwarder: ForwarderProcess | None = None
         self._tasks: TaskSet[asyncio.Task[None]] = TaskSet()
         self._refusals: dict[str, tuple[float, str]] = {}
@@ -105,7 +106,8 @@ class Entrance:
         """Serve the current logins. Return, by address, why nothing is served there."""
         async with self._applying:
             wanted = {(one.address, one.group) for one in self._logins}
-            for address, group in self._listeners.keys() - wanted:
+            intact = {(address, group) for address, group in wanted if file_at(address) == self._files.get(address)}
+            for address, group in self._listeners.keys() - intact:
                 self._listeners.pop((address, group)).close()
                 await self._instruct()  # the forwarder has the listener too
                 remove_unused(address, self._data)
@@ -113,12 +115,13 @@ class Entrance:
             for address, group in wanted - self._listeners.keys():
                 try:
                     self._listeners[address, group] = listener = listen(address, group, self._data)
+                    self._files[address] = file_at(address)
                     listener.listen(CONNECTIONS_MAX)
                     event(_LOG, logging.INFO, "listening for applications", address=address)
                 except (OSError, ValueError, OverflowError) as error:
                     unserved[address] = getattr(error, "strerror", None) or str(error)
             unserved |= await self._instruct()
-            if not self._listeners:
+            if not wanted:
                 await self._stop_forwarder()
             self._show(unserved)
             self._applied.set()

@@ -37,6 +37,15 @@ def listen(address: str, group: int | None, data: Path) -> socket.socket:
     return made
 
 
+def file_at(address: str) -> tuple[int, int] | None:
+    """Return the device and inode of a Unix socket's file; `None` for a port, or if no file can be found there."""
+    with suppress(OSError):
+        if address.startswith("/"):
+            found = Path(address).lstat()
+            return found.st_dev, found.st_ino
+    return None
+
+
 def remove_unused(address: str, data: Path) -> None:
     """Remove the file at `address`, if it is a socket on which nothing listens."""
     if not address.startswith("/"):

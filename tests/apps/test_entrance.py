@@ -277,3 +277,19 @@ async def test_a_restore_keeps_the_present_logins_or_names_those_that_return(sit
     assert [row["name"] for row in json.loads((await site.app("list", "--json")).out)] == ["later"]
     ended = await run_here(main, "restore", file, "--redis", f"{site.server.url}/1")
     assert b"logins are valid again: removed." in ended.out
+
+
+async def test_a_deleted_socket_is_reported_until_it_can_be_bound_again(site):
+    with tempfile.TemporaryDirectory(dir="/tmp") as name:
+        path = Path(name, "redis.sock")
+        url = await site.add("shop", "--socket", str(path), "--group", str(os.getgid()))
+        async with Redis.from_url(url) as earlier, Redis.from_url(url) as later:
+            connection_id = await earlier.client_id()
+            path.unlink()
+            path.parent.rmdir()
+            await site.entrance._apply()
+            assert list(site.entrance.problems) == [str(path)]
+            path.parent.mkdir()
+            await site.entrance._apply()
+            assert not site.entrance.problems and await later.ping()
+            assert await earlier.client_id() == connection_id
