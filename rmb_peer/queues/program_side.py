@@ -171,10 +171,11 @@ def request_json(
     unordered: bool = False,
     durable: Mapping[str, Any] | None = None,
     stream: bool = False,
+    now_s: int = 0,
 ) -> bytes:
     """Serialise a request as JSON for the gateway's input list, `msgbus.system.local` (spec rmb 5.2).
 
-    Its timestamp field `now` is 0, which makes the gateway use its own clock. `durable` holds the further fields of
+    It expires counting from `now_s` or, with 0, from when a gateway reads it. `durable` holds the further fields of
     a durable message, such as `keep`.
     """
     fields = {
@@ -187,7 +188,7 @@ def request_json(
         "dst": destinations,
         "ret": reply_list,
         "shm": schema,
-        "now": 0,
+        "now": now_s,
     }
     if sign:
         fields["sign"] = True

@@ -41,7 +41,8 @@ class Stopped(Exception):
 class BackgroundLoop:
     """The event loop of one blocking client. Under gevent or eventlet it is that of `green.SharedLoop`."""
 
-    def __init__(self) -> None:
+    def __init__(self, close: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        self._close = close  # this also keeps the client's idle tasks from being destroyed at exit
         self._tasks: TaskSet[asyncio.Task[Any]] = TaskSet()
         self._lock = threading.RLock()  # reentrant, because a signal handler may make calls
         self._stopped = False
@@ -94,7 +95,7 @@ class BackgroundLoop:
             raise Stopped
         return started[0].result()
 
-    def stop(self, close: Callable[[], Coroutine[Any, Any, None]], limit_s: float) -> None:
+    def stop(self, limit_s: float) -> None:
         """Cancel the coroutines of `run`, await `close()`, and end the thread. Return after at most `limit_s`."""
 
         async def end() -> None:
@@ -102,7 +103,7 @@ class BackgroundLoop:
             for task in others:
                 task.cancel()
             await asyncio.gather(*others, return_exceptions=True)
-            await close()
+            await self._close()
 
         end_s = time.monotonic() + limit_s
         try:
@@ -113,13 +114,13 @@ class BackgroundLoop:
                 self._loop.call_soon_threadsafe(self._loop.stop)
                 self._thread.join(max(0.0, end_s - time.monotonic()))
 
-    def abandon(self, close: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    def abandon(self) -> None:
         """Have `close()` awaited and the thread ended, without waiting. The garbage collector may call this."""
 
         async def end() -> None:
             try:
                 with suppress(TimeoutError):
-                    await asyncio.wait_for(close(), CLEANUP_S_MAX)
+                    await asyncio.wait_for(self._close(), CLEANUP_S_MAX)
             finally:
                 if self._thread is not None:
                     self._loop.stop()

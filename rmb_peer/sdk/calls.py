@@ -265,7 +265,14 @@ class ResponseTracker:
 
 
 def request_entry(
-    call: Call, reference: str, reply_list: str, timeout_s: float, traceparent: str | None, *, stream: bool = False
+    call: Call,
+    reference: str,
+    reply_list: str,
+    timeout_s: float,
+    traceparent: str | None,
+    *,
+    stream: bool = False,
+    now_s: int = 0,
 ) -> bytes:
     """Serialise a call for the gateway's input list."""
     return request_json(
@@ -282,6 +289,7 @@ def request_entry(
         schema=call.payload.schema,
         traceparent=traceparent,
         stream=stream,
+        now_s=now_s,
     )
 
 

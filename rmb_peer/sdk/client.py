@@ -40,7 +40,7 @@ from rmb_peer.sdk.errors import CallError, NoAnswer, StoreUnavailable
 from rmb_peer.sdk.last_seen import TimeoutExplainer
 from rmb_peer.sdk.other_gateway import NO_NAMES, OtherGatewayCheck
 from rmb_peer.sdk.pending_calls import EMPTY, BaseLoopClient, Caller, PendingCall
-from rmb_peer.sdk.pushing import MAY_BE_SENT, push
+from rmb_peer.sdk.pushing import MAY_BE_SENT, GatewayClock, push
 from rmb_peer.sdk.reply_lists import LATE_S, POP_S_MAX, PUSH_S_MIN, RECONNECT_S, REPLY_LIST_PREFIX, TAKE_BACK_S_MAX
 from rmb_peer.sdk.reply_reader import ReplyReader
 from rmb_peer.sdk.site_redis import site_redis
@@ -255,10 +255,9 @@ class Client(Caller):
         return Order(self._url, self._address, group)
 
     async def close(self) -> None:
-        """Close this client's Redis connections in the current event loop, and remove that loop's Redis list of
-        responses.
+        """Close this client's Redis connections in the current event loop, and remove that loop's reply list.
 
-        Safe to call more than once.
+        Calls that still wait raise `StoreUnavailable`. Safe to call more than once.
         """
         client = self._loop_client()
         del self._loop_clients[asyncio.get_running_loop()]
@@ -311,10 +310,13 @@ class _LoopClient(BaseLoopClient):
         self._take_back_s = take_back_s
         self._cancels_abandoned = cancels_abandoned
         self._url = url
-        self._redis = StoreClient(address)
+        self._redis = StoreClient(address.with_silence_limit())
+        self._clock = GatewayClock()
         self._timeouts = TimeoutExplainer(self._redis)
         self._other_gateway = OtherGatewayCheck(self._redis)
-        self._streams = StreamCalls(url, address, self._redis, self._timeouts, take_back_s=take_back_s)
+        self._streams = StreamCalls(
+            url, address, self._redis, self._timeouts, take_back_s=take_back_s, clock=self._clock
+        )
         self._list = REPLY_LIST_PREFIX + uuid.uuid4().hex
         self._replies = ReplyReader(address, self._list, POP_S_MAX)
         self._reader: asyncio.Task[None] | None = None
@@ -326,6 +328,13 @@ class _LoopClient(BaseLoopClient):
         if self._reader is not None:
             self._reader.cancel()
             await asyncio.gather(self._reader, return_exceptions=True)
+            self._fail_waiting("the client was closed")
+
+    def _fail_waiting(self, reason: str) -> None:
+        for pending in self._pending.values():
+            pending.arrived.put_nowait(StoreUnavailable(public_url(self._url), reason, outcome=MAY_BE_SENT))
+        for receipts in self._receipts.values():
+            receipts.put_nowait(StoreUnavailable(public_url(self._url), f"{reason}; {UNCONFIRMED}"))
 
     async def send_message(self, message: DurableMessage, *, timeout_s: float = TIMEOUT_S_DEFAULT) -> Receipt:
         check_timeout(timeout_s)
@@ -337,7 +346,7 @@ class _LoopClient(BaseLoopClient):
         outcome: Receipt | CallError | None = None
         try:
             self._start_reader()
-            await push(self._redis, self._url, [entry], timeout_s, is_durable=True)
+            await push(self._redis, self._url, self._clock, lambda _: [entry], timeout_s, is_durable=True)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(began_s + timeout_s - time.monotonic()):
                     while outcome is None:
@@ -369,9 +378,13 @@ class _LoopClient(BaseLoopClient):
             self._reader = asyncio.create_task(self._read())
 
     async def _send(self, requests: Mapping[str, PendingCall]) -> None:
-        entries = [self._entry(reference, pending) for reference, pending in requests.items()]
+        def entries_at(now_s: int) -> list[bytes]:
+            for pending in requests.values():
+                pending.now_s = now_s
+            return [self._entry(reference, pending) for reference, pending in requests.items()]
+
         self._start_reader()
-        await push(self._redis, self._url, entries, max(pending.timeout_s for pending in requests.values()))
+        await push(self._redis, self._url, self._clock, entries_at, max(one.timeout_s for one in requests.values()))
 
     async def _next_for_names(self, named: Sequence[PendingCall]) -> Outcome | StoreUnavailable:
         while (outcome := await self._other_gateway.get(named[0].arrived)) is None:
@@ -412,7 +425,14 @@ class _LoopClient(BaseLoopClient):
         return pack(("LREM", keys.LOCAL_REQUESTS, -1, entry), len(entry) >= LARGE_BYTES)
 
     def _entry(self, reference: str, pending: PendingCall) -> bytes:
-        return request_entry(pending.awaited.call, reference, self._list, pending.timeout_s, pending.span.traceparent)
+        return request_entry(
+            pending.awaited.call,
+            reference,
+            self._list,
+            pending.timeout_s,
+            pending.span.traceparent,
+            now_s=pending.now_s,
+        )
 
     async def _read(self) -> None:
         """Pop responses from this client's Redis reply list and pass each to the call that awaits it, until cancelled.
@@ -432,10 +452,7 @@ class _LoopClient(BaseLoopClient):
                     raise
                 except exceptions.NoPermissionError as error:  # retrying would not help
                     reason = f"{reason_of(error)}: this user needs the keys {REPLY_LIST_PREFIX}* to receive responses"
-                    for pending in self._pending.values():
-                        pending.arrived.put_nowait(StoreUnavailable(public_url(self._url), reason, outcome=MAY_BE_SENT))
-                    for receipts in self._receipts.values():
-                        receipts.put_nowait(StoreUnavailable(public_url(self._url), f"{reason}; {UNCONFIRMED}"))
+                    self._fail_waiting(reason)
                     self._calls_pending.clear()
                 except exceptions.away() as error:
                     event(_LOG, logging.DEBUG, "cannot use redis, trying again", reason=str(error))

@@ -32,7 +32,7 @@ It gets that response or error, the number received so far, and the total expect
 """
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, eq=False)
 class PendingCall:
     """An in-flight call that is waiting for responses.
 
@@ -43,6 +43,7 @@ class PendingCall:
         began_s: start time in monotonic seconds.
         timeout_s: the call's timeout.
         span: the OpenTelemetry span, which ends with the last response or when the call is abandoned.
+        now_s: the `now` of its request to a gateway.
     """
 
     awaited: ResponseTracker
@@ -50,6 +51,7 @@ class PendingCall:
     began_s: float
     timeout_s: float
     span: Span
+    now_s: int = 0
 
     def heard(
         self,

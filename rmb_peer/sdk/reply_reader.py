@@ -21,7 +21,7 @@ class ReplyReader:
     """The only reader of one list, with a connection of its own."""
 
     def __init__(self, address: StoreAddress, name: str, wait_s: int) -> None:
-        self._redis = StoreClient(address, answer_s_max=wait_s + ANSWER_S_MAX)
+        self._redis = StoreClient(address.with_silence_limit(), answer_s_max=wait_s + ANSWER_S_MAX)
         self._list = name
         self.number_key = name + ".read"
         """Holds the number of the last removed batch. Delete this key after the list."""

@@ -14,7 +14,7 @@ from rmb_peer.sdk.durable import NOT_SUPPORTED
 from rmb_peer.sdk.errors import CallError, GatewayError, NoAnswer, StoreUnavailable
 from rmb_peer.sdk.last_seen import TimeoutExplainer
 from rmb_peer.sdk.other_gateway import CHECK_S, NO_NAMES, OtherGatewayCheck
-from rmb_peer.sdk.pushing import MAY_BE_SENT, push
+from rmb_peer.sdk.pushing import MAY_BE_SENT, GatewayClock, push
 from rmb_peer.sdk.reply_lists import LATE_S, REPLY_LIST_PREFIX, TAKE_BACK_S_MAX
 from rmb_peer.sdk.streams import STREAMS_MAX, PartSequence, PopConnections
 from rmb_peer.sdk.tracing import begin_call
@@ -26,7 +26,7 @@ from rmb_peer.store.errors import reason_of
 from rmb_peer.store.url import public_url
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Open:
     """A stream whose request may have been pushed, and whose last part has not been read."""
 
@@ -48,11 +48,13 @@ class StreamCalls:
         timeouts: TimeoutExplainer,
         *,
         take_back_s: float = TAKE_BACK_S_MAX,
+        clock: GatewayClock | None = None,
     ) -> None:
         """Create an empty set. `redis` is the client's connection for commands that do not block."""
         self._url = url
         self._take_back_s = take_back_s
         self._redis = redis
+        self._clock = clock or GatewayClock()
         self._timeouts = timeouts
         self._other_gateway = OtherGatewayCheck(redis)
         self._pops = PopConnections(address)
@@ -67,10 +69,16 @@ class StreamCalls:
         span = begin_call(call)
         reply_list = REPLY_LIST_PREFIX + reference
         sequence = PartSequence(call)
-        entry = request_entry(call, reference, reply_list, timeout_s, span.traceparent, stream=True)
-        stream = self._open[reference] = _Open(reference, reply_list, entry, timeout_s, sequence)
+        stream = self._open[reference] = _Open(reference, reply_list, b"", timeout_s, sequence)
+
+        def entries_at(now_s: int) -> list[bytes]:
+            stream.entry = request_entry(
+                call, reference, reply_list, timeout_s, span.traceparent, stream=True, now_s=now_s
+            )
+            return [stream.entry]
+
         try:
-            await push(self._redis, self._url, [entry], timeout_s)
+            await push(self._redis, self._url, self._clock, entries_at, timeout_s)
             while not sequence.ended:
                 raw = await self._pop(stream, call.twins[0])
                 if raw is None:
@@ -127,7 +135,7 @@ class StreamCalls:
         If Redis is unavailable, the gateway ends the stream later, because nothing reads it.
         """
         try:
-            if stream.reference in self._open and not stream.sequence.ended:
+            if stream.entry and stream.reference in self._open and not stream.sequence.ended:
                 with exceptions.suppress_away():
                     async with asyncio.timeout(self._take_back_s):
                         return await self._cancel(stream)

@@ -68,7 +68,7 @@ class SyncClient:
 
     def __del__(self) -> None:
         if (running := getattr(self, "_running", None)) is not None:  # it is missing if the constructor has failed
-            running.abandon(self._client.close)
+            running.abandon()
 
     def call(
         self,
@@ -201,7 +201,7 @@ class SyncClient:
         with self._lock:
             running, self._running = self._running, None
         if running is not None:
-            running.stop(self._client.close, TAKE_BACK_S_MAX)
+            running.stop(TAKE_BACK_S_MAX)
 
     def forked(self) -> object:
         """Drop the inherited event loop and thread in a forked child, so that the next call starts new ones.
@@ -240,7 +240,7 @@ class SyncClient:
         with self._lock:
             if self._closed:
                 raise ValueError(CLOSED)
-            running = self._running = self._running or BackgroundLoop()
+            running = self._running = self._running or BackgroundLoop(self._client.close)
         try:
             return running.run(begin, limit_s)
         except Stopped:

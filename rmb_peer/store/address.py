@@ -3,7 +3,7 @@
 import re
 import socket
 import ssl
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer.store.url import PORT_MAX, SENTINEL_FORM, Primary
@@ -20,6 +20,11 @@ _LOCAL = r"unix://(/[\w./-]+)|redis://(localhost|127\.0\.0\.1):([1-9][0-9]{0,4})
 
 SILENT_S = 2.0
 """Timeout of a `Watch` for connecting and for a response."""
+
+UNACKNOWLEDGED_S_MAX = 7.5
+"""Seconds for which the server's host may acknowledge nothing; see `StoreAddress.with_silence_limit`."""
+
+_PROBES = {"TCP_KEEPIDLE": 4, "TCP_KEEPALIVE": 4, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": 4}  # the second is for macOS
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +84,18 @@ class StoreAddress:
             return None
         database = int(match[4] or 0)
         return cls(match[2], port, match[1] or "", None, CONNECT_S_MAX, (("SELECT", database),) if database else ())
+
+    def with_silence_limit(self, limit_s: float = UNACKNOWLEDGED_S_MAX) -> "StoreAddress":
+        """Return this address for connections that the kernel ends if their packets vanish, as behind a firewall.
+
+        Unlike a short reply timeout, this spares a slow command or link, and a paused process. Do not use it for a
+        pop, whose entry would be lost in a brief outage. Outside Linux, it works only while no sent data is pending.
+        """
+        values = _PROBES | {"TCP_USER_TIMEOUT": int(1000 * min(max(limit_s, 1), UNACKNOWLEDGED_S_MAX))}
+        options = [
+            (socket.IPPROTO_TCP, getattr(socket, name), values[name]) for name in values if hasattr(socket, name)
+        ]
+        return replace(self, keep_alive=((socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1), *options))
 
     @property
     def name(self) -> str:

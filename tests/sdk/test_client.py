@@ -389,3 +389,20 @@ async def test_a_client_works_after_a_fork(redis_url: str, redis: Redis) -> None
         async with asyncio.timeout(PATIENCE_S):
             out, err = await process.communicate()
     assert (out.decode().split("\n"), err.decode()) == (["1 0 0 3 None", "1 0 3 None", ""], "")
+
+
+@pytest.mark.slow
+async def test_an_idle_client_that_was_not_closed_exits_quietly(redis_url: str, redis: Redis) -> None:
+    program = f"""
+import time
+from rmb_peer import sdk
+from rmb_peer.sdk import client
+client.POP_S_MAX = 0.01
+unclosed = sdk.SyncClient({redis_url!r})
+unclosed.call(7, "x")
+while any(one._calls_pending.is_set() for one in unclosed._client._loop_clients.values()):
+    time.sleep(0.01)
+"""
+    async with scripted_gateway(redis, echo):
+        ended = await asyncio.to_thread(subprocess.run, [sys.executable, "-c", program], capture_output=True)
+    assert (ended.returncode, ended.stderr) == (0, b"")

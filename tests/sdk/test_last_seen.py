@@ -64,8 +64,8 @@ async def test_call_names_a_redis_that_has_gone(store_of_worker: str, monkeypatc
     monkeypatch.setattr(last_seen, "READ_S_MAX", 60)
     async with emptied(store_of_worker), Proxy(int(store_of_worker.rpartition(":")[2])) as line:
 
-        async def push_and_cut(redis: StoreClient, url: str, entries: list[bytes], _timeout_s: float) -> None:
-            await push(redis, url, entries, PATIENCE_S)
+        async def push_and_cut(*arguments) -> None:
+            await push(*arguments[:-1], PATIENCE_S)
             loop.call_soon_threadsafe(line.cut)
             await until(lambda: line.down)
 
