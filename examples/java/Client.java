@@ -1,7 +1,9 @@
 // Calls commands at other sites. Share one object between all threads.
+import java.net.URI;
 import java.util.*;
 import java.util.concurrent.*;
 import java.util.concurrent.locks.LockSupport;
+import org.apache.commons.pool2.impl.GenericObjectPoolConfig;
 import org.json.*;
 import redis.clients.jedis.JedisPooled;
 import redis.clients.jedis.args.ListDirection;
@@ -19,7 +21,9 @@ public class Client implements AutoCloseable {
     private boolean hasBlmpop = true; // Redis 6.2 lacks it
 
     public Client(String url) {
-        redis = new JedisPooled(url);
+        if (url.startsWith("unix:")) throw new IllegalArgumentException("Jedis cannot use a Unix socket: add a login without --socket");
+        // The third timeout is for blocking commands, which otherwise wait forever on a silent connection.
+        redis = new JedisPooled(new GenericObjectPoolConfig<>(), URI.create(url), 2000, 2000, 8000, null, null, null);
         threads.submit(this::send);
         threads.submit(this::receive);
     }

@@ -1,8 +1,10 @@
 // A crash-safe worker for the command `upper`: RMB_REDIS=URL java -cp 'target/dependency/*' Worker.java
+import java.net.URI;
 import java.nio.charset.StandardCharsets;
 import java.security.MessageDigest;
 import java.util.*;
 import java.util.concurrent.locks.LockSupport;
+import org.apache.commons.pool2.impl.GenericObjectPoolConfig;
 import org.json.JSONObject;
 import redis.clients.jedis.JedisPooled;
 import redis.clients.jedis.exceptions.JedisException;
@@ -10,8 +12,9 @@ import redis.clients.jedis.exceptions.JedisException;
 public class Worker {
     static final String COMMAND = "upper";
     static final String SECONDS = System.getenv().getOrDefault("LEASE_SECONDS", "30");
-    static final String LEASE = "rmb:lease:" + UUID.randomUUID() + ":1:" + COMMAND;
-    static final JedisPooled redis = new JedisPooled(
+    static final String WORKER = UUID.randomUUID().toString();
+    static final String LEASE = "rmb:lease:" + WORKER + ":1:" + COMMAND;
+    static final JedisPooled redis = connect(
         Objects.requireNonNull(System.getenv("RMB_REDIS"), "set RMB_REDIS to the URL from `rmb-peer app add`"));
     static String sha; // of the loaded script
     static volatile String entry = ""; // the request that this worker holds
@@ -21,6 +24,12 @@ public class Worker {
         System.out.println("job " + job.optString("id"));
         Thread.sleep(1000 * job.optLong("seconds")); // stands for real work
         return job.getString("text").toUpperCase(Locale.ROOT);
+    }
+
+    static JedisPooled connect(String url) {
+        if (url.startsWith("unix:")) throw new IllegalArgumentException("Jedis cannot use a Unix socket: add a login without --socket");
+        // The third timeout is for blocking commands, which otherwise wait forever on a silent connection.
+        return new JedisPooled(new GenericObjectPoolConfig<>(), URI.create(url), 2000, 2000, 8000, null, null, null);
     }
 
     static synchronized Object step(String... args) {
@@ -44,10 +53,11 @@ public class Worker {
     static String respond() {
         var response = new JSONObject();
         try {
-            // First without `json`, the last key: org.json rejects some valid payloads.
+            // Without `json`, the last key: org.json rejects some valid payloads.
             var request = new JSONObject(entry.replaceFirst("(?s),\"json\":.*", "}"));
             response.put("ref", request.get("ref")).put("dst", request.get("src"));
-            return response.put("json", handle(new JSONObject(entry).getJSONObject("json"))).toString(0);
+            byte[] payload = Base64.getDecoder().decode(request.getString("dat")); // a large request has no `json`
+            return response.put("json", handle(new JSONObject(new String(payload, StandardCharsets.UTF_8)))).toString(0);
         } catch (Throwable error) {
             response.remove("json");
             return response.put("err", Map.of("code", 500, "message", error.toString())).toString();
@@ -60,7 +70,8 @@ public class Worker {
             stopping = true;
             while (loop.isAlive()) LockSupport.parkNanos(50_000_000);
         }));
-        new Timer(true).schedule(new TimerTask() { // a daemon thread: renewals end if this thread dies
+        var renewals = new Timer(true); // a daemon thread: renewals end if this thread dies
+        renewals.schedule(new TimerTask() {
             public void run() { step("renew", SECONDS); }
         }, 0, Long.parseLong(SECONDS) * 1000 / 3);
         entry = (String) step("next", SECONDS);
@@ -80,9 +91,14 @@ public class Worker {
                 }
                 step("finish", entry, response);
                 entry = "";
-                if (stopping) return;
+                if (stopping) break;
             }
             entry = (String) step("next", SECONDS);
+        }
+        renewals.cancel();
+        try {
+            redis.del("rmb:alive:" + WORKER);
+        } catch (JedisException error) { // the key expires by itself
         }
     }
 }

@@ -5,6 +5,16 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import Redis from "ioredis";
 
+function connect(url) {
+  const options = { maxRetriesPerRequest: 0, keepAlive: 10_000 }; // a repeated LPUSH is a second request
+  const redis = new Redis(url.replace(/^unix:\/\/([^/]*)([^?]*)\??/, "redis://$1localhost?path=$2&"), options);
+  return redis.on("error", (error) => console.error(error.message)).on("connect", () => {
+    let silent = 0; // seconds; `socketTimeout` would discard responses after a pause of this process
+    const timer = setInterval(() => redis.commandQueue.length && ++silent > 8 && redis.stream.destroy(new Error("Redis is silent")), 1000);
+    redis.stream.on("data", () => (silent = 0)).on("close", () => clearInterval(timer));
+  });
+}
+
 export class Client {
   #ret = `answers.${randomUUID()}`;
   #calls = new Map(); // by `ref`
@@ -15,9 +25,8 @@ export class Client {
   #closed = false;
 
   constructor(url) {
-    const options = { maxRetriesPerRequest: 0, keepAlive: 10_000 }; // a repeated LPUSH is a second request
-    this.#pushes = new Redis(url, options).on("error", (error) => console.error(error.message));
-    this.#pops = new Redis(url, options).on("error", (error) => console.error(error.message));
+    this.#pushes = connect(url);
+    this.#pops = connect(url);
     this.#receive();
   }
 

@@ -10,11 +10,14 @@ async function handle(job) {
 }
 
 if (!process.env.RMB_REDIS) throw new Error("set RMB_REDIS to the URL from `rmb-peer app add`");
-const redis = new Redis(process.env.RMB_REDIS, { maxRetriesPerRequest: 0, keepAlive: 10_000 });
+const url = process.env.RMB_REDIS.replace(/^unix:\/\/([^/]*)([^?]*)\??/, "redis://$1localhost?path=$2&");
+const redis = new Redis(url, { maxRetriesPerRequest: 0, socketTimeout: 8000 });
+redis.on("close", () => (redis.socketTimeoutTimer = clearTimeout(redis.socketTimeoutTimer))); // ioredis leaves it running
 redis.on("error", (error) => console.error(error.message));
 const command = "upper";
 const seconds = process.env.LEASE_SECONDS ?? 30;
-const lease = `rmb:lease:${randomUUID()}:1:${command}`;
+const worker = randomUUID();
+const lease = `rmb:lease:${worker}:1:${command}`;
 let sha; // of the loaded script
 let entry = ""; // the request that this worker holds
 let stopping = false;
@@ -42,7 +45,8 @@ async function respond() {
   try {
     const request = JSON.parse(entry);
     address = { ref: request.ref, dst: request.src };
-    return JSON.stringify({ ...address, json: await handle(request.json) });
+    const job = request.json ?? JSON.parse(Buffer.from(request.dat, "base64").toString() || "null");
+    return JSON.stringify({ ...address, json: await handle(job) });
   } catch (error) {
     return JSON.stringify({ ...address, err: { code: 500, message: String(error) } });
   }
@@ -64,4 +68,5 @@ while (entry.length || !stopping) {
   entry = next || "";
   if (next === 0 && !stopping) entry = await step("next", seconds);
 }
-process.exit();
+clearTimeout(renewal);
+redis.del(`rmb:alive:${worker}`, () => process.exit());

@@ -10,7 +10,8 @@ function handle(array $job): mixed {
 
 $command = 'upper';
 $seconds = getenv('LEASE_SECONDS') ?: 120; // nothing renews the lease during a job: choose more than the longest one
-$lease = 'rmb:lease:' . bin2hex(random_bytes(16)) . ":1:$command";
+$worker = bin2hex(random_bytes(16));
+$lease = "rmb:lease:$worker:1:$command";
 $entry = ''; // the request that this worker holds
 $signalled = false;
 
@@ -40,11 +41,12 @@ function step(...$args): string|int {
 function respond(string $entry): string {
     $address = [];
     try {
-        // First without `json`, the last key: PHP rejects some valid payloads.
+        // Without `json`, the last key: PHP rejects some valid payloads.
         $head = strstr($entry, ',"json":', true);
         $request = json_decode($head ? $head . '}' : $entry, true, flags: JSON_THROW_ON_ERROR);
         $address = ['ref' => $request['ref'], 'dst' => $request['src']];
-        $result = handle(json_decode($entry, true, flags: JSON_THROW_ON_ERROR)['json'] ?? null);
+        $payload = $request['dat'] === '' ? 'null' : base64_decode($request['dat']); // a large request has no `json`
+        $result = handle(json_decode($payload, true, flags: JSON_THROW_ON_ERROR));
         return json_encode($address + ['json' => $result], JSON_THROW_ON_ERROR);
     } catch (Throwable $error) {
         return json_encode($address + ['err' => ['code' => 500, 'message' => $error->getMessage()]], JSON_INVALID_UTF8_SUBSTITUTE);
@@ -74,4 +76,8 @@ while ($entry !== '' || !stopping()) {
         if (stopping()) break;
     }
     $entry = step('next', $seconds);
+}
+try {
+    $redis?->del("rmb:alive:$worker");
+} catch (RedisException) { // the key expires by itself
 }

@@ -31,6 +31,16 @@ async def lost_reply_to_the_response(site):
     assert site.line.lost, "no reply was lost"
 
 
+async def silent_connection(site):
+    async def is_silent():
+        return site.line.silent_at is None
+
+    site.line.silent_at = QUEUE.encode()  # the wait, for which some libraries turn their timeout off
+    await site.until(is_silent)
+    await site.send("silent")
+    await site.expect("silent")
+
+
 async def large_json_value(site):
     text = 'a "line" for 5 € 🙂\n' * 100_000  # 3.7 MiB as JSON, with escapes
     await site.send("large", text=text)
@@ -162,6 +172,7 @@ async def gateway_restart(site):
 CHECKS = (
     lost_reply_with_the_request,
     lost_reply_to_the_response,
+    silent_connection,
     large_json_value,
     failing_handler,
     odd_payloads,

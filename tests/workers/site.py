@@ -37,23 +37,30 @@ class FaultyLine(TcpProxy):
         lose_replies_with: for each item, the connection breaks instead of delivering one reply that has it.
         lose_reply_to: Redis runs the next command that has it, and the connection breaks instead of the reply.
         down_at: the line goes `down` instead of delivering the next command that has it.
+        silent_at: the next connection that sends it stays open, but delivers no further command.
         unknown: a command that Redis does not know, because the line changes its name.
         sent: what each connection has sent since the last repair, in lower case.
     """
 
     def __init__(self, target):
         super().__init__(target)
+        self.silent = set()
         self.repair()
 
     def repair(self):
         self.lose_replies_with, self.lose_reply_to, self.down_at, self.down = [], None, None, False
         self.lost, self._doomed = 0, None
-        self.unknown = None
+        self.unknown = self.silent_at = None
         self.sent = defaultdict(bytearray)
 
     async def to_server(self, data, connection):
         if data:
             self.sent[connection] += data.lower()
+        if self.silent_at and self.silent_at in data.lower():
+            self.silent.add(connection)
+            self.silent_at = None
+        if connection in self.silent:
+            return b""
         if self.down_at and self.down_at in data.lower():
             self.down, self.down_at = True, None
         if self.down:
@@ -139,12 +146,18 @@ class Site:
         self.gateway = await _start("rmb_peer", self.home)
         await self.gateway.until("now connected")
 
-    async def start(self, command):
-        variables = environment(RMB_REDIS=self.url, LEASE_SECONDS=str(LEASE_S), LC_ALL="C.UTF-8")
+    async def start(self, command, url=None):
+        variables = environment(RMB_REDIS=url or self.url, LEASE_SECONDS=str(LEASE_S), LC_ALL="C.UTF-8")
         log = self.home / f"{next(_LOGS)}.log"
         line = f"trap : TERM; {OTHER_USER}{command}"  # the shell ends only after the program
         self._programs.append(terminal := await Terminal.start(line, self.directory, variables, log))
         return terminal
+
+    async def add_socket_login(self):
+        path = shlex.quote(str(self.directory / "r.sock"))
+        group = 65534 if OTHER_USER else os.getgid()
+        output = await _run(f"rmb_peer app add web --socket {path} --group {group}", self.home)
+        return re.search(r"unix://\S+", output)[0]
 
     async def start_worker(self):
         if not self.workers or not self.workers[-1].runs:

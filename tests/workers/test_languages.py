@@ -18,7 +18,7 @@ from tests.support.processes import ROOT
 from tests.support.terminal import Terminal
 from tests.workers import checks
 from tests.workers.checks import CHECKS, failure_of
-from tests.workers.site import OTHER_USER, QUEUE, Site, relay
+from tests.workers.site import OTHER_USER, QUEUE, Site, kill, relay
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -163,10 +163,49 @@ async def request_is_not_sent_back(site):
     assert sum(map(len, site.line.sent.values())) < 60_000
 
 
-WORKER_CHECKS = (result_that_is_not_json, request_is_not_sent_back, *CHECKS)
+async def payload_only_in_dat(site):
+    await site.send("huge", json={"id": "huge", "text": "huge", "padding": "x" * 2**23})
+    await site.expect("huge")
+
+
+async def exit_ends_the_heartbeat(site):
+    (name,) = set(re.findall(rb"rmb:lease:([\w-]+):1:", b"".join(site.line.sent.values())))
+    site.terminate_worker()
+    await site.workers[-1].end()
+    assert not await site.redis.exists(b"rmb:alive:" + name), "the worker still counts as running"
+
+
+async def client_leaves_a_silent_connection(client, site):
+    site.line.silent_at = b"blmpop" if site.name in CONCURRENT else b"brpop\r"
+    terminal = await call(client, site, "unheard")
+    assert await terminal.end() == 0 and site.line.silent_at is None, str(terminal)
+
+
+async def socket_login(client, site):
+    await site.kill_worker()
+    url = await site.add_socket_login()
+    worker = await site.start(site.worker_command, url)
+    caller = await site.start(f"""{client} {site.name} upper '{{"text":"hi"}}'""", url)
+    try:
+        for terminal in (worker, caller) if site.name == "java" else ():
+            assert await terminal.end() and "Unix socket" in terminal.output and url not in terminal.output
+        assert site.name == "java" or await caller.end() == 0, str(caller)
+    finally:
+        await kill(worker)
+
+
+WORKER_CHECKS = (
+    result_that_is_not_json,
+    request_is_not_sent_back,
+    payload_only_in_dat,
+    exit_ends_the_heartbeat,
+    *CHECKS,
+)
 CLIENT_CHECKS = (
     client_reconnects_and_prints_the_result,
     client_does_not_send_twice,
+    client_leaves_a_silent_connection,
+    socket_login,
     client_reports_errors,
     client_needs_no_command_of_redis_7,
     client_sets_now_by_the_gateways_clock,

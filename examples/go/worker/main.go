@@ -35,7 +35,10 @@ func handle(payload []byte) (any, error) {
 }
 
 func respond(entry string) (response []byte) {
-	var request struct{ Ref, Src, JSON json.RawMessage }
+	var request struct {
+		Ref, Src json.RawMessage
+		Dat      []byte // a large request has no `json`
+	}
 	var result any
 	err := json.Unmarshal([]byte(entry), &request)
 	defer func() {
@@ -48,7 +51,7 @@ func respond(entry string) (response []byte) {
 		}
 	}()
 	if err == nil {
-		result, err = handle(request.JSON)
+		result, err = handle(request.Dat)
 	}
 	if err == nil {
 		response, err = json.Marshal(map[string]any{"ref": request.Ref, "dst": request.Src, "json": result})
@@ -66,7 +69,8 @@ func main() {
 		seconds = 30
 	}
 	ctx, client := context.Background(), redis.NewClient(options)
-	lease := "rmb:lease:" + uuid.NewString() + ":1:" + command
+	worker := uuid.NewString()
+	lease := "rmb:lease:" + worker + ":1:" + command
 	running, _ := signal.NotifyContext(ctx, syscall.SIGTERM, os.Interrupt)
 
 	var sha string // of the loaded script
@@ -124,9 +128,11 @@ func main() {
 			}
 			step(ctx, "finish", entry, response)
 			if running.Err() != nil {
-				return
+				break
 			}
 		}
 		entry = step(running, "next", seconds).(string)
 	}
+	lock.Lock() // ends the renewals
+	client.Del(ctx, "rmb:alive:"+worker)
 }
