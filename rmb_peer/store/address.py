@@ -88,8 +88,8 @@ class StoreAddress:
     def with_silence_limit(self, limit_s: float = UNACKNOWLEDGED_S_MAX) -> "StoreAddress":
         """Return this address for connections that the kernel ends if their packets vanish, as behind a firewall.
 
-        Unlike a short reply timeout, this spares a slow command or link, and a paused process. Do not use it for a
-        pop, whose entry would be lost in a brief outage. Outside Linux, it works only while no sent data is pending.
+        Unlike a short reply timeout, this spares a slow command or link, and a paused process. Do not use it to
+        pop responses, which a brief outage would lose. Outside Linux, it works only while no sent data is pending.
         """
         values = _PROBES | {"TCP_USER_TIMEOUT": int(1000 * min(max(limit_s, 1), UNACKNOWLEDGED_S_MAX))}
         options = [
