@@ -1,4 +1,4 @@
--- When a request expires. This is the start of `worker.lua` and of `overdue_search.lua`.
+-- When a request expires. This is the start of `worker.lua`, `expired.lua` and `overdue_search.lua`.
 local OVERDUE, OWED = "rmb:overdue", "rmb:durable:owed:" -- `keys.py`, `durable/keys.py`
 local HEAD = '^{"ver":1,"ref":("[^"]*"),"src":("[^"]*"),"cmd":("[^"]*"),"exp":(%d+),"dat":"()'
 
@@ -16,6 +16,13 @@ local function read(entry, from)
   -- Nobody would report the removal of a one-way message that is owed no report, such as a retried dead letter.
   one.ends = is_one_way and not one.is_durable and math.huge or one.began + life
   return one
+end
+
+-- Returns nil if the gateway does not publish its clock.
+local function gateway_time()
+  local ahead = tonumber(redis.call("GET", "rmb:expiry-clock"))
+  local time = ahead and redis.call("TIME")
+  return ahead and time[1] + time[2] / 1e6 + ahead
 end
 
 -- Applications can write OVERDUE. A value of another type holds no request, and must not stop the workers.

@@ -1,10 +1,15 @@
--- Removes an entry from its worker's lease list and pushes the response, if the worker still holds the lease.
+-- Removes an entry from its worker's lease list and pushes the response, unless the request has an outcome.
 -- KEYS: lease list, reply list, dead letters
 -- ARGV: the entry, the response or "", reason for a dead letter or "", dead letter group, the queue
--- Returns: 1, or 0 if the entry is not in the lease list because it was already finished or reclaimed
+-- Returns: 1, or 0 if the entry was already finished or cancelled, or was requeued and there is no response
 redis.call("LLEN", KEYS[2]) -- a key of a wrong type fails here, before anything is removed
 redis.call("XLEN", KEYS[3])
-if redis.call("LREM", KEYS[1], -1, ARGV[1]) == 0 then return 0 end
+if redis.call("LREM", KEYS[1], -1, ARGV[1]) == 0 then
+  if ARGV[2] == "" or ARGV[2] == ARGV[1] then return 0 end
+  local is_allowed, was_open = pcall(withdraw, select(3, KEYS[1]:match(NAME)), ARGV[1]) -- a login may lack a command
+  if not (is_allowed and was_open) then return 0 end
+  redis.pcall("DEL", tries_key(ARGV[1]))
+end
 local push = ARGV[2] == ARGV[1] and "RPUSH" or "LPUSH" -- an entry that is given back stays the next in its queue
 if ARGV[2] ~= "" then redis.call(push, KEYS[2], ARGV[2]) end
 if ARGV[3] ~= "" then

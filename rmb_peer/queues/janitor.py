@@ -21,7 +21,7 @@ from rmb_peer.queues import keys, leases
 from rmb_peer.queues.lease_events import LeaseEvent, LeaseStep, report
 from rmb_peer.queues.lease_settings import LEASE_S_DEFAULT, LEASE_S_MAX, RETRIES_DEFAULT
 from rmb_peer.queues.leases import GiveUp, LeaseList, TryAgain
-from rmb_peer.queues.scripts import script_source
+from rmb_peer.queues.scripts import script_source, with_constants
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.full import DESPITE_FULL, call_despite_full
 from rmb_peer.store.heartbeats import RESTORED_S
@@ -59,6 +59,10 @@ LATER_BATCH = 8
 
 It is small, because each may be a large message.
 """
+
+TURN_S_MAX = 300
+TURN_SPARE_S = 60
+"""Seconds that a last attempt waits for those of others, and seconds before its expiry when it stops waiting."""
 
 SWEEP_S_MAX = 60.0
 """Timeout in seconds of one janitor pass, which looks for requests held by dead workers.
@@ -108,7 +112,7 @@ class Janitor:
         self._redis = redis
         self._notify = tell
         self._period_s = period_s
-        self._reclaim = redis.register_script(script_source("reclaim.lua"))
+        self._reclaim = redis.register_script(with_constants("requeued.lua", "reclaim.lua"))
         self._forget = redis.register_script(script_source("forget.lua"))
         self._cursor = 0
         self._due_s: float | None = None  # when `run` should next reach Redis
@@ -261,6 +265,7 @@ class Janitor:
         done = await self._reclaim_entry(
             command, fate, now_s, held_in=keys.LATER, by="pause", identity=member, alive=keys.LATER,
             tries_key=keys.LATER, begin=begin + 1, life_s=await self._life_s(member[begin:], now_s),
+            turn_s=0 if leases.overdue(member[begin:], now_s + TURN_SPARE_S) else TURN_S_MAX,
         )  # fmt: skip
         if done and fate is not None:
             self._report(fate, command, "")
@@ -279,6 +284,7 @@ class Janitor:
         tries_key: str,
         life_s: int,
         begin: int = 0,
+        turn_s: int = 0,
     ) -> int | None:
         """Atomically requeue, delay or dead-letter one unfinished request, as `fate` says; `None` just requeues it.
 
@@ -302,13 +308,13 @@ class Janitor:
                     again.tries if again else 0, again.remember_s if again else 0,
                     now_s + again.pause_s if again else 0, command.encode(errors="surrogateescape"), LATER_ENTRIES_MAX,
                     end.reason if end else "", keys.DEAD_OTHER, end.answer if end else b"",
-                    begin, life_s,
+                    begin, life_s, turn_s, RETRIES_DEFAULT,
                 ],
             )  # fmt: skip
         except ResponseError as error:
             event(_LOG, logging.ERROR, "cannot reclaim a leased request", queue=repr(queue), reason=str(error))
             return None
-        return int(answer)
+        return cast(int | None, answer)
 
     def _report(self, fate: TryAgain | GiveUp, command: str, worker: str) -> None:
         if isinstance(fate, TryAgain):

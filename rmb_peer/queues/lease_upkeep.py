@@ -16,7 +16,7 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.janitor import PERIOD_S, RECONNECT_S, SWEEP_S_MAX, Janitor, announced_leases, extend_heartbeats
 from rmb_peer.queues.lease_events import LeaseEvent, report
 from rmb_peer.queues.leases import LeaseList
-from rmb_peer.queues.scripts import script_source
+from rmb_peer.queues.scripts import script_source, with_constants
 from rmb_peer.queues.stranded import StrandedRequests, held_id
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.full import call_despite_full
@@ -44,7 +44,7 @@ _SEND_S_MAX = 1.0
 _STOPPING_S = 60
 _HELD = script_source("held.lua")
 _LOG = get_logger("leases")
-_SOURCE = (FILE_STATE + script_source("expiry.lua") + script_source("worker.lua")).encode()
+_SOURCE = (FILE_STATE + with_constants("expiry.lua", "requeued.lua", "worker.lua")).encode()
 _SCRIPT = f'local VERSION = "{hashlib.sha256(_SOURCE).hexdigest()[:16]}"'.encode() + _SOURCE
 
 

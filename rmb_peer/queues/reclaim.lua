@@ -6,7 +6,8 @@
 --       attempts, expiry of the counter; due time, command, retry set limit; reason, dead letter group, error response
 --       for a member of the retry set: the offset of the entry in it, from 1
 --       the entry's remaining lifetime, which its queue must outlive; 0: no expiry
--- Returns: 1, or 0 without any change if another janitor was first or the worker is alive
+--       seconds past its due time for which a last attempt may wait for its turn; the default number of retries
+-- Returns: 1; without any change, 0 if another janitor was first or the worker is alive, or nil if the entry must wait
 local by, identity, action = ARGV[1], ARGV[2], ARGV[3]
 
 -- A key of a wrong type fails here, before an entry is removed and could be lost.
@@ -15,6 +16,20 @@ redis.call("ZCARD", KEYS[4])
 redis.call("XLEN", KEYS[6])
 redis.call("LLEN", KEYS[7])
 
+-- A request that crashes its worker fails all that run beside it. So a command's last attempts run one at a time.
+local function must_wait(entry)
+  local waited_s = redis.call("TIME")[1] - redis.call("ZSCORE", KEYS[1], identity)
+  local retries = tonumber(redis.call("HGET", keys.RETRIES, ARGV[7])) or tonumber(ARGV[15])
+  local function tries(request) return request and tonumber(redis.call("GET", tries_key(request))) or 0 end
+  if math.abs(waited_s) >= tonumber(ARGV[14]) or retries < 2 or tries(entry) < retries then return false end
+  for index = 1, 256 do -- retries are at the workers' end
+    local count = tries(redis.call("LINDEX", KEYS[3], -index))
+    if count >= retries then return true end
+    if count == 0 then break end
+  end
+  return any_lease(ARGV[7], function(lease) return tries(redis.call("LINDEX", lease, -1)) >= retries end)
+end
+
 local entry
 if by ~= "pause" then
   if by == "lease" and redis.call("EXISTS", KEYS[2]) == 1 then return 0 end
@@ -22,8 +37,10 @@ if by ~= "pause" then
   if not entry or redis.sha1hex(entry) ~= identity then return 0 end
   redis.call(by == "lease" and "LPOP" or "RPOP", KEYS[1])
 else
-  if redis.call("ZREM", KEYS[1], identity) == 0 then return 0 end
   entry = string.sub(identity, tonumber(ARGV[12]))
+  local is_known, waits = pcall(must_wait, entry)
+  if is_known and waits then return nil end
+  if redis.call("ZREM", KEYS[1], identity) == 0 then return 0 end
 end
 
 if action == "bury" then

@@ -5,9 +5,8 @@
 --       "finish", request, response: returns 1, or 0 if the request already has an outcome
 --       "next", seconds: like "take"
 --       "next", seconds, SHA-1 of the request, response: finishes and takes; returns 0 if the lease lacks that request
-local LEASES, LATER, REPLIES = "rmb:leases", "rmb:later", "msgbus.system.reply"
-local NAME, RESPONSES_MAX = "^rmb:lease:([%w_.-]+):([%w_.-]+):(.+)$", 16
-local CLOCK, SKIPPED_MAX, SKIPPED_BYTES_MAX = "rmb:expiry-clock", 250, 1048576
+local REPLIES, RESPONSES_MAX = "msgbus.system.reply", 16
+local SKIPPED_MAX, SKIPPED_BYTES_MAX = 250, 1048576
 local TRIES_SPARE_S = 172800 -- `leases.py`
 local STOPPING = "rmb:alive:gateway:stopping" -- `keys.py`
 local lease, step = KEYS[1] or "", ARGV[1]
@@ -17,25 +16,11 @@ if not worker or #worker > 64 or #slot > 16 then
 end
 local queue = "msgbus." .. command
 
--- Removes a request that a janitor has requeued, wherever it is now.
-local function withdraw(request)
-  if redis.call("LREM", queue, -1, request) == 1 then return true end
-  for _, other in ipairs(redis.call("SMEMBERS", LEASES)) do
-    if select(3, other:match(NAME)) == command and redis.pcall("LREM", other, -1, request) == 1 then return true end
-  end
-  local ending = ":" .. #command .. ":" .. command .. request
-  for index = 0, math.huge do
-    local member = redis.call("ZRANGE", LATER, index, index)[1]
-    if not member then return false end
-    if member:sub(-#ending) == ending then return redis.call("ZREM", LATER, member) == 1 end
-  end
-end
-
 local function has_expired(entry)
-  local ahead = tonumber(redis.call("GET", CLOCK))
-  if not ahead then return false end
-  local request, time = read(entry, 1), redis.call("TIME")
-  return request.list == queue and request.ends <= time[1] + time[2] / 1e6 + ahead and not is_earlier(request)
+  local now = gateway_time()
+  if not now then return false end
+  local request = read(entry, 1)
+  return request.list == queue and request.ends <= now and not is_earlier(request)
 end
 
 -- Only this script knows whose response lacks `ref` or `dst`. It searches the text: parsing a large one blocks Redis.
@@ -62,12 +47,11 @@ end
 
 if step == "finish" and #ARGV == 3 then
   redis.call("LLEN", REPLIES) -- a key of a wrong type fails here, before anything is removed
-  local request, tries = ARGV[2], "rmb:tries:" .. redis.sha1hex(ARGV[2])
-  local was_requeued = redis.call("EXISTS", tries) == 1
+  local request, tries = ARGV[2], tries_key(ARGV[2])
   -- LREM writes the whole request to the append-only file.
   local is_open = redis.call("LINDEX", lease, -1) == request and redis.call("LTRIM", lease, 0, -2)
-    or redis.call("LREM", lease, -1, request) == 1 or redis.pcall("LREM", OVERDUE, 1, request) == 1
-  if not is_open and not (was_requeued and withdraw(request)) then
+    or redis.call("LREM", lease, -1, request) == 1
+  if not is_open and not withdraw(command, request) then
     local held, head = redis.call("LINDEX", lease, -1), request:match('"ref": ?("[^"]+")')
     if held and head and held:match('"ref": ?("[^"]+")') == head then -- the next take would run it again
       return redis.error_reply("ERR finish needs the request exactly as take returned it")
@@ -135,7 +119,7 @@ for _ = 1, SKIPPED_MAX do
   local is_known, is_expired = pcall(has_expired, entry)
   if not (is_known and is_expired) then return entry end
   if held and read(entry, 1).is_durable then -- this worker may have run it before a crash
-    redis.call("SET", "rmb:tries:" .. redis.sha1hex(entry), 1, "NX", "EX", TRIES_SPARE_S)
+    redis.call("SET", tries_key(entry), 1, "NX", "EX", TRIES_SPARE_S)
   end
   set_aside(entry) -- only the gateway deletes a request
   redis.call("RPOP", lease)

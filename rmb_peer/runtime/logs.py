@@ -70,7 +70,13 @@ def get_logger(name: str) -> logging.Logger:
 def event(log: logging.Logger, level: int, text: str, **fields: Any) -> None:
     """Log the message `text` with structured fields. Nearly free when the level is disabled."""
     if log.isEnabledFor(level):
+        if not log.hasHandlers() or any(type(one.formatter) is logging.Formatter for one in log.root.handlers):
+            text += printable(_as_text(fields))  # the standard formatter shows only the message
         log.log(level, text, extra={"fields": fields})
+
+
+def _as_text(fields: dict[str, Any]) -> str:
+    return "".join(f" {name}={value}" for name, value in fields.items())
 
 
 def _fields(record: logging.LogRecord) -> dict[str, Any]:
@@ -107,7 +113,7 @@ class _TextFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         clock = time.strftime("%H:%M:%S", time.localtime(record.created)) + f".{record.msecs:03.0f}"
-        fields = "".join(f" {name}={value}" for name, value in _fields(record).items())
+        fields = _as_text(_fields(record))
         part = record.name.removeprefix("rmb.")
         line = printable(f"{clock} {record.levelname.lower():7} {part}: {record.getMessage()}{fields}")
         if self._colours and record.levelname in _COLOURS:

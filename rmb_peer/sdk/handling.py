@@ -2,8 +2,9 @@
 
 import asyncio
 import inspect
+import logging
 from collections.abc import AsyncIterator, Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import copy_context
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
@@ -12,7 +13,7 @@ from rmb_peer.protocol.discovery import check_description
 from rmb_peer.protocol.errors import CommandRefused
 from rmb_peer.protocol.names import BUILTIN_PREFIX, check_command
 from rmb_peer.runtime.former_names import keep_former_names
-from rmb_peer.runtime.logs import get_logger
+from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk.errors import BAD_REQUEST, FAILED, TOOK_TOO_LONG, ServiceError
 from rmb_peer.sdk.exits import TaskExited, containing_exits
 from rmb_peer.sdk.payloads import Payload, decode_json, encode
@@ -81,7 +82,7 @@ class Request:
     def cancelled(self) -> bool:
         """Whether the handler should stop, because its response will be dropped. A synchronous handler can poll this.
 
-        It becomes true when the caller cancels, the handler times out, the lease is lost or the service is aborted.
+        It becomes true when the caller cancels, the handler times out, another worker responds or the service aborts.
         """
         return bool(self._interrupted)
 
@@ -145,6 +146,7 @@ class Command:
     retries: int | None = None
     _threads: ThreadPoolExecutor | None = field(default=None, repr=False)
     description: str | None = None
+    _abandoned: set[Future[Any]] = field(default_factory=set, init=False, repr=False)
 
     async def answer(self, request: Request, sink: PartSink | None = None) -> HandlerResult:
         """Call the function registered for this command with `request`, and return its response payload or error.
@@ -161,12 +163,29 @@ class Command:
                 span.failed(*result.error)
         return replace(result, traceparent=span.traceparent)
 
+    def claim_busy_thread(self) -> Future[Any] | None:
+        """Return a thread's work that has outlasted its request, if any. The caller takes no request until it ends."""
+        try:
+            thread = self._abandoned.pop()
+        except KeyError:
+            return None
+        event(_LOG, logging.WARNING, "an interrupted handler is still running; its worker waits", command=self.name)
+        return thread
+
     async def _run_handler(self, request: Request, sink: PartSink | None) -> HandlerResult:
+        thread: Future[Any] | None = None
         try:
             async with asyncio.timeout(self.timeout_s) as limit:
-                value = await self._call(request)
+                if self._is_async():
+                    value = self.handler(request)
+                else:
+                    thread = self._pool().submit(copy_context().run, self._in_thread, request)
+                    value = await asyncio.wrap_future(thread)
+                if inspect.isawaitable(value):  # also from an async function under a plain decorator
+                    value = await containing_exits(value)
                 if isinstance(value, Iterator):
                     value = ThreadedIterator(value, self._pool())
+                    thread = value.thread
                 if isinstance(value, AsyncIterator):
                     await containing_exits(send_parts(value, sink, limit, self.timeout_s))
                     value = b""
@@ -188,6 +207,10 @@ class Command:
                 return HandlerResult(Payload(b""), (TOOK_TOO_LONG, "the service took too long"))
             _LOG.exception("a handler failed", extra=self._log_fields(request))
             return _internal_error("SystemExit" if isinstance(error, TaskExited) else type(error).__name__)
+        finally:
+            if thread is not None and not thread.done():
+                self._abandoned.add(thread)
+                thread.add_done_callback(self._abandoned.discard)
 
     def close(self) -> None:
         """Shut down the thread pool that runs this command's synchronous function; do not wait for its threads."""
@@ -195,15 +218,11 @@ class Command:
             self._threads.shutdown(wait=False, cancel_futures=True)
             self._threads = None
 
-    async def _call(self, request: Request) -> object:
-        if inspect.iscoroutinefunction(self.handler) or inspect.iscoroutinefunction(
-            getattr(self.handler, "__call__", None)  # noqa: B004 - also accept objects with an async `__call__`
-        ):
-            return await containing_exits(self.handler(request))
-        if inspect.isasyncgenfunction(self.handler):
-            return self.handler(request)
-        return await asyncio.get_running_loop().run_in_executor(
-            self._pool(), copy_context().run, self._in_thread, request
+    def _is_async(self) -> bool:
+        return (
+            inspect.iscoroutinefunction(self.handler)
+            or inspect.iscoroutinefunction(getattr(self.handler, "__call__", None))  # noqa: B004 - a callable object
+            or inspect.isasyncgenfunction(self.handler)
         )
 
     def _pool(self) -> ThreadPoolExecutor:

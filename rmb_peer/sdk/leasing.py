@@ -2,7 +2,7 @@
 
 A `LeaseHeartbeat` keeps this process's leases alive. A `Slot` processes one entry at a time: a `RequestReader` moves
 the entry to the slot's lease list; the slot runs the handler, then acknowledges the entry and pushes the response in
-one atomic script. The script does nothing if the lease was lost, because another worker then responds. An entry in
+one atomic script. The first response counts, even if a janitor has requeued the entry in the meantime. An entry in
 progress survives Redis outages. All slots share the heartbeat's connection.
 """
 
@@ -14,6 +14,7 @@ import os
 import socket
 import time
 from collections.abc import Callable, Coroutine, Mapping, Sequence
+from concurrent.futures import Future
 from dataclasses import dataclass
 from itertools import chain
 from typing import Any
@@ -26,7 +27,7 @@ from rmb_peer.queues.cancel_search import mark_of
 from rmb_peer.queues.lease_settings import LEASE_S_DEFAULT
 from rmb_peer.queues.leases import LeaseList
 from rmb_peer.queues.program_side import UnreadableRequest, read_request
-from rmb_peer.queues.scripts import script_source
+from rmb_peer.queues.scripts import script_source, with_constants
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk.reconnect import PAUSE_S_MAX, RedisRetryBackoff
@@ -59,7 +60,8 @@ If the deletion fails, the key expires by itself.
 RESPOND_S_MAX = 20.0
 """Seconds for which a stopping worker waits for Redis to take a response. Kubernetes kills a process after 30."""
 
-_FINISH = KeyedScript(script_source("finish.lua"))
+_FINISH = KeyedScript(with_constants("requeued.lua", "finish.lua"))
+_REGAIN = KeyedScript(with_constants("requeued.lua", "regain.lua"))
 _FORGET = KeyedScript(script_source("forget.lua"))
 _LOG = get_logger("serve")
 
@@ -93,6 +95,7 @@ class Slot:
         handle: Callable[[bytes], Coroutine[Any, Any, LeaseResult]],
         stopped: Callable[[bytes], LeaseResult],
         reader: RequestReader | None = None,
+        busy_thread: Callable[[], Future[Any] | None] = lambda: None,
     ) -> None:
         """Create a worker that processes one request at a time. `run` starts it.
 
@@ -103,12 +106,16 @@ class Slot:
             handle: processes a request. It must not raise, and is cancelled if the lease is lost.
             stopped: returns the result for a request whose processing was interrupted by `abort`.
             reader: the source of requests, if the command's workers share one.
+            busy_thread: returns work that must end before this worker takes another request.
         """
         self.lease = lease
         self.entry: bytes | None = None
         """The request that this worker holds."""
         self.has_lost_response = False
         """Whether this worker stopped without pushing its last response."""
+        self.is_shared = False
+        """Whether another worker has taken the current request too. Only heartbeats then check for its outcome."""
+        self._busy_thread = busy_thread
         self._stopped_at_s = math.inf
         self._url = url
         self._queue = keys.command_list(lease.command)
@@ -143,6 +150,8 @@ class Slot:
                     return
                 await self._work(self.entry)
                 self.entry = None
+                if thread := self._busy_thread():
+                    await self._reader.rest(asyncio.wrap_future(thread))
 
     async def stop(self) -> None:
         """Stop this worker's reader. `run` returns once the current request is finished."""
@@ -165,8 +174,24 @@ class Slot:
             if not self._task.cancelling():  # a second cancellation would interrupt the handler's cleanup
                 self._task.cancel()
 
+    async def regain(self) -> None:
+        """Take back the current request, which has left the lease list, or stop its handler if no response is wanted.
+
+        A stream always stops, because two runs would read each other's credits.
+        """
+        task = self._task
+        state = b"ended"
+        with contextlib.suppress(UnreadableRequest, ResponseError):  # this Redis user may lack a command
+            if self.entry and not read_request(self.entry).stream:
+                packed = _REGAIN.packed((self.lease.list_name,), (self.entry, self.lease.command))
+                state = await self._store.run_packed(packed, _REGAIN.load)
+        if self._task is task:
+            self.is_shared = state == b"shared"
+            if state == b"ended":
+                self.lost()
+
     async def _work(self, entry: bytes) -> None:
-        self._lost = False
+        self._lost = self.is_shared = False
         self._task = asyncio.create_task(self._handle(entry))
         try:
             ending = await self._task
@@ -309,21 +334,17 @@ class LeaseHeartbeat:
         while True:
             await asyncio.sleep(WATCH_S)
             busy = {slot: slot.in_hand for slot in self._slots if slot.in_hand is not None and not slot.is_lost}
-            slow = [slot for slot in busy if earlier.get(slot) is busy[slot]]
+            slow = [slot for slot in busy if earlier.get(slot) is busy[slot] and not slot.is_shared]
             earlier = busy
             if not slow:
                 continue
             with contextlib.suppress(*AWAY):  # the heartbeat reports a Redis outage
                 names = [slot.lease.list_name for slot in slow]
-                if await self.store.call(("EXISTS", *names)) == len(names):
-                    continue
-                held = await self.store.call_many([("EXISTS", name) for name in names])
-                for slot, is_held in zip(slow, held, strict=True):
-                    if not is_held and slot.in_hand is busy[slot] and not slot.is_lost:
-                        slot.lost()
+                if await self.store.call(("EXISTS", *names)) < len(names):
+                    await self.beat()
 
     async def beat(self) -> None:
-        """Renew the Redis key that shows that this process is alive, and cancel requests whose leases were lost.
+        """Renew the Redis key that shows that this process is alive, and regain or cancel requests without a lease.
 
         Raises:
             RedisError, OSError, TimeoutError: Redis is unavailable.
@@ -344,7 +365,7 @@ class LeaseHeartbeat:
         self._last_s = began_s
         for (slot, in_hand), held in zip(busy, answers[len(answers) - len(busy) :], strict=True):
             if not held and slot.in_hand is in_hand and not slot.is_lost:  # the same entry before and after the query
-                slot.lost()
+                await slot.regain()
 
     async def _renew_idle(self, process: str) -> bool:
         """Try to renew the key without a disk write. After a restart of Redis, janitors give it the default life."""

@@ -89,17 +89,15 @@ def _without_surrogates(value: Any) -> Any:
 def _json(value: object) -> bytes:
     """Encode a value as JSON. Raise `ValueError` if that is impossible, as for NaN and infinity.
 
-    `orjson` normally does the encoding. The `json` module is used instead for integers over 64 bits. It also checks for
-    NaN and infinity, which `orjson` would write as `null`.
+    `orjson` normally does the encoding. The `json` module takes what it rejects, such as integer keys. It also checks
+    for NaN and infinity, which `orjson` would write as `null`.
     """
     try:
         data = orjson.dumps(value)
         if b"null" not in data:
             return data
         _exact_json(value)
-    except TypeError as error:
-        if "64-bit" not in str(error):
-            raise ValueError(f"a payload must be bytes or JSON-serialisable: {error}") from None
+    except TypeError:
         return _exact_json(value)
     return data
 

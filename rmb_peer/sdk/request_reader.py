@@ -17,7 +17,7 @@ from redis.exceptions import NoPermissionError, OutOfMemoryError, ResponseError
 from rmb_peer.queues import keys
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import end_tasks, is_set_within
+from rmb_peer.runtime.tasks import Stopped, end_tasks, is_set_within, unless_stopped
 from rmb_peer.sdk.batches import batch_size
 from rmb_peer.sdk.reconnect import RedisRetryBackoff
 from rmb_peer.store.client import StoreClient
@@ -93,6 +93,11 @@ class RequestReader(ABC):
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._run())
         return await self._free[lease_list]
+
+    async def rest(self, busy: asyncio.Future[object]) -> None:
+        """Keep a worker waiting until `busy` ends in any way, or the service stops."""
+        with contextlib.suppress(Stopped):
+            await unless_stopped(asyncio.wait([asyncio.gather(busy, return_exceptions=True)]), self._stopping)
 
     async def stop(self) -> None:
         """Take no more requests. Those that Redis is moving now still reach their workers."""

@@ -30,21 +30,27 @@ from rmb_peer.queues.lease_settings import LEASE_S_DEFAULT, RETRIES_DEFAULT, che
 from rmb_peer.queues.leases import LeaseList
 from rmb_peer.queues.program_side import Request as Entry
 from rmb_peer.queues.program_side import ReturnTo, UnreadableRequest, answer_json, read_request
+from rmb_peer.queues.scripts import with_constants
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.signals import watch_signals
 from rmb_peer.runtime.tasks import Stopped, unless_stopped
 from rmb_peer.sdk import green
+from rmb_peer.sdk.child_signals import reset_signals_in_children
 from rmb_peer.sdk.errors import BAD_REQUEST, EXPIRED, STOPPED
 from rmb_peer.sdk.handling import Command, Commands, F, Handler, Request
 from rmb_peer.sdk.leasing import LeaseHeartbeat, LeaseResult, Slot
 from rmb_peer.sdk.part_writer import PartWriter, StreamConnections
+from rmb_peer.sdk.reconnect import RedisRetryBackoff
 from rmb_peer.sdk.request_reader import OrderedReader, RequestReader
 from rmb_peer.sdk.site_redis import site_redis
 from rmb_peer.sdk.spare_slots import SpareReader, Spares
-from rmb_peer.store.library import open_redis
+from rmb_peer.store.library import AWAY, open_redis
+from rmb_peer.store.script import KeyedScript
 from rmb_peer.store.shared import RedisAdapter
 
 _Rejection = Callable[[Entry], tuple[int, str] | Coroutine[None, None, tuple[int, str] | None] | None]
+_HAS_EXPIRED = KeyedScript(with_constants("expiry.lua", "expired.lua"))
+_NOW = 0  # as a response's time, it makes the gateway use its own clock
 _LOG = get_logger("serve")
 
 
@@ -185,6 +191,7 @@ class Service:
             if threading.current_thread() is threading.main_thread() or green.is_first_greenlet():
                 with contextlib.suppress(RuntimeError):  # eventlet does not tell whether this is the main thread
                     watch_signals("serve", self._signalled, hurry=self.abort)
+                    reset_signals_in_children()
             begun()
             await self.serve()
 
@@ -203,6 +210,8 @@ class Service:
         """
         if not list(self._commands):
             raise ValueError("a service needs at least one command")
+        if self._slots and self._stopping.is_set():
+            event(_LOG, logging.WARNING, "a stopped service does not serve again: create a new Service")
         self._loop = asyncio.get_running_loop()
         redis = open_redis(self._url)
         for command in self._commands:
@@ -273,7 +282,7 @@ class Service:
         def slot(reader: RequestReader, number: int) -> Slot:
             lease = LeaseList(heart.worker, str(number), command.name)
             handle = partial(self._handle, lease=lease, command=command, streams=streams)
-            return Slot(self._url, lease, heart, handle, self._stopped, reader)
+            return Slot(self._url, lease, heart, handle, self._stopped, reader, command.claim_busy_thread)
 
         source = (self._url, command.name, heart.store, lambda: heart.fresh, self._stopping)
         ordered = OrderedReader(*source)
@@ -284,17 +293,19 @@ class Service:
         return regular + spares.slots
 
     async def _handle(self, raw: bytes, lease: LeaseList, command: Command, streams: StreamConnections) -> LeaseResult:
-        now_s = int(self._unix_time())
         try:
             entry = read_request(raw)
         except UnreadableRequest as error:
             event(_LOG, logging.WARNING, "rejected a malformed request", reason=str(error), bytes=len(raw))
             if error.return_to is None:
                 return LeaseResult("", b"", f"malformed request: {error}")
-            return _error(error.return_to, now_s, BAD_REQUEST, f"malformed request: {error}")
-        if entry.expired(now_s):
+            return _error(error.return_to, BAD_REQUEST, f"malformed request: {error}")
+        has_expired = entry.expired(int(self._unix_time())) and await self._confirm_expiry(raw, streams)
+        if has_expired is None:
+            return self._give_back(raw, lease)
+        if has_expired:
             event(_LOG, logging.WARNING, "request expired before it was dequeued", uid=entry.return_to.reference)
-            return _error(entry.return_to, now_s, EXPIRED, "request expired before the service took it")
+            return _error(entry.return_to, EXPIRED, "request expired before the service took it")
         try:
             Address.parse(entry.return_to.source)
         except ValueError as error:
@@ -308,26 +319,35 @@ class Service:
             if self._stopping.is_set():  # also after a verdict, because a successor may have other rules
                 return self._give_back(raw, lease)
         if rejection is not None:
-            return _error(entry.return_to, int(self._unix_time()), *rejection)
+            return _error(entry.return_to, *rejection)
         report(LeaseEvent(LeaseStep.IN_SERVICE, entry.return_to.reference, command.name, lease.worker))
         part = None
         if entry.stream:
-            writer = PartWriter(streams, entry, lease.list_name, self._stopping, self._unix_time)
+            writer = PartWriter(streams, entry, lease.list_name, self._stopping, lambda: _NOW)
             outcome = await writer.run(command.answer(_request(entry), writer))
             if outcome is None:
                 return LeaseResult("", b"")
             part = writer.count
         else:
             outcome = await command.answer(_request(entry))
-        now_s = int(self._unix_time())
         if outcome.error is not None:
-            return _error(entry.return_to, now_s, *outcome.error)
+            return _error(entry.return_to, *outcome.error)
         payload = outcome.payload
         trace = outcome.traceparent
         answer = answer_json(
-            entry.return_to, payload=payload.data, schema=payload.schema, now_s=now_s, traceparent=trace, part=part
+            entry.return_to, payload=payload.data, schema=payload.schema, now_s=_NOW, traceparent=trace, part=part
         )
         return LeaseResult(entry.return_to.reply_list, answer)
+
+    async def _confirm_expiry(self, raw: bytes, streams: StreamConnections) -> bool | None:
+        """Return whether a request has expired by the gateway's clock and rule, or `None` if stopped before that."""
+        backoff = RedisRetryBackoff(self._url)
+        while not self._stopping.is_set():
+            try:
+                return bool(await streams.pushes.run_packed(_HAS_EXPIRED.packed((), (raw,)), _HAS_EXPIRED.load))
+            except AWAY as error:
+                await backoff.pause(error, self._stopping)
+        return None
 
     def _give_back(self, raw: bytes, lease: LeaseList) -> LeaseResult:
         return LeaseResult(command_list(lease.command), raw)
@@ -339,7 +359,7 @@ class Service:
             if error.return_to is None:
                 return LeaseResult("", b"", f"malformed request: {error}")
             return_to = error.return_to
-        return _error(return_to, int(self._unix_time()), STOPPED, "the service was stopped")
+        return _error(return_to, STOPPED, "the service was stopped")
 
 
 def _request(entry: Entry) -> Request:
@@ -361,6 +381,6 @@ def _request(entry: Entry) -> Request:
     )
 
 
-def _error(return_to: ReturnTo, now_s: int, code: int, text: str) -> LeaseResult:
-    answer = answer_json(return_to, payload=b"", schema=None, now_s=now_s, error=(code, text))
+def _error(return_to: ReturnTo, code: int, text: str) -> LeaseResult:
+    answer = answer_json(return_to, payload=b"", schema=None, now_s=_NOW, error=(code, text))
     return LeaseResult(return_to.reply_list, answer)

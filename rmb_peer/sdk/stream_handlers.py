@@ -85,7 +85,7 @@ class ThreadedIterator(AsyncIterator[object]):
         self._items = items
         self._steps: queue.SimpleQueue[Future[object] | None] = queue.SimpleQueue()
         self._step: Future[object] | None = None
-        self._thread = threads.submit(copy_context().run, self._run)
+        self.thread = threads.submit(copy_context().run, self._run)
 
     async def __anext__(self) -> object:
         self._step = Future()
@@ -99,7 +99,7 @@ class ThreadedIterator(AsyncIterator[object]):
         """Close the iterator. If it is in the middle of a step, it is closed after that step, without waiting."""
         self._steps.put(None)
         if self._step is None or not self._step.running():
-            await asyncio.shield(asyncio.wrap_future(self._thread))
+            await asyncio.shield(asyncio.wrap_future(self.thread))
 
     def _run(self) -> None:
         with contextlib.ExitStack() as stack:

@@ -36,7 +36,7 @@ from rmb_peer.queues.keys import CALLER_GONE, DEAD, EXPIRY_CLOCK, LEASES, OUTBOX
 from rmb_peer.queues.messages import OutgoingResponse, parse_request
 from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.queues.retrying_store import RetryingStore
-from rmb_peer.queues.scripts import script_source
+from rmb_peer.queues.scripts import with_constants
 from rmb_peer.queues.service_lists import ServiceLists
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.live_groups import MustWait
@@ -397,7 +397,7 @@ async def test_a_crashed_worker_may_have_run_its_request(
 ) -> None:
     await site.receive("u", one_way=one_way)
     lease, passed_s = lease_list("w", "1", "x"), int(days * DAY_S)
-    take = (FILE_STATE + script_source("expiry.lua") + script_source("worker.lua"), 1, lease, "take", 60)
+    take = (FILE_STATE + with_constants("expiry.lua", "requeued.lua", "worker.lua"), 1, lease, "take", 60)
     assert await site.redis.eval(*take)
     if restarts:
         await site.redis.set(EXPIRY_CLOCK, passed_s)

@@ -1,6 +1,7 @@
 """The janitor on a real Valkey. Heartbeats end by `DEL`, so that no test waits for time to pass."""
 
 import asyncio
+import hashlib
 import json
 import time
 from collections.abc import AsyncIterator
@@ -233,3 +234,22 @@ async def test_a_full_redis_requeues_and_keep_overdue_is_followed(redis: Any, ke
     await redis.config_set("maxmemory", 1)
     assert await Janitor(redis).sweep() == 1
     assert (await redis.llen("msgbus.x"), await redis.ttl("msgbus.x") > 0) == (1, expires)
+
+
+@pytest.mark.parametrize(
+    ("tries", "life_s", "waited_s", "released"), [(3, 3600, 1, 1), (2, 3600, 1, 2), (3, 55, 1, 2), (3, 3600, 600, 2)]
+)
+async def test_last_attempts_take_turns(redis: Any, tries: int, life_s: int, waited_s: int, released: int) -> None:
+    """One request may have crashed the worker of both. Neither waits for long, or until it expires."""
+    now_s = int(time.time())
+    for name in ("a", "b"):
+        raw = entry(ref=name, now=now_s, exp=life_s)
+        await redis.set(keys.TRIES_PREFIX + hashlib.sha1(raw).hexdigest(), tries)
+        await redis.zadd(keys.LATER, {b"1:1:x" + raw: now_s - waited_s})
+    assert await Janitor(redis).sweep() == released
+    first = await redis.rpop("msgbus.x")
+    await redis.delete("msgbus.x")
+    lease = await hold(redis, "w", first)
+    assert await Janitor(redis).sweep() == 0
+    await redis.delete(lease)
+    assert await Janitor(redis).sweep() == 2 - released

@@ -1,0 +1,30 @@
+-- Finds a request that a janitor has requeued. This precedes `worker.lua`, `finish.lua`, `regain.lua` and `reclaim.lua`.
+local LEASES, LATER, NAME = "rmb:leases", "rmb:later", "^rmb:lease:([%w_.-]+):([%w_.-]+):(.+)$" -- `keys.py`
+
+local function tries_key(request) return "rmb:tries:" .. redis.sha1hex(request) end
+
+local function any_lease(command, test)
+  for _, lease in ipairs(redis.call("SMEMBERS", LEASES)) do
+    if select(3, lease:match(NAME)) == command and test(lease) then return true end
+  end
+  return false
+end
+
+-- Removes the request if it waits for a worker.
+local function withdraw_waiting(command, request)
+  if redis.pcall("LREM", "rmb:overdue", 1, request) == 1 then return true end
+  if redis.call("EXISTS", tries_key(request)) == 0 then return false end
+  if redis.call("LREM", "msgbus." .. command, -1, request) == 1 then return true end
+  local ending = ":" .. #command .. ":" .. command .. request
+  for index = 0, math.huge do
+    local member = redis.call("ZRANGE", LATER, index, index)[1]
+    if not member then return false end
+    if member:sub(-#ending) == ending then return redis.call("ZREM", LATER, member) == 1 end
+  end
+end
+
+-- Removes the request, wherever it is now.
+local function withdraw(command, request)
+  local function removes(lease) return redis.pcall("LREM", lease, -1, request) == 1 end
+  return withdraw_waiting(command, request) or redis.call("EXISTS", tries_key(request)) == 1 and any_lease(command, removes)
+end
