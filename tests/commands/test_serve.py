@@ -68,10 +68,9 @@ def data(made: dict[str, Any]) -> bytes:
 async def test_the_answer_is_exactly_that_of_the_redis_api(redis_url: str, redis: Redis) -> None:
     """All keys of spec rmb 5.4 in their order, `ref` and `src` echoed, payload unchanged, schema by content."""
     async with serving(redis_url, "--", "cat"):
-        before_s = int(time.time())
         made = await ask(redis, request(b'{"a": 1}'))
         assert list(made) == ["ver", "ref", "dat", "dst", "shm", "now", "err"]
-        assert before_s <= made.pop("now") <= time.time()
+        assert made.pop("now") == 0
         assert made == {
             "ver": 1, "ref": "u-1", "dat": base64.b64encode(b'{"a": 1}').decode(), "dst": "7:web",
             "shm": "application/json", "err": None,
