@@ -274,7 +274,7 @@ class LeaseHeartbeat:
         """
         self._descriptions = descriptions
         self.worker = worker
-        self.store = SharedClient(StoreAddress.of(redis))
+        self.store = SharedClient(StoreAddress.of(redis).with_silence_limit(lease_s / 4))
         """The connection for all commands that do not block. `part` closes it."""
         self._url = url
         self._lease_s = lease_s
