@@ -21,7 +21,7 @@ from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.restarts import short
 from rmb_peer.bridges.transport import BridgeTransport, UnknownAccount
 from rmb_peer.protocol.backoff import Backoff
-from rmb_peer.protocol.errors import OtherError, RmbError
+from rmb_peer.protocol.errors import NoAnswer, OtherError, RmbError
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import Stopped, until_stopped
@@ -78,6 +78,11 @@ class Authors:
     async def earlier_keys(self, twin: int) -> tuple[bytes, ...]:
         """Return the author keys that `twin` has had before, the latest first."""
         return await earlier_keys(self._positions, twin)
+
+    async def is_still_valid(self, twin: int, key: bytes) -> bool:
+        """Return whether `twin` has announced the author key `key` to this bridge, with a key that is not revoked."""
+        signer = await self._stored_signer(twin, key)
+        return signer is not None and not await self._carrier.is_revoked(twin, signer)
 
     async def follow(
         self,
@@ -164,9 +169,13 @@ class Authors:
         """Return the key with which a twin's bridge signs its data (its author key).
 
         The locally saved key is preferred. The key is requested from the twin if the saved one is missing, is revoked
-        or differs from `expected`.
+        or differs from `expected`. A twin that has never responded is taken to have `expected`, until it does.
         """
         key = bytes.fromhex(await self._positions.load(_key_name(twin)) or "")
+        if expected and not key:
+            with suppress(NoAnswer):
+                return await self._request_key(twin)
+            return expected
         if not key or expected not in (None, key):
             return await self._request_key(twin)
         signer = await self._stored_signer(twin, key)

@@ -1,6 +1,6 @@
 """The saved author keys that a publisher has had before. The current key can be among them.
 
-They identify what this bridge has already stored from that publisher. Nothing new is accepted with them.
+They identify what this bridge has already stored from that publisher. Being listed here does not make a key valid.
 """
 
 from rmb_peer.bridges.positions import Positions

@@ -18,7 +18,7 @@ from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.records import Origin
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply, share_digest
 from rmb_peer.bridges.core.signatures import Signing
-from rmb_peer.bridges.core.start import ALL, Start
+from rmb_peer.bridges.core.start import ALL, NEW, Start
 from rmb_peer.bridges.core.subjects import intersection, overlap, without_covered
 from rmb_peer.bridges.deliveries import Deliveries, Span
 from rmb_peer.bridges.errors import NotPublished, NotReadable, OriginAway, Readers
@@ -31,7 +31,7 @@ from rmb_peer.bridges.nats.peeker import Peeker, reader
 from rmb_peer.bridges.nats.stream import stream_facts, streams_with
 from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.signing_work import in_thread_unless_few
-from rmb_peer.bridges.sources import REMOVED, MirroredStream, OwnStream, Source
+from rmb_peer.bridges.sources import REMOVED, BookmarkedStream, MirroredStream, OwnStream, Source
 from rmb_peer.bridges.subscriber import Follower
 from rmb_peer.bridges.subscription import Publication as Publication
 from rmb_peer.direct.core.peers import peer_name
@@ -275,7 +275,7 @@ class MessageServer:
             finally:
                 if self._flows.get(key) is not flow:  # evicted during this request
                     await flow.close()
-            return Reply(
+            reply = Reply(
                 stream=source.name,
                 incarnation_ns=source.incarnation_ns,
                 after=after,
@@ -290,6 +290,26 @@ class MessageServer:
                 held_s=clock() - arrived_s,
                 share=filters if names_share else (),
             )
+            if not isinstance(source, BookmarkedStream):
+                return reply
+            followers = self._copying(question, filters)
+            hops = max((follower.copies[source.name].hops for follower in followers), default=0)
+            return replace(
+                reply,
+                pending=cursor.pending + len(source.rest),
+                removed=source.removed if flow.turn == 1 else 0,
+                bookmark=source.bookmark,
+                earlier_author=b"" if source.author == question.author else source.author,
+                hops=0 if any(follower.last_error for follower in followers) else hops,
+            )
+
+    def _copying(self, question: MessagesRequest, filters: Sequence[str]) -> list[Follower]:
+        """Return the subscriptions that copy some of `filters` from the requested stream."""
+        return [
+            one
+            for one in self._followers_of(question.author)
+            if question.stream in one.copies and any(overlap(one.subscription.subject, asked) for asked in filters)
+        ]
 
     async def _record_delivery(self, twin: int, question: MessagesRequest, flow: _Flow) -> None:
         """Save from where `flow` sends a queue's messages, before the first of them leaves.
@@ -317,7 +337,8 @@ class MessageServer:
             await asyncio.sleep(pause_s)
         was_behind = isinstance(cursor, Cursor) and cursor.pending and question.author == self.author
         expected = cursor.position + 1
-        while messages := await cursor.read(batching.bytes_max(question), max(0.0, until_s - clock())):
+        rest = source.rest if isinstance(source, BookmarkedStream) else ()  # which begins with a record
+        while messages := rest or await cursor.read(batching.bytes_max(question), max(0.0, until_s - clock())):
             if was_behind and messages[0].sequence > expected:  # the stream's limits may have overtaken this reader
                 facts = await stream_facts(self._connection, source.name)
                 source.first = min(facts.first or facts.last, messages[0].sequence)
@@ -416,14 +437,11 @@ class MessageServer:
         """Open the local replica of another site's NATS stream, to serve the subscriber's request `question`.
 
         Return a converter that restores the messages to the form that their author signed, and a reader that starts at
-        the beginning of the replica.
+        the subscriber's bookmark, or else at the beginning of the replica.
         """
         stream = question.stream
-        followers = [
-            one
-            for one in self._followers_of(question.author)
-            if stream in one.copies and any(overlap(one.subscription.subject, asked) for asked in flow.filters)
-        ]
+        followers = self._copying(question, flow.filters)
+        copies = [follower.copies[stream] for follower in followers]
 
         def position() -> Position:
             """Return how far this bridge has copied the requested stream from its author.
@@ -434,10 +452,6 @@ class MessageServer:
                 (one.copies[stream].progress.reached for one in followers if stream in one.copies), default=Position()
             )
 
-        same = question.incarnation_ns in (0, position().incarnation_ns)
-        flow.through = question.after if same else 0
-        time_ns = (question.after_time_ns or 0) if same else 0
-        source = MirroredStream(question.author, stream, flow.through, position, flow.filters, time_ns)
         filters = without_covered(
             one.subscription.target_of(both)
             for one in followers
@@ -448,7 +462,23 @@ class MessageServer:
         if len(locals_) != 1:
             raise StreamGone(f"the subjects {' '.join(filters)} are in {len(locals_)} streams here, not in one")
         facts = await stream_facts(self._connection, locals_[0])
-        return source, reader(self._connection, facts, () if await self._transforms(facts.name) else filters, 0)
+        read_after = partial(reader, self._connection, facts, () if await self._transforms(facts.name) else filters)
+        if question.bookmark is None:
+            same = question.incarnation_ns in (0, position().incarnation_ns)
+            flow.through = question.after if same else 0
+            time_ns = (question.after_time_ns or 0) if same else 0
+            return MirroredStream(question.author, stream, flow.through, position, flow.filters, time_ns), read_after(0)
+        if question.start_sequence == NEW.sequence:
+            if any(follower.last_error for follower in followers):
+                raise OriginAway("the mirror is not up to date: see its status")
+            ends = [Position(1), *(copy.progress.latest for copy in copies)]  # an empty position would not be saved
+            raise _Moved(max(ends, key=lambda end: end.time_ns))
+        source = BookmarkedStream(question, flow.filters, await copies[0].authors())
+        place = await History(self._connection, facts).resume(source.place)
+        source.place = replace(place, sequence=max(place.sequence, facts.first - 1 if facts.first else facts.last))
+        source.removed = source.place.sequence - place.sequence if place.sequence else 0
+        flow.through = source.place.sequence
+        return source, read_after(flow.through)
 
     async def close(self) -> None:
         """Close the stream cursors that are kept open between subscribers' requests."""

@@ -6,9 +6,12 @@ This is how rhio, another bridge implementation, connects its nodes.
 import asyncio
 from collections.abc import Mapping, Sequence
 
+from rmb_peer.bridges.core.requests import MESSAGES
+from rmb_peer.bridges.errors import NotReadable
 from rmb_peer.bridges.transport_common import PREFIX
 from rmb_peer.direct.core.peers import key_of_peer, peer_of_key
 from rmb_peer.direct.dispatcher import Handler
+from rmb_peer.direct.errors import NoDirectLink
 from rmb_peer.direct.links import Links
 from rmb_peer.direct.nodes import Nodes
 from rmb_peer.direct.paths import Paths
@@ -47,7 +50,12 @@ class NodeBridgeTransport:
     async def ask(self, peer: int, command: str, payload: bytes, timeout_s: float) -> bytes:
         """Send a request to a node over its direct link and return the response."""
         assert self.links is not None
-        return await self.links.ask(peer, command, payload, timeout_s)
+        try:
+            return await self.links.ask(peer, command, payload, timeout_s)
+        except NoDirectLink as error:
+            if command == MESSAGES and peer not in self._peers:  # no outage: other nodes must pass its messages on
+                raise NotReadable(str(error)) from None
+            raise
 
     async def ask_signed(self, peer: int, command: str, timeout_s: float) -> tuple[bytes, bytes]:
         """Send `command` without a payload to another bridge; return its response and its public key.

@@ -3,8 +3,10 @@
 The messages come from a stream that this site publishes, or from its replica of another site's stream (a mirror).
 """
 
+import struct
 from collections import Counter
 from collections.abc import Callable, Sequence
+from dataclasses import astuple
 from typing import TYPE_CHECKING, Protocol
 
 from rmb_peer.bridges.core.headers import value_of
@@ -12,12 +14,14 @@ from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.records import (
     SUBJECT,
     Origin,
+    Record,
     came_from_elsewhere,
     encode,
     from_stored,
     is_signed,
     is_unchanged,
 )
+from rmb_peer.bridges.core.requests import MessagesRequest, share_digest
 from rmb_peer.bridges.core.signatures import DIGEST_BYTES, Signing, Verifier, sign
 from rmb_peer.bridges.core.subjects import matches
 from rmb_peer.bridges.nats.cursor import Cursor, StreamMessage
@@ -34,6 +38,7 @@ SMALL_RECORD_BYTES = 8 * 1024
 """Maximum size of a record in a large group. The headers of a larger one may leave no room for a longer signature."""
 
 _BEGINNING = Position()
+_BOOKMARK = struct.Struct(">QQQ")
 
 LOOPS = "not sent: stored by a bridge"
 REMOVED = "removed before they were read"
@@ -143,10 +148,82 @@ class OwnStream:
         return self._last
 
 
+class BookmarkedStream:
+    """A converter that passes another site's signed messages on, in the order in which the local replica has them.
+
+    A response has ascending sequences of one key and incarnation.
+
+    Attributes:
+        author: the key of the latest records.
+        place: how far the replica has been processed.
+        rest: the messages that must wait for the next response.
+        removed: how many messages the replica had dropped after the subscriber's bookmark.
+    """
+
+    signing = Signing.EACH
+    first = time_ns = incarnation_ns = removed = 0
+
+    def __init__(self, question: MessagesRequest, filters: Sequence[str], authors: Sequence[bytes]) -> None:
+        """Serve the subjects `filters` under any of the keys `authors`. A bookmark holds only for the same filters."""
+        self._question = question
+        self._filters = filters
+        self._verifiers = {author: Verifier(author) for author in authors}
+        self.name = question.stream
+        self.author = question.author
+        self.dropped = Counter[str]()
+        self.rest: Sequence[StreamMessage] = ()
+        bookmark = question.bookmark or b""
+        is_usable = bookmark[_BOOKMARK.size :] == share_digest(filters)
+        self.place = Position(*_BOOKMARK.unpack_from(bookmark)) if is_usable else _BEGINNING
+
+    @property
+    def bookmark(self) -> bytes:
+        """What the subscriber sends in order to continue at `place`."""
+        return _BOOKMARK.pack(*astuple(self.place)) + share_digest(self._filters)
+
+    def records(self, messages: Sequence[StreamMessage]) -> list[tuple[bytes, bytes]]:
+        """Return (encoding, signature) for the wanted messages that can share a response."""
+        found: list[tuple[bytes, bytes]] = []
+        last = 0
+        self.rest = ()
+        for index, message in enumerate(messages):
+            held = from_stored(message.subject, message.headers, message.payload)
+            if held is not None and self._is_wanted(*held):
+                record, signature = held
+                has_same_origin = (record.author, record.incarnation_ns) == (self.author, self.incarnation_ns)
+                if found and not (has_same_origin and record.sequence > last):
+                    self.rest = messages[index:]
+                    break
+                found.append((encode(record), signature))
+                self.author = record.author
+                self.incarnation_ns = record.incarnation_ns
+                last = record.sequence
+            self.place = Position(self.place.incarnation_ns, message.sequence, message.timestamp_ns)
+        return found
+
+    def _is_wanted(self, record: Record, signature: bytes) -> bool:
+        question = self._question
+        if (
+            record.author not in self._verifiers
+            or record.stream != self.name
+            or record.timestamp_ns < question.start_time_ns
+            or (record.sequence <= question.after and record.timestamp_ns <= (question.after_time_ns or 0))
+            or not any(matches(filter_, record.subject) for filter_ in self._filters)
+        ):
+            return False
+        if not (is_genuine := is_signed(record, signature, self._verifiers[record.author])):
+            self.dropped[UNSIGNED if len(signature) == DIGEST_BYTES else ALTERED] += 1
+        return is_genuine
+
+    def through(self, cursor: Cursor | Peeker) -> int:
+        """Return the replica's sequence up to which messages have been passed on."""
+        return self.place.sequence
+
+
 class MirroredStream:
     """A converter that passes another site's messages on to subscribers, from their replica in a local stream.
 
-    The messages keep their author's original signatures.
+    It serves subscribers that know no bookmarks, and so can follow only ascending sequences of one key.
     """
 
     signing = Signing.EACH

@@ -38,6 +38,7 @@ class StreamCopy:
     Attributes:
         progress: which messages have been stored or skipped.
         confirmed: the source sequence up to which `progress` has been saved.
+        hops: over how many links the messages come from the publisher.
         blocked: the message that the target rejects, and the reason.
         last_message_s: when the last message was stored, in Unix seconds; 0 before the first.
         last_written_s: when that message was written to the source stream.
@@ -64,6 +65,8 @@ class StreamCopy:
         self.progress = Progress()
         self.confirmed = 0
         self._gaps = 0
+        self._is_queue = False
+        self.hops = 1
         self._was_restored = False
         self._lacks_record = False
         self.blocked: tuple[Record, str] | None = None
@@ -110,6 +113,7 @@ class StreamCopy:
         if progress.is_restored or self._lacks_record:
             await self._report_repeats(targets)
         progress.overflowed = False
+        self._is_queue = any(facts.retention != "limits" for facts in targets)
         for facts in targets:
             async with aclosing(self._unlisted_in(facts.name)) as records:
                 async for record in records:
@@ -316,7 +320,9 @@ class StreamCopy:
         generation = self.progress.generation
         try:
             new = progress.new_of_author(made.records) if from_author else progress.new_of_holder(made.records)
-            wanted = self._admitted(progress.coverage.unmarked(new), signatures)
+            new = progress.coverage.unmarked(new)
+            room = len(new) if from_author else self._make_room(new)
+            wanted = self._admitted(new[:room], signatures)
             if progress.generation != generation:  # message ids must be the same after a crash
                 await self.save()
             while wanted := await self._without_outdated(wanted):
@@ -334,10 +340,27 @@ class StreamCopy:
                     wanted = [one for one in wanted if one[0].sequence > error.record.sequence]
                     wanted = [one for one in wanted if not progress.has(one[0])]
             self.blocked = None
+            if room < len(new):
+                raise NotStored("a queue can take no more from mirrors without repeats: waiting for the publisher")
             if from_author:
                 progress.advance(made.end)
         finally:
             await self.save()
+
+    def _make_room(self, records: Sequence[Record]) -> int:
+        """Prepare the progress for a mirror's new `records`, and return how many of them may be stored.
+
+        What the progress cannot list must be looked up in the target, and a queue forgets it.
+        """
+        progress = self.progress
+        progress.generation += any(map(progress.set_aside_for, records))
+        if self._is_queue and progress.is_chained and progress.ahead.bounds and progress.room < len(records):
+            progress.close_gaps(self._subscription.subject, self._subscription.left_to_others)
+        return progress.room if self._is_queue else len(records)
+
+    async def authors(self) -> list[bytes]:
+        """Return the keys with which the publisher has signed."""
+        return await self._record.authors()
 
     async def _without_outdated(self, wanted: list[tuple[Record, bytes]]) -> list[tuple[Record, bytes]]:
         """Leave out the KV values that a later value of their key has overtaken, as after a rejection."""

@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rmb_peer.bridges.authors import Authors
@@ -232,6 +233,7 @@ class Streams:
                 compression=self._settings.compression,
                 metered=self._settings.metered,
             )
+            running.follower.accepts_key = partial(self._authors.is_still_valid, peers[0])
             self._serve()
             await running.follower.run()
 

@@ -12,7 +12,7 @@ import os
 import random
 from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from itertools import zip_longest
@@ -22,10 +22,12 @@ from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.reply_checks import action_for, checked_step
 from rmb_peer.bridges.core.requests import MESSAGES, WAIT_S_MAX, MessagesRequest, Reply, share_digest
-from rmb_peer.bridges.core.start import ALL
+from rmb_peer.bridges.core.start import ALL, NEW
 from rmb_peer.bridges.core.stores import is_kv_stream, is_object_stream
 from rmb_peer.bridges.core.subjects import is_stream_name
+from rmb_peer.bridges.errors import NotReadable
 from rmb_peer.bridges.key_checks import KeyChecks
+from rmb_peer.bridges.mirror_reader import MirrorReader
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import StreamGone
 from rmb_peer.bridges.nats.stream import streams_with
@@ -40,7 +42,7 @@ from rmb_peer.bridges.stream_copy import StreamCopy
 from rmb_peer.bridges.subscription import Subscription
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.protocol.backoff import Backoff
-from rmb_peer.protocol.errors import BadRequest, NoAnswer, RmbError
+from rmb_peer.protocol.errors import BadRequest, DestinationSuspended, NoAnswer, RmbError
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks, finish
 
@@ -130,6 +132,7 @@ class Follower:
         counts: messages stored and responses rejected, by reason.
         copies: the replication state of each of the author's streams.
         pending: the number of messages not stored yet, for each stream.
+        accepts_key: returns whether an earlier key of the author is still valid for what mirrors have stored.
     """
 
     def __init__(
@@ -169,10 +172,12 @@ class Follower:
         self.key_checks: dict[str, KeyChecks] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._changing = asyncio.Lock()
+        self._checked: dict[str, tuple[object, float]] = {}
         self._gave_up: set[str] = set()
         self._windows = {} if windows is None else windows
         self._response_bytes: dict[str, int] = {}
         self._timeouts: Counter[str] = Counter()
+        self.accepts_key: Callable[[bytes], Awaitable[bool]] = lambda key: asyncio.sleep(0, False)
 
     @property
     def streams(self) -> dict[str, Position]:
@@ -248,11 +253,17 @@ class Follower:
                 try:
                     names = await self._list_streams(author)
                 except Exception as error:  # noqa: BLE001 - must not end other subscriptions
-                    self._failed(_LISTING, error)
+                    if not _is_refusal(error):
+                        self._failed(_LISTING, error)
                     lists = await asyncio.gather(*map(self._list_streams, holders), return_exceptions=True)
                     # Interleaved, so that one mirror cannot use up the limit.
                     rows = zip_longest(*(one for one in lists if not isinstance(one, BaseException)))
-                    self._start([name for row in rows for name in row if name is not None])
+                    names = [name for row in rows for name in row if name is not None]
+                    too_many = self._start(names, error)
+                    if _is_refusal(error) and names:
+                        self._report(_LISTING, too_many)
+                    elif _is_refusal(error):
+                        self._failed(_LISTING, error)
                     await asyncio.sleep(backoff.next_s())
                     continue
                 backoff.reset()
@@ -309,10 +320,11 @@ class Follower:
                 raise BadRecord(f"{peer_name(twin)} lists {name[:40]!r}, which is not a valid stream name")
         return names
 
-    def _start(self, names: Sequence[str]) -> str:
+    def _start(self, names: Sequence[str], outage: Exception | None = None) -> str:
         """Start a task that copies each of the remote streams `names`, unless the stream is already being copied.
 
-        Return an error message if there are more than `STREAMS_MAX` streams, else an empty string.
+        Return an error message if there are more than `STREAMS_MAX` streams, else an empty string. With `outage`,
+        the error of a request to the author, the tasks begin with the mirrors.
         """
         error = ""
         for name in names:
@@ -326,7 +338,7 @@ class Follower:
                         self._network, self.subscription, name, self._target, self._ask_author, self.counts
                     )
                 self._errors = {name: "not asked yet"} | self._errors
-                self._tasks[name] = asyncio.create_task(self._follow(name))
+                self._tasks[name] = asyncio.create_task(self._follow(name, outage))
         return error
 
     async def _stop(self, names: set[str]) -> None:
@@ -342,6 +354,7 @@ class Follower:
                 self._response_bytes.pop(name, None)
                 self._timeouts.pop(name, None)
                 self._gave_up.discard(name)
+                self._checked.pop(name, None)
                 self.key_checks.pop(name, None)
                 self._errors.pop(name, None)
                 self.copies[name].blocked = None
@@ -350,20 +363,21 @@ class Follower:
 
     # --- one stream ---------------------------------------------------------------------------------------------------
 
-    async def _follow(self, stream: str) -> None:
+    async def _follow(self, stream: str, outage: Exception | None = None) -> None:
         backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
             try:
                 await self.copies[stream].load(partial(self._sample, stream))
                 try:
-                    await self._read_author(stream, backoff)
+                    if outage is None:
+                        await self._read_author(stream, backoff)
                 except _PEER_ERRORS as error:
-                    if len(self.subscription.twins) == 1 or self.copies[stream].progress.start != ALL:
-                        raise
-                    self._failed(stream, error)
-                    await self._read_during_outage(stream)
+                    outage = error
+                if outage is not None:
+                    await self._read_during_outage(stream, outage)
             except Exception as error:  # noqa: BLE001 - must not end other streams or subscriptions
                 self._failed(stream, error)
+            outage = None
             await asyncio.sleep(backoff.next_s())
 
     async def _read_author(self, stream: str, backoff: Backoff) -> None:
@@ -374,25 +388,21 @@ class Follower:
         position, the local server was down, or its stream may have lost messages.
         """
         copy = self.copies[stream]
-        clock = asyncio.get_running_loop().time
         progress = copy.progress
-        checked_s = clock()
         connection = self._target.connection
-        client = await connection.client()
+        await connection.client()
         if keys := self.key_checks.get(stream):
             keys.interrupted()
-        async with aclosing(self._steps(self.subscription.twins[0], stream, progress.position)) as steps:
+        async with aclosing(self._steps(stream, progress.position)) as steps:
             async for made, signatures, pending in steps:
                 if not connection.up.is_set():  # after the outage, this response will say nothing about the publisher
                     await connection.client()
                     self._errors.setdefault(stream, "the publisher has not responded since NATS came back")
                     return
-                # Before writing, which replaces the evidence of a restore.
-                if clock() - checked_s >= CHECK_TARGET_EVERY_S or not connection.is_current(client):
-                    checked_s = clock()
-                    client = await connection.client()
-                    if await copy.is_target_changed():
-                        return
+                if await self._is_target_changed(stream):
+                    return
+                progress.is_chained = False
+                copy.hops = 1
                 copy.pass_expired(made)
                 self.pending[stream] = pending + len(made.records)
                 try:
@@ -417,9 +427,34 @@ class Follower:
                 self._report(stream, keys.error if keys else "")
                 backoff.reset()
 
-    async def _read_during_outage(self, stream: str) -> None:
-        """Read a stream from mirrors (other bridges with a copy of it) until the publishing bridge responds again."""
-        tasks = [asyncio.create_task(self._probe_author(stream)), asyncio.create_task(self._read_mirrors(stream))]
+    async def _is_target_changed(self, stream: str) -> bool:
+        """Check the target if that is due. Call this before writing, which replaces the evidence of a restore."""
+        client = await self._target.connection.client()
+        now_s = asyncio.get_running_loop().time()
+        checked_client, checked_s = self._checked.get(stream, (None, 0.0))
+        if client is checked_client and now_s - checked_s < CHECK_TARGET_EVERY_S:
+            return False
+        self._checked[stream] = client, now_s
+        return await self.copies[stream].is_target_changed()
+
+    async def _read_during_outage(self, stream: str, outage: Exception) -> None:
+        """Read a stream from mirrors (other bridges with a copy of it) until the publishing bridge serves it again."""
+        progress = self.copies[stream].progress
+        if len(self.subscription.twins) == 1 or (progress.start == NEW and not _is_refusal(outage)):
+            raise outage
+
+        def failed(error: Exception) -> None:
+            nonlocal outage
+            outage = error
+            progress.is_chained |= _is_refusal(error)
+
+        def report(mirror_error: str) -> None:
+            self._report(stream, mirror_error if _is_refusal(outage) else _reason(outage))
+
+        failed(outage)
+        self._failed(stream, outage)
+        work = (self._probe_author(stream, failed), self._read_mirrors(stream, report))
+        tasks = [asyncio.create_task(one) for one in work]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         finally:
@@ -429,46 +464,70 @@ class Follower:
             if error is not None:
                 raise error
 
-    async def _probe_author(self, stream: str) -> None:
+    async def _probe_author(self, stream: str, failed: Callable[[Exception], None] = lambda error: None) -> None:
         """Send test requests for `stream` to the offline publishing bridge, with backoff, until it responds."""
         question = replace(self._first_request(stream, self.copies[stream].progress.position), wait_s=0, bytes_max=1)
         backoff = Backoff(RETRY_S_FIRST, PROBE_S_MAX, random.random)
         while True:
             await asyncio.sleep(backoff.next_s())
-            with suppress(*_PEER_ERRORS):
+            try:
                 await self._ask(self.subscription.twins[0], MESSAGES, question.to_bytes(), RESPONSE_TIMEOUT_S)
                 self._timeouts.pop(stream, None)  # they were caused by an outage, not by a large message
                 return
+            except _PEER_ERRORS as error:
+                failed(error)
 
-    async def _read_mirrors(self, stream: str) -> None:
-        """Copy a stream's messages from mirrors (other bridges with a replica of it) until cancelled.
+    async def _read_mirrors(self, stream: str, report: Callable[[str], None]) -> None:
+        """Copy a stream's messages from its mirrors in turn, each for as long as it has new ones.
 
-        The mirrors are read in turn, each for as long as it has new messages. A separate read position is kept for each
-        mirror, so a false position from one mirror cannot skip messages at another.
+        `report` gets why no mirror stands in for the publisher. Return if the target may have lost messages.
         """
         copy = self.copies[stream]
         await copy.load()
-        progress = copy.progress
-        cursors = dict.fromkeys(self.subscription.twins[1:], progress.reached)
+        mirrors = [MirrorReader(twin, copy, self.accepts_key) for twin in self.subscription.twins[1:]]
         backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
-            for holder in cursors:
-                if progress.overflowed:
+            for mirror in mirrors:
+                if copy.progress.overflowed:
                     await copy.load()
+                requests = self._pipeline(mirror.twin, stream, WAIT_S + RESPONSE_TIMEOUT_S)
+                steps = mirror.steps(requests, partial(self._first_request, stream), UNDER_WAY)
                 try:
-                    async with aclosing(self._steps(holder, stream, max(cursors[holder], progress.reached))) as steps:
-                        async for made, signatures, pending in steps:
-                            await _store(copy, made, signatures, from_author=False)
-                            self.pending[stream] = pending
-                            cursors[holder] = made.end
-                            backoff.reset()
-                            if not made.records and len(cursors) > 1:
-                                break
-                            del made
+                    async for made, signatures, reply in steps:
+                        if await self._is_target_changed(stream):
+                            return
+                        after = copy.progress.latest.sequence
+                        await _store(copy, made, signatures, from_author=False)
+                        if (
+                            reply.removed
+                            and copy.progress.is_chained
+                            and len(mirrors) == 1
+                            and not is_kv_stream(stream)
+                        ):
+                            copy.list_missed(after + 1, reply.removed, "expired")
+                        self.pending[stream] = reply.pending
+                        copy.hops = 1 + min((other.hops for other in mirrors if not other.error), default=0)
+                        report(min(other.error for other in mirrors))
+                        backoff.reset()
+                        if not reply.count and len(mirrors) > 1:
+                            break
+                        await asyncio.sleep(0 if made.records else IDLE_S)
+                        del made, signatures, reply
                 except _PEER_ERRORS as error:
                     self.counts["failed"] += 1
-                    event(_LOG, logging.INFO, "cannot read a holder", holder=peer_name(holder), reason=_reason(error))
+                    holder = peer_name(mirror.twin)
+                    event(_LOG, logging.INFO, "cannot read a holder", holder=holder, reason=_reason(error))
+                    mirror.error = f"cannot read the mirror {holder}: {_reason(error)}"
+                    report(min(other.error for other in mirrors))
+                finally:
+                    await steps.aclose()
+                    await requests.close()
             await asyncio.sleep(backoff.next_s())
+
+    def _pipeline(self, twin: int, stream: str, timeout_s: float) -> RequestPipeline:
+        window = self._windows.setdefault(twin, ReceiveWindow())
+        expected_bytes = self._response_bytes.get(stream, UNKNOWN_BYTES)
+        return RequestPipeline(partial(self._ask, twin, MESSAGES), window, expected_bytes, timeout_s)
 
     def _first_request(self, stream: str, position: Position) -> MessagesRequest:
         """Return the request that asks another bridge for the messages of `stream` after `position`.
@@ -501,48 +560,43 @@ class Follower:
         )
 
     async def _steps(
-        self, twin: int, stream: str, cursor: Position
+        self, stream: str, cursor: Position
     ) -> AsyncGenerator[tuple[Step, Mapping[int, bytes], int], None]:
-        """Read a stream from the bridge of `twin` with pipelined requests, starting at the position `cursor`.
+        """Read a stream from the publishing bridge with pipelined requests, starting at the position `cursor`.
 
         For each verified response, yield a `Step` (its messages, with its start and end positions), the messages'
         signatures by sequence, and the number of messages still to come. Stop if a response is lost or out of order, or
         the publisher reports another position to continue from.
         """
         copy = self.copies[stream]
+        twin = self.subscription.twins[0]
         peer = peer_name(twin)
-        is_author = twin == self.subscription.twins[0]
         question = self._first_request(stream, cursor)
-        if is_metered := self._metered and is_author:  # mirrors are read in turn, so a longer poll would delay the next
+        if self._metered:
             question = replace(question, wait_s=WAIT_S_MAX)
-        window = self._windows.setdefault(twin, ReceiveWindow())
-        doublings = min(self._timeouts[stream] if is_author else 0, DOUBLINGS_MAX)
-        timeout_s = (question.wait_s + RESPONSE_TIMEOUT_S) * 2**doublings
-        expected_bytes = self._response_bytes.get(stream, UNKNOWN_BYTES)
-        requests = RequestPipeline(partial(self._ask, twin, MESSAGES), window, expected_bytes, timeout_s)
+        doublings = min(self._timeouts[stream], DOUBLINGS_MAX)
+        requests = self._pipeline(twin, stream, (question.wait_s + RESPONSE_TIMEOUT_S) * 2**doublings)
         is_first = True
         try:
             # The first request goes alone, so that no other can overtake it. After an error the author responds to it
             # at once, so that the status of an idle stream recovers.
             is_urgent = stream in self._errors or stream in self.key_checks
-            await requests.ensure_one(replace(question, wait_s=0) if is_author and is_urgent else question)
+            await requests.ensure_one(replace(question, wait_s=0) if is_urgent else question)
             while True:
-                if is_author and await self._is_lost(stream, requests, question.wait_s):
+                if await self._is_lost(stream, requests, question.wait_s):
                     return
                 reply = await requests.take()
                 self._response_bytes[stream] = requests.plain_bytes
                 self._gave_up.discard(stream)
                 self._timeouts.pop(stream, None)
                 starts_at_all = copy.progress.start == ALL
-                action = action_for(
-                    reply, cursor, peer, is_author=is_author, is_first=is_first, starts_at_all=starts_at_all
-                )
+                action = action_for(reply, cursor, peer, is_author=True, is_first=is_first, starts_at_all=starts_at_all)
                 end = Position(reply.incarnation_ns, reply.through, reply.through_time_ns)
                 if action == "move":
                     await copy.move(end)
                 if action != "read":
                     return
-                if is_author and reply.share:
+                if reply.share:
                     if await copy.take_share(reply.share):
                         return
                     question = replace(question, share_digest=share_digest(reply.share))
@@ -555,7 +609,7 @@ class Follower:
                     confirmed=copy.confirmed,
                     left_out=copy.progress.coverage.left_out(end),
                 )
-                requests.fill(question, 1 if is_metered and not reply.count else UNDER_WAY)
+                requests.fill(question, 1 if self._metered and not reply.count else UNDER_WAY)
                 answer, signatures = await in_thread_unless_small(
                     partial(reply.verified, question), reply.count, reply.unpacked_bytes(question)
                 )
@@ -563,7 +617,7 @@ class Follower:
                     return
                 removed = copy.progress.coverage.unread(reply.removed, made.end)
                 yield made, signatures, answer.pending
-                if is_author and removed:
+                if removed:
                     self.counts[REMOVED] += removed
                     copy.list_missed(made.start.sequence + 1, removed, "were removed")
                 cursor = made.end
@@ -573,7 +627,7 @@ class Follower:
                 if is_idle and requests.waited_s < WAIT_S / 2:
                     await asyncio.sleep(IDLE_S)
         except NoAnswer:
-            self._timeouts[stream] += is_author
+            self._timeouts[stream] += 1
             raise
         finally:
             await requests.close()
@@ -630,6 +684,13 @@ async def _store(copy: StreamCopy, made: Step, signatures: Mapping[int, bytes], 
     """Store a response. If cancelled, publish no more of it, but await the confirmations and save the progress."""
     stop = asyncio.Event()
     await finish(copy.store(made, signatures, from_author=from_author, stop=stop), STORE_GRACE_S, stop)
+
+
+def _is_refusal(error: Exception) -> bool:
+    """Return whether the publisher does not serve this site, as is normal at the end of a chain."""
+    return (
+        isinstance(error, RmbError) and error.code == NotReadable.code and not isinstance(error, DestinationSuspended)
+    )
 
 
 def _reason(error: Exception) -> str:

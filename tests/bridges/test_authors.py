@@ -9,6 +9,7 @@ from nacl.signing import SigningKey
 from rmb_peer.bridges import author_search, authors
 from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
+from rmb_peer.bridges.positions import FilePositions
 from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.bridges.subscription import CopyOptions
 from rmb_peer.protocol.errors import NoAnswer
@@ -33,6 +34,26 @@ async def test_only_a_proof_for_the_responding_twin_counts():
 
     assert await author_search.search(bytes(KEY.verify_key), range(1, 50), request_proof) == 40
     assert await author_search.search(bytes(KEY.verify_key), range(1, 40), request_proof) is None
+
+
+async def test_a_configured_key_is_used_until_its_offline_twin_contradicts_it(tmp_path, monkeypatch):
+    monkeypatch.setattr(authors, "RETRY_S_MAX", 0)
+    used = []
+
+    class Carrier:
+        async def ask_signed(self, twin, command, timeout_s):
+            if not used:
+                raise NoAnswer(twin, 5)
+            return b"o" * 32, b"s" * 32
+
+    async def work(key, peers):
+        used.append(key)
+
+    def waits(why):
+        assert "replaced" in why
+
+    await authors.Authors(Carrier(), FilePositions(tmp_path / "p")).follow(b"k" * 32, 7, waits, work)
+    assert used == [b"k" * 32]
 
 
 @pytest.mark.slow

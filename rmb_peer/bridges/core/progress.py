@@ -5,17 +5,18 @@ subscriber that serves its copy) provides signed messages, but cannot prove that
 therefore tracked individually by sequence, and reading from the author later resumes at the position.
 
 A stream restored from a backup reuses sequences, so a tracked sequence applies only to messages up to the newest
-tracked timestamp.
+tracked timestamp. When a mirror sends a reused sequence, those tracked so far are set aside with their timestamp.
 """
 
 import json
 import re
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import astuple, dataclass, field, replace
+from operator import attrgetter
 from typing import Self
 
-from rmb_peer.bridges.core.coverage import Coverage
+from rmb_peer.bridges.core.coverage import Coverage, Mark
 from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.records import Record
 from rmb_peer.bridges.core.requests import NUMBER_MAX
@@ -33,6 +34,9 @@ SKIPPED_MAX = 20
 
 REJECTED_MAX = 256
 """Number of messages per stream that are remembered as skipped after the target had rejected them."""
+
+REPLACED_MAX = 16
+"""Number of restores and recreations across which copied sequences are remembered. Mirrors supply nothing older."""
 
 _TIME_MAX = 2**64 - 1
 
@@ -117,6 +121,10 @@ class Progress:
         gap: in a KV bucket or object store, the highest sequence that was missed or undone since the last comparison.
         overflowed: `ahead` was too full for some stored records; reload the state before reading from another peer.
         coverage: the subjects that the position holds for, and how far others were copied.
+        latest: the place of the record with the newest timestamp that this subscription has seen.
+        replaced: `ahead` and `ahead_ns`, as they were each time that the source reused sequences.
+        bookmarks: for each mirror's twin, how far its copy was read, in hex.
+        is_chained: the author has refused this site, so only mirrors supply it.
     """
 
     position: Position = field(default_factory=Position)
@@ -140,6 +148,10 @@ class Progress:
     repeats: str = ""
     gap: int = 0
     rejected: list[tuple[int, int]] = field(default_factory=list)
+    latest: Position = field(default_factory=Position)
+    replaced: list[tuple[Sequences, int]] = field(default_factory=list)
+    bookmarks: dict[str, str] = field(default_factory=dict)
+    is_chained: bool = False
 
     def to_text(self) -> str:
         """Serialize, as JSON, how far the subscription has copied the source stream.
@@ -167,6 +179,10 @@ class Progress:
             "rejected": self.rejected,
             "lost": self.lost,
             "coverage": self.coverage.to_json(),
+            "latest": (self.latest.incarnation_ns, self.latest.sequence, self.latest.time_ns),
+            "replaced": [(sequences.bounds, time_ns) for sequences, time_ns in self.replaced],
+            "bookmarks": self.bookmarks,
+            "chained": self.is_chained,
         }
         return json.dumps({"rereading": saved} if self.coverage.reread_through else saved)
 
@@ -204,6 +220,10 @@ class Progress:
             rejected=[(sequence, time_ns) for sequence, time_ns in saved.get("rejected", ())],
             written_ns=saved.get("written_ns", {}),
             coverage=Coverage.from_json(*saved.get("coverage", ())),
+            latest=Position(*saved.get("latest", astuple(position))),
+            replaced=[(Sequences(bounds), time_ns) for bounds, time_ns in saved.get("replaced", ())],
+            bookmarks=saved.get("bookmarks", {}),
+            is_chained=saved.get("chained", False),
         )
 
     @property
@@ -234,7 +254,10 @@ class Progress:
 
         Messages up to `position` are not covered. The publisher has confirmed that none of those is missing.
         """
-        return (record.sequence in self.ahead and record.timestamp_ns <= self.ahead_ns) or self._stays_skipped(record)
+        for sequences, newest_ns in (*self.replaced, (self.ahead, self.ahead_ns)):
+            if record.sequence in sequences and record.timestamp_ns <= newest_ns:
+                return True
+        return self._stays_skipped(record)
 
     def _stays_skipped(self, record: Record) -> bool:
         """Return whether this message was skipped earlier, and a restored target still has later ones."""
@@ -247,7 +270,9 @@ class Progress:
         `records` come from the stream's publisher. Their timestamps can show that the source stream was restored from a
         backup and reuses sequence numbers. The reused numbers then no longer count as copied.
         """
-        if not self.ahead.bounds:
+        if records:  # after the source's clock went back, the last is not the newest
+            self._saw(_place(max(records, key=attrgetter("timestamp_ns"))))
+        if not self.ahead.bounds and not self.replaced:
             return records
         new = [record for record in records if not self.has(record)]
         for record in new:
@@ -259,25 +284,55 @@ class Progress:
     def new_of_holder(self, records: Sequence[Record]) -> list[Record]:
         """Return the messages in `records` that still have to be stored in the target stream.
 
-        `records` come from a mirror (another subscriber). After the source stream was restored or recreated, the mirror
-        may hold a different version of it. Messages that may be from that version are left out, and are fetched from
-        the publisher instead.
+        `records` come from a mirror (another subscriber). Late ones that may be from before a restore or recreation of
+        the source stream are left out, and are fetched from the publisher instead.
         """
+        oldest_ns = max(self.position.time_ns + bool(self.generation), self.start.time_ns)
         if records and self.ahead.bounds and records[0].incarnation_ns != self.ahead_incarnation_ns:
-            return []
-        oldest_ns = self.position.time_ns + bool(self.generation)
+            oldest_ns = max(oldest_ns, self.ahead_ns + 1)
+        if len(self.replaced) == REPLACED_MAX:
+            oldest_ns = max(oldest_ns, self.replaced[0][1] + 1)
         return [
             record
             for record in records
-            if record.sequence not in self.ahead
+            if record.timestamp_ns >= oldest_ns
+            and (record.sequence >= self.start.sequence or 0 < self.latest.time_ns < record.timestamp_ns)
             and not self._is_passed(record)
-            and record.timestamp_ns >= oldest_ns
-            and not self._stays_skipped(record)
+            and not self.has(record)
         ]
+
+    def set_aside_for(self, record: Record) -> bool:
+        """Return whether a new record shows a restore or recreation of the source, and if so, begin `ahead` anew."""
+        bounds = self.ahead.bounds
+        conflicts = bounds and (record.sequence < bounds[-1] or record.incarnation_ns != self.ahead_incarnation_ns)
+        is_reused = record.timestamp_ns > self.latest.time_ns and record.sequence <= self.latest.sequence
+        if not is_reused and not (conflicts and record.timestamp_ns > self.ahead_ns):
+            return False
+        if bounds:
+            self.replaced = [*self.replaced, (Sequences(bounds[: 2 * RANGES_MAX]), self.ahead_ns)][-REPLACED_MAX:]
+        self.ahead = Sequences()
+        self.latest = replace(self.latest, sequence=0)
+        return True
+
+    @property
+    def room(self) -> int:
+        """How many more records `ahead` can list for certain."""
+        return max(0, RANGES_MAX - len(self.ahead.bounds) // 2)
+
+    def close_gaps(self, subject: str, excluded: tuple[str, ...]) -> None:
+        """Empty `ahead`, by taking the mirrors' word that its gaps have no messages for this filter."""
+        end = Position(self.ahead_incarnation_ns, self.ahead.bounds[-1] - 1, self.ahead_ns)
+        self.coverage.add(Mark((subject,), excluded, end))
+        self.ahead = Sequences()
+
+    def _saw(self, place: Position) -> None:
+        if place.time_ns >= self.latest.time_ns:
+            self.latest = place
 
     def _is_passed(self, record: Record) -> bool:
         position = self.position
-        if record.sequence > position.sequence:
+        is_newer = position.time_ns and record.timestamp_ns > max(position.time_ns, self.latest.time_ns)
+        if record.sequence > position.sequence or is_newer:
             return False
         if position.time_ns and record.incarnation_ns != position.incarnation_ns:
             return record.timestamp_ns <= position.time_ns
@@ -320,6 +375,9 @@ class Progress:
         self.position = Position()
         self.ahead = Sequences()
         self.coverage = Coverage()
+        self.latest = Position()
+        self.replaced = []
+        self.bookmarks = {}
         self.start = start
         self.generation += is_repeat
         if is_repeat:
@@ -342,6 +400,7 @@ class Progress:
         if position >= self.position:
             self.position = position
             self.ahead.remove_through(position.sequence)
+            self.replaced = [entry for entry in self.replaced if entry[1] > position.time_ns]
             if position.sequence >= self.coverage.reread_through:
                 self.coverage.reread_through = 0
 
@@ -350,7 +409,8 @@ class Progress:
 
         Earlier messages may still be missing.
         """
-        if self._is_full:
+        self._saw(_place(record))
+        if not self.room:
             self.overflowed = True
         else:
             self._remember(record)
@@ -360,9 +420,9 @@ class Progress:
 
         Call this for the messages in the order in which the target stream holds them.
         """
-        if not self._is_passed(record):
-            if record.timestamp_ns > self.ahead_ns:
-                self.ahead.remove_from(record.sequence)
+        if not self._is_passed(record) and not self.has(record):
+            self.set_aside_for(record)
+            self._saw(_place(record))
             self._remember(record)
 
     def _remember(self, record: Record) -> None:
@@ -392,9 +452,9 @@ class Progress:
         is full (`RANGES_MAX`) or has overflowed. Recovery must then scan from the earlier sequences to find the
         unlisted messages.
         """
-        if not self.overflowed and not self._is_full:
+        if not self.overflowed and self.room:
             self.local.update((name, max(sequence, self.local.get(name, 0))) for name, sequence in places)
 
-    @property
-    def _is_full(self) -> bool:
-        return len(self.ahead.bounds) >= 2 * RANGES_MAX
+
+def _place(record: Record) -> Position:
+    return Position(record.incarnation_ns, record.sequence, record.timestamp_ns)

@@ -4,6 +4,7 @@ They differ between the stream's publisher (its author) and a mirror: only the a
 `peer` is the responding bridge's name, for error messages. `cursor` is the position that the last response ended at.
 """
 
+from dataclasses import replace
 from typing import Literal
 
 from rmb_peer.bridges.core.errors import BadRecord
@@ -49,6 +50,17 @@ def checked_step(cursor: Position, response: VerifiedResponse, peer: str, stream
     if made is not None:
         _check_number(made.end.sequence, peer)
     return made
+
+
+def mirrored_step(cursor: Position, response: VerifiedResponse, peer: str) -> Step:
+    """Return the step of a response with a bookmark. Its records ascend, but may precede `cursor`, which stays.
+
+    Raises:
+        BadRecord: the records are of several incarnations, or have too large a sequence.
+    """
+    if (made := checked_step(Position(), replace(response, after=0), peer, "")) is None:
+        raise BadRecord(f"{peer} sent records of another incarnation than it named")
+    return Step(cursor, made.records, cursor)
 
 
 def _check_number(number: int, peer: str) -> None:

@@ -78,6 +78,7 @@ class MessagesRequest:
     left_out: tuple[LeftOut, ...] = ()
     keys: bool = False
     key_value: bool = False
+    bookmark: bytes | None = None
 
     @property
     def signing(self) -> Signing:
@@ -115,6 +116,7 @@ class MessagesRequest:
             left_out=[one._asdict() for one in self.left_out],
             keys=self.keys,
             key_value=self.key_value,
+            bookmark=self.bookmark,
         ).SerializeToString()
 
     @classmethod
@@ -166,6 +168,7 @@ class MessagesRequest:
             left_out,
             keys=request.keys,
             key_value=request.key_value,
+            bookmark=request.bookmark if request.HasField("bookmark") else None,
         )
 
 
@@ -192,6 +195,9 @@ class Reply:
     held_s: float = 0.0
     share: tuple[str, ...] = ()
     keys: KeyPage | None = None
+    bookmark: bytes = b""
+    earlier_author: bytes = b""
+    hops: int = 0
 
     @property
     def count(self) -> int:
@@ -229,6 +235,9 @@ class Reply:
             held_us=int(self.held_s * 1e6),
             share=self.share,
             keys=None if self.keys is None else _key_list(self.keys),
+            bookmark=self.bookmark,
+            earlier_author=self.earlier_author,
+            hops=self.hops,
         )
         if self.packed is not None:
             packed = answer.packed
@@ -273,6 +282,9 @@ class Reply:
             response.held_us / 1e6,
             share,
             keys=_key_page(response.keys, response.first) if response.HasField("keys") else None,
+            bookmark=response.bookmark[:64],
+            earlier_author=response.earlier_author[:AUTHOR_BYTES],
+            hops=response.hops,
         )
 
     def verified(self, question: MessagesRequest) -> tuple[VerifiedResponse, dict[int, bytes]]:

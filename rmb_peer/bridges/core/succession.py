@@ -79,6 +79,7 @@ def _go_back(progress: Progress, scope: Scope, start: Start) -> None:
     coverage.reread_through = max((mark.position.sequence for mark in coverage.marks), default=0)
     progress.position = position or Position()
     progress.ahead = Sequences()
+    progress.bookmarks = {}
     progress.start = start if position is None else ALL
     if position is None and start == ALL:
         progress.floor_ns = 0

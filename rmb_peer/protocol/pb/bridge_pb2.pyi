@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class MessagesQuestion(_message.Message):
-    __slots__ = ("network", "author", "filters", "stream", "incarnation_ns", "after", "bytes_max", "wait_ms", "flow", "after_time_ns", "start_sequence", "start_time_ns", "confirmed", "packed", "zstd", "batch_signature", "gap_us", "wire_bytes", "large_groups", "share_digest", "overlapping", "left_out", "keys", "key_value")
+    __slots__ = ("network", "author", "filters", "stream", "incarnation_ns", "after", "bytes_max", "wait_ms", "flow", "after_time_ns", "start_sequence", "start_time_ns", "confirmed", "packed", "zstd", "batch_signature", "gap_us", "wire_bytes", "large_groups", "share_digest", "overlapping", "left_out", "bookmark", "keys", "key_value")
     class LeftOut(_message.Message):
         __slots__ = ("filters", "excluded", "through")
         FILTERS_FIELD_NUMBER: _ClassVar[int]
@@ -39,6 +39,7 @@ class MessagesQuestion(_message.Message):
     SHARE_DIGEST_FIELD_NUMBER: _ClassVar[int]
     OVERLAPPING_FIELD_NUMBER: _ClassVar[int]
     LEFT_OUT_FIELD_NUMBER: _ClassVar[int]
+    BOOKMARK_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     KEY_VALUE_FIELD_NUMBER: _ClassVar[int]
     network: str
@@ -63,12 +64,13 @@ class MessagesQuestion(_message.Message):
     share_digest: bytes
     overlapping: _containers.RepeatedScalarFieldContainer[str]
     left_out: _containers.RepeatedCompositeFieldContainer[MessagesQuestion.LeftOut]
+    bookmark: bytes
     keys: bool
     key_value: bool
-    def __init__(self, network: _Optional[str] = ..., author: _Optional[bytes] = ..., filters: _Optional[_Iterable[str]] = ..., stream: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., bytes_max: _Optional[int] = ..., wait_ms: _Optional[int] = ..., flow: _Optional[bytes] = ..., after_time_ns: _Optional[int] = ..., start_sequence: _Optional[int] = ..., start_time_ns: _Optional[int] = ..., confirmed: _Optional[int] = ..., packed: _Optional[bool] = ..., zstd: _Optional[bool] = ..., batch_signature: _Optional[bool] = ..., gap_us: _Optional[int] = ..., wire_bytes: _Optional[int] = ..., large_groups: _Optional[bool] = ..., share_digest: _Optional[bytes] = ..., overlapping: _Optional[_Iterable[str]] = ..., left_out: _Optional[_Iterable[_Union[MessagesQuestion.LeftOut, _Mapping]]] = ..., keys: _Optional[bool] = ..., key_value: _Optional[bool] = ...) -> None: ...
+    def __init__(self, network: _Optional[str] = ..., author: _Optional[bytes] = ..., filters: _Optional[_Iterable[str]] = ..., stream: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., bytes_max: _Optional[int] = ..., wait_ms: _Optional[int] = ..., flow: _Optional[bytes] = ..., after_time_ns: _Optional[int] = ..., start_sequence: _Optional[int] = ..., start_time_ns: _Optional[int] = ..., confirmed: _Optional[int] = ..., packed: _Optional[bool] = ..., zstd: _Optional[bool] = ..., batch_signature: _Optional[bool] = ..., gap_us: _Optional[int] = ..., wire_bytes: _Optional[int] = ..., large_groups: _Optional[bool] = ..., share_digest: _Optional[bytes] = ..., overlapping: _Optional[_Iterable[str]] = ..., left_out: _Optional[_Iterable[_Union[MessagesQuestion.LeftOut, _Mapping]]] = ..., bookmark: _Optional[bytes] = ..., keys: _Optional[bool] = ..., key_value: _Optional[bool] = ...) -> None: ...
 
 class MessagesAnswer(_message.Message):
-    __slots__ = ("stream", "incarnation_ns", "after", "records", "through", "first", "pending", "streams", "through_time_ns", "moved", "removed", "packed", "turn", "held_us", "share", "keys")
+    __slots__ = ("stream", "incarnation_ns", "after", "records", "through", "first", "pending", "streams", "through_time_ns", "moved", "removed", "packed", "turn", "held_us", "share", "bookmark", "earlier_author", "hops", "keys")
     STREAM_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_NS_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
@@ -84,6 +86,9 @@ class MessagesAnswer(_message.Message):
     TURN_FIELD_NUMBER: _ClassVar[int]
     HELD_US_FIELD_NUMBER: _ClassVar[int]
     SHARE_FIELD_NUMBER: _ClassVar[int]
+    BOOKMARK_FIELD_NUMBER: _ClassVar[int]
+    EARLIER_AUTHOR_FIELD_NUMBER: _ClassVar[int]
+    HOPS_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     stream: str
     incarnation_ns: int
@@ -100,8 +105,11 @@ class MessagesAnswer(_message.Message):
     turn: int
     held_us: int
     share: _containers.RepeatedScalarFieldContainer[str]
+    bookmark: bytes
+    earlier_author: bytes
+    hops: int
     keys: KeyList
-    def __init__(self, stream: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., records: _Optional[_Iterable[_Union[SignedRecord, _Mapping]]] = ..., through: _Optional[int] = ..., first: _Optional[int] = ..., pending: _Optional[int] = ..., streams: _Optional[_Iterable[str]] = ..., through_time_ns: _Optional[int] = ..., moved: _Optional[bool] = ..., removed: _Optional[int] = ..., packed: _Optional[_Union[PackedRecords, _Mapping]] = ..., turn: _Optional[int] = ..., held_us: _Optional[int] = ..., share: _Optional[_Iterable[str]] = ..., keys: _Optional[_Union[KeyList, _Mapping]] = ...) -> None: ...
+    def __init__(self, stream: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., records: _Optional[_Iterable[_Union[SignedRecord, _Mapping]]] = ..., through: _Optional[int] = ..., first: _Optional[int] = ..., pending: _Optional[int] = ..., streams: _Optional[_Iterable[str]] = ..., through_time_ns: _Optional[int] = ..., moved: _Optional[bool] = ..., removed: _Optional[int] = ..., packed: _Optional[_Union[PackedRecords, _Mapping]] = ..., turn: _Optional[int] = ..., held_us: _Optional[int] = ..., share: _Optional[_Iterable[str]] = ..., bookmark: _Optional[bytes] = ..., earlier_author: _Optional[bytes] = ..., hops: _Optional[int] = ..., keys: _Optional[_Union[KeyList, _Mapping]] = ...) -> None: ...
 
 class KeyList(_message.Message):
     __slots__ = ("filters", "revisions", "last", "more")

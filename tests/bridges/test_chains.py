@@ -1,0 +1,197 @@
+"""Reading a mirror, in a chain or during an outage, on real servers: nothing is lost or repeated."""
+
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+from nacl.signing import SigningKey
+
+from rmb_peer.bridges.core import progress
+from rmb_peer.bridges.core.requests import MessagesRequest
+from rmb_peer.bridges.core.start import NEW, Start
+from rmb_peer.bridges.earlier_keys import add_earlier_key
+from rmb_peer.bridges.message_server import Publication
+from rmb_peer.bridges.positions import FilePositions
+from tests.bridges.test_replication import back_up, clusters, holds, recreate, restore, write
+from tests.bridges.test_replication import short_pauses as short_pauses
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+FOR_THE_MIRROR = Publication("s.>", "S", frozenset({2}))
+FOR_ALL = Publication("s.>", "S", None)
+
+
+@pytest.fixture
+async def chain(tmp_path):
+    async with clusters(tmp_path, 3) as sites:
+        sites[0].publish(FOR_THE_MIRROR)
+        yield sites
+
+
+@asynccontextmanager
+async def mirroring(mirror, source, subject="s.>"):
+    async with mirror.following(source, subject, readers=None) as follower:
+        mirror.publish(followers=[follower])
+        yield
+
+
+async def test_a_chain_is_healthy_while_its_mirror_is(chain):
+    source, mirror, end = chain
+    async with mirroring(mirror, source), end.following(source, "s.>", also=(2,)) as reader:
+        await until(lambda: reader.last_error, equals="")
+        mirror.reachable = False
+        await until(lambda: "twin 2" in reader.last_error)
+        mirror.reachable = True
+        await until(lambda: reader.last_error, equals="")
+        source.publish(Publication("s.>", "S"))
+        await until(lambda: "its status" in reader.last_error)
+
+
+@pytest.mark.parametrize("change", [recreate, restore])
+@pytest.mark.parametrize("first", [FOR_THE_MIRROR, FOR_ALL])
+async def test_a_mirror_passes_on_reused_sequences(chain, change, first):
+    source, mirror, end = chain
+    source.publish(first)
+    await write(source, range(2))
+    back_up(source)
+    await write(source, range(2, 4))
+    async with mirroring(mirror, source):
+        async with end.following(source, "s.>", also=(2,)):
+            await holds(end, range(4))
+        source.publish(FOR_THE_MIRROR)
+        await write(source, [4])
+        await holds(mirror, range(5))
+        await change(source)
+        await write(source, range(5, 7))
+        await holds(mirror, range(7))
+        async with end.following(source, "s.>", also=(2,)):
+            await holds(end, range(7))
+        for number, publication in enumerate((FOR_THE_MIRROR, FOR_ALL), 7):
+            source.publish(publication)
+            await write(source, [number])
+            async with end.following(source, "s.>", also=(2,)) as reader:
+                await holds(end, range(number + 1))
+            assert reader.counts["stored"] == 1
+
+
+@pytest.mark.parametrize("start", [NEW, Start(3)])
+async def test_a_chain_begins_at_its_start(chain, start):
+    source, mirror, end = chain
+    await write(source, range(2))
+    async with mirroring(mirror, source):
+        await holds(mirror, range(2))
+        async with end.following(source, "s.>", also=(2,), start=start) as reader:
+            await until(lambda: reader.last_error, equals="")
+        await write(source, [2])
+        await holds(mirror, range(3))
+        async with end.following(source, "s.>", also=(2,), start=start):
+            await holds(end, [2])
+            await recreate(source)
+            await write(source, [3])
+            await holds(end, [2, 3])
+
+
+@pytest.mark.parametrize("subject", ["s.a", "s.>"])
+async def test_a_chain_gets_the_subjects_that_its_mirror_adds(chain, subject):
+    source, mirror, end = chain
+    await write(source, [0], "s.b")
+    await write(source, [1])
+    async with mirroring(mirror, source, "s.a"), end.following(source, subject, also=(2,)):
+        await holds(end, [1])
+    async with mirroring(mirror, source), end.following(source, "s.>", also=(2,)):
+        await holds(end, [1, 0])
+
+
+@pytest.mark.parametrize("site", [1, 2])
+async def test_a_restored_copy_in_a_chain_is_filled_again(chain, site):
+    source, mirror, end = chain
+    async with mirroring(mirror, source), end.following(source, "s.>", also=(2,)):
+        await write(source, [0])
+        await holds(end, [0])
+        back_up(chain[site])
+        await write(source, [1])
+        await holds(end, [0, 1])
+        await restore(chain[site])
+        await write(source, [2, 3])
+        await holds(end, range(4))
+
+
+@pytest.mark.parametrize("is_valid", [True, False])
+async def test_an_earlier_key_counts_until_it_is_revoked(chain, is_valid):
+    async def accepts(key):
+        return is_valid
+
+    source, mirror, end = chain
+    await write(source, [0])
+    async with mirroring(mirror, source):
+        await holds(mirror, [0])
+    await add_earlier_key(FilePositions(mirror.folder / "positions.json"), source.twin, source.author)
+    source.key = SigningKey(bytes(32))
+    source.author = bytes(source.key.verify_key)
+    source.publish(FOR_THE_MIRROR)
+    await write(source, [1])
+    async with mirroring(mirror, source), end.following(source, "s.>", also=(2,)) as reader:
+        reader.accepts_key = accepts
+        await holds(end, [0, 1] if is_valid else [1])
+    assert reader.skipped()["total"] == (not is_valid)
+
+
+async def test_a_chain_reports_what_its_mirror_has_dropped(chain):
+    source, mirror, end = chain
+    await recreate(mirror, max_msgs=1)
+    await write(source, [0])
+    async with mirroring(mirror, source):
+        async with end.following(source, "s.>", also=(2,)) as reader:
+            await until(lambda: reader.counts["stored"] and not reader.last_error)
+        await write(source, range(1, 4))
+        await holds(mirror, [3])
+        async with end.following(source, "s.>", also=(2,)) as reader:
+            await until(lambda: reader.skipped()["total"], equals=2)
+
+
+@pytest.mark.parametrize("is_chain", [True, False])
+async def test_a_queue_gets_no_job_twice_however_many_gaps_there_are(chain, monkeypatch, is_chain):
+    monkeypatch.setattr(progress, "RANGES_MAX", 3)
+    source, mirror, end = chain
+    await recreate(end, retention="interest")  # without a consumer, it forgets each job at once
+    for number in range(8):
+        await write(source, [number])
+        await write(source, [number], "s.b")
+    async with mirroring(mirror, source, "s.a"):
+        await holds(mirror, range(8))
+        source.reachable = is_chain
+        async with end.following(source, "s.a", also=(2,)) as reader:
+            await until(lambda: reader.counts["stored"] >= (8 if is_chain else 3))
+            source.publish(FOR_ALL)
+            source.reachable = True
+            await until(lambda: reader.copies["S"].confirmed >= 15)
+    assert reader.counts["stored"] == 8
+
+
+async def test_a_mirror_of_an_earlier_release_is_read_but_not_called_healthy(chain):
+    source, mirror, end = chain
+    await write(source, range(2))
+    async with mirroring(mirror, source):
+        answer = mirror.server.answer
+        mirror.server.answer = lambda twin, data: answer(
+            twin, replace(MessagesRequest.from_bytes(data), bookmark=None).to_bytes()
+        )
+        async with end.following(source, "s.>", also=(2,)) as reader:
+            await holds(end, range(2))
+            await write(source, [2])
+            await holds(end, range(3))
+            assert "upgrade" in reader.last_error
+
+
+async def test_mirrors_do_not_vouch_for_each_other(chain):
+    source, first, second = chain
+    async with (
+        first.following(source, "s.>", also=(3,), readers=None) as near,
+        second.following(source, "s.>", also=(2,), readers=None) as far,
+    ):
+        first.publish(followers=[near])
+        second.publish(followers=[far])
+        await until(lambda: far.last_error, equals="")
+        source.publish(Publication("s.>", "S"))
+        await until(lambda: "its status" in near.last_error and "its status" in far.last_error)
