@@ -79,8 +79,8 @@ class ObjectRepair(KeyRepair):
         return held._replace(is_deleted=message.subject not in self._objects)
 
     def _was_removed(self, key: str, held: Held, first: int, gap: int) -> bool:
-        was_renamed = self._last_named[self._objects[key].nuid] != held.time_ns
-        return was_renamed or super()._was_removed(key, held, first, gap)
+        """Accept only a rename as evidence: after a restore of the source, this may be the object's last copy."""
+        return self._last_named[self._objects[key].nuid] != held.time_ns
 
     async def _delete(self, key: str, held: Held) -> None:
         connection = self.target.connection

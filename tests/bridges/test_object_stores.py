@@ -138,7 +138,6 @@ async def test_objects_follow_a_restored_source_and_an_interrupted_repair_resume
     source, target = stores
     back_up(source)
     await delete(source, "b", "B")
-    await purge(source, info_subject("b"))
     await ends_equal(source, target)
     await delete(source, "a", "A")
     await put(source, "a", "C")
@@ -167,6 +166,19 @@ async def test_a_purged_source_takes_neither_objects_nor_local_uploads(stores):
     await delete(source, "unrelated", "C")
     await purge(source, SUBJECTS)
     await delete(source, "unrelated", "C")
+    follower = await catch_up(source, target)
+    assert await contents(target) == before
+    assert "are kept" in follower.key_checks["OBJ_b"].warning
+
+
+async def test_an_object_that_a_restore_took_from_the_source_is_kept_and_reported(stores):
+    source, target = stores
+    back_up(source)
+    await put(source, "c", "C")
+    await ends_equal(source, target)
+    before = await contents(target)
+    await restore(source)
+    await delete(source, "unrelated", "D")
     follower = await catch_up(source, target)
     assert await contents(target) == before
     assert "are kept" in follower.key_checks["OBJ_b"].warning
