@@ -16,10 +16,11 @@ from rmb_peer.bridges.author_search import AUTHOR, announcement
 from rmb_peer.bridges.authors import Authors
 from rmb_peer.bridges.control import serve_commands
 from rmb_peer.bridges.core.object_requests import BUCKET_COMMANDS
+from rmb_peer.bridges.former_stores import TakingOver, left_in
 from rmb_peer.bridges.health import health, metrics, readiness
 from rmb_peer.bridges.keys import author_key
 from rmb_peer.bridges.nats.connection import NatsConnection
-from rmb_peer.bridges.positions import OWNER, STATUS_EVERY_S, Positions, open_positions
+from rmb_peer.bridges.positions import OWNER, SAVED_BY, STATUS_EVERY_S, Positions, open_positions
 from rmb_peer.bridges.positions import STATUS as STATUS
 from rmb_peer.bridges.preflight import check_settings
 from rmb_peer.bridges.problems import state_problems
@@ -166,6 +167,8 @@ class Bridge:
                 stack.push_async_callback(end_tasks, [asyncio.create_task(_check_replicas(self.settings.redis))])
             if self._standby is None:
                 positions = await stack.enter_async_context(open_positions(self.settings.redis, self.settings.data))
+                if self.settings.redis is not None and (former := left_in(self.settings.data)):
+                    positions = TakingOver(positions, former)
             if self.settings.http is not None:
                 await stack.enter_async_context(self._http(self.settings.http))
             if self._standby is None:
@@ -362,6 +365,7 @@ class Bridge:
                 await self._admission.closed.sync(positions)
                 if self._carrier is not None and (twin := self._carrier.twin) is not None and twin != owner:
                     await positions.save(OWNER, encode_twin(twin, self.settings.registry or "").decode())
+                    await positions.save(SAVED_BY, self.author.hex())
                     owner = twin
                 # If this status can be read, saving works again.
                 await positions.save(STATUS, json.dumps(self._status(time.time, positions_error="")))

@@ -29,6 +29,9 @@ STATUS = "status"
 OWNER = "owner"
 """Name under which the bridge saves its own twin record, by which a backup is known to be this site's."""
 
+SAVED_BY = "saved by"
+"""Name under which the bridge saves its author key, so that a standby takes over no other bridge's positions."""
+
 STATUS_EVERY_S = 2.0
 
 ANSWER_S_MAX = 5.0

@@ -106,6 +106,7 @@ class BridgeSettings:
         standby: run only while holding a lease, so that several processes can share the identity.
         follow_names: accept the new holder of a name, as for a gateway.
         configured_relays_only: add no relays of a named network, as for a gateway.
+        configured_data: the data directory without `--data`, whose positions a standby takes over.
     """
 
     network: str = NETWORK
@@ -132,6 +133,7 @@ class BridgeSettings:
     standby: bool = False
     configured_relays_only: bool = False
     follow_names: bool = False
+    configured_data: Path | None = None
 
     @property
     def needs_nats(self) -> bool:

@@ -15,11 +15,12 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.bridges.fields import BadSetting
+from rmb_peer.bridges.former_stores import left_in, take_over
 from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.lease import NatsLease
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.objects import publisher_db
-from rmb_peer.bridges.positions import LEASE_KEY, STATUS, STATUS_EVERY_S, Positions, load_all, open_positions
+from rmb_peer.bridges.positions import LEASE_KEY, SAVED_BY, STATUS, STATUS_EVERY_S, Positions, load_all, open_positions
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.endpoint.candidate import Candidate
 from rmb_peer.protocol.errors import OtherError
@@ -191,6 +192,19 @@ class Standby:
     async def _other_keys(self, local: Positions) -> list[str]:
         return [key for key in (await local.load(OWN_KEYS) or "").split() if key != self._author.hex()]
 
+    async def _share_files(self, shared: Positions, local: Positions) -> None:
+        """Give the other processes the positions that this bridge has saved while it ran without `--standby`."""
+        files = [local]
+        settings = self._settings()
+        if settings.configured_data and (configured := left_in(settings.configured_data)):
+            key = await configured.load(SAVED_BY)  # releases up to 0.5.0 saved none
+            if key == self._author.hex() or (key is None and await shared.load(TERM) is None):
+                files.append(configured)
+        for file in files:
+            for name, text in (await load_all(file)).items():
+                if name not in (STATUS, TERM, OWN_KEYS):
+                    await take_over(shared, name, text)
+
     async def _begin(self, lease: FencedLease | NatsLease, shared: Positions, local: Positions) -> bool:
         """Record a new term, and return whether that succeeded.
 
@@ -200,6 +214,7 @@ class Standby:
         try:
             if isinstance(lease, NatsLease):
                 await lease.inherit(await self._other_keys(local))
+            await self._share_files(shared, local)
             await local.save(OWN_KEYS, self._author.hex())
             if await shared.load(TERM) != await local.load(TERM):  # also if the server has lost its data
                 for path in (self._settings().data / "objects").glob(f"{publisher_db.FILE}*"):
@@ -239,15 +254,14 @@ class Standby:
 
 
 class _NatsPositions:
-    """Positions in NATS, with a copy in the data directory, so that `--standby` can be turned on and off."""
+    """Positions in NATS, with a copy in the data directory, for backups and in case NATS loses them."""
 
     def __init__(self, shared: NatsLease, local: Positions) -> None:
         self._shared = shared
         self._local = local
 
     async def load(self, name: str) -> str | None:
-        text = await self._shared.load(name)
-        return await self._local.load(name) if text is None and name != TERM else text
+        return await self._shared.load(name)
 
     async def load_all(self) -> dict[str, str]:
         """Return the current values of the names in the local copy; NATS has only hashes of the names."""

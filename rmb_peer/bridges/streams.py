@@ -11,6 +11,7 @@ from rmb_peer.bridges.authors import Authors
 from rmb_peer.bridges.core.requests import MESSAGES
 from rmb_peer.bridges.core.subjects import overlap
 from rmb_peer.bridges.core.succession import Scope
+from rmb_peer.bridges.former_stores import LeftInNats, TakingOver
 from rmb_peer.bridges.message_server import MessageServer, Publication
 from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.durable import Durable
@@ -90,7 +91,9 @@ class Streams:
         self._nats = nats
         self._carrier = carrier
         self._authors = authors
-        self._positions = positions
+        self._positions = self._copied = positions
+        if settings.redis is not None or not settings.standby:
+            self._copied = TakingOver(positions, LeftInNats(nats, bytes(key.verify_key)))
         self._server = MessageServer(
             settings.network, key, nats, settings.publish, compression=settings.compression, positions=positions
         )
@@ -227,7 +230,7 @@ class Streams:
                 subscription,
                 self._ask,
                 Target(self._nats),
-                self._positions,
+                self._copied,
                 time.time,
                 self._windows,
                 compression=self._settings.compression,

@@ -101,7 +101,11 @@ class BridgeFile:
         holders = {name: self.named.holders(name) for name in ids}
         allow, deny = (access and access.resolved_by(ids.get, holders_of=holders.__getitem__) for access in lists)
         table = with_ids(given["bridge"], id_of, groups=groups, earlier_id=self.named.earlier_id)
-        return replace(toml_settings.read(given | {"bridge": table}), rules=Rules(allow, deny, groups, self._live))
+        return replace(
+            toml_settings.read(given | {"bridge": table}),
+            rules=Rules(allow, deny, groups, self._live),
+            configured_data=Path(str((self._read() | from_environment()).get("data", DATA_DEFAULT))),
+        )
 
     def _groups(self) -> Groups:
         return self._groups_in(self._values())

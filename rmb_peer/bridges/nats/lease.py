@@ -119,6 +119,10 @@ class NatsLease(BaseLease):
             with suppress(*_ERRORS):  # it expires
                 await self._write("holder", successor.encode())
 
+    async def check_readable(self) -> None:
+        """Raise `NatsDenied` if the NATS user may not read the values."""
+        await self._read("holder")
+
     async def inherit(self, names: Collection[str]) -> None:
         """Make `load` also find what was saved so far under the leases `names`, and what those have inherited.
 

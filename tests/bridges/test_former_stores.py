@@ -1,0 +1,53 @@
+"""Positions follow a bridge when `--standby` or `redis` changes where it keeps them."""
+
+from dataclasses import replace
+
+import pytest
+
+from rmb_peer.bridges.core.positions import Position
+from rmb_peer.bridges.core.progress import Progress
+from rmb_peer.bridges.former_stores import TakingOver
+from rmb_peer.bridges.nats.login import NatsLogin
+from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
+from rmb_peer.bridges.subscription import Publication
+from tests.support.bridge_programs import running, two_clusters
+from tests.support.scripted_streams import SavedPositions
+from tests.support.services import valkey
+from tests.support.waiting import until
+
+
+@pytest.mark.parametrize(
+    ("own", "former", "is_taken"),
+    [
+        (Progress(Position(1, 3, 30)), Progress(Position(1, 5, 50)), True),
+        (Progress(Position(1, 5, 50)), Progress(Position(1, 3, 30)), False),
+        pytest.param(Progress(Position(1, 3, 30), generation=1), Progress(Position(1, 5, 50)), False, id="rewound"),
+        pytest.param(Progress(Position(1, 5, 50)), Progress(Position(1, 3, 70), generation=1), True, id="restored"),
+        (Progress(Position(1, 5)), Progress(Position(1, 3, 30)), False),
+    ],
+)
+async def test_a_former_position_counts_only_if_it_is_further(own, former, is_taken):
+    positions = TakingOver(SavedPositions(p=own.to_text(), key="new"), SavedPositions(p=former.to_text(), key="old"))
+    assert Progress.from_text(await positions.load("p")).position == (former if is_taken else own).position
+    assert await positions.load("key") == "new"
+
+
+@pytest.mark.slow
+async def test_no_change_of_the_store_repeats_a_message(tmp_path):
+    async with two_clusters(tmp_path) as (relay, there, here), valkey(tmp_path / "valkey") as (redis, _):
+        common = BridgeSettings(relays=(relay.url,), register=True, data=tmp_path / "publisher")
+        offered = (Publication("plant.>", "PLANT", None),)
+        async with running(replace(common, nats=NatsLogin((there.nats.url,)), publish=offered), 1) as publisher:
+            twin = await until(lambda: publisher.twin)
+            wanted = (SubscriptionSettings("plant.>", "PLANT", twin=twin.id),)
+            plain = replace(common, nats=NatsLogin((here.nats.url,)), subscribe=wanted, data=tmp_path / "plain")
+            idle = replace(plain, standby=True, data=tmp_path / "idle", configured_data=plain.data, subscribe=())
+            other = replace(plain, standby=True, data=tmp_path / "other")
+            for settings in (plain, idle, other, plain, idle, other, plain, replace(plain, redis=redis.url)):
+                async with running(settings, 2) as bridge:
+                    await until(lambda: bridge.twin)
+                    if settings.subscribe:
+                        await there.say("plant.a")
+                        await here.until_stored("PLANT", 1)
+                        assert await until(lambda: bridge.status()["subscribed"][0]["counts"].get("stored")) == 1
+                await here.connection.api("STREAM.PURGE.PLANT")
