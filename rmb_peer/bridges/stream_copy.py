@@ -24,6 +24,7 @@ from rmb_peer.bridges.nats.stream import StreamFacts, dated_facts, removed_after
 from rmb_peer.bridges.nats.target import NotStored, Placement, StreamPosition, Target
 from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.restarts import short
+from rmb_peer.bridges.rhio_copies import RhioCopies
 from rmb_peer.bridges.stream_record import StreamRecord
 from rmb_peer.bridges.subscription import Subscription
 from rmb_peer.bridges.target_writers import TargetWriters
@@ -62,6 +63,7 @@ class StreamCopy:
         self._writers = TargetWriters(positions, subscription.position_name(stream), target.connection)
         self._saved: str | None = None
         self._checked: object = None
+        self._rhio: RhioCopies | None = None
         self.progress = Progress()
         self.confirmed = 0
         self._gaps = 0
@@ -108,6 +110,7 @@ class StreamCopy:
         if progress.written and (new := [facts.name for facts in targets if facts.name not in known]):
             for deleted in progress.written.keys() - await streams_with(self._target.connection, (">",)):
                 progress.replace_target(deleted, new[0])
+        await self._search_rhio(targets)
         went_back = [await self._check(facts) for facts in targets]
         self._was_restored |= progress.is_restored
         if progress.is_restored or self._lacks_record:
@@ -120,11 +123,47 @@ class StreamCopy:
                     if any(went_back):  # older messages were not lost: they had expired in the target
                         went_back.clear()
                         progress.restart(Start(time_ns=record.timestamp_ns), is_repeat=False)
+                    elif not progress.is_used and len(targets) == 1:
+                        self._begin_at_oldest(record, facts)
                     progress.found(record)
             progress.wrote([(facts.name, facts.last)])
             progress.created[facts.name] = facts.incarnation_ns
         if not self._record.is_entered:
             await self.save()
+
+    def _begin_at_oldest(self, record: Record, target: StreamFacts) -> None:
+        """Continue at the oldest copy of a lost position, if the target has dropped what came before it.
+
+        Copying that again could push newer messages out.
+        """
+        start = self.progress.start
+        is_log = target.retention == "limits" and not (is_kv_stream(target.name) or is_object_stream(target.name))
+        is_own = self._subscription.takes(record.subject) and self._record.is_blank
+        is_after_start = record.sequence >= start.sequence and record.timestamp_ns >= start.time_ns
+        if target.first > 1 and is_log and is_own and is_after_start:
+            self._warn("no position was saved; continuing at the oldest copy in the target", sequence=record.sequence)
+            self.progress.move(Position(record.incarnation_ns, record.sequence, record.timestamp_ns))
+
+    async def _search_rhio(self, targets: Iterable[StreamFacts]) -> None:
+        """Find rhio's copies, once. A KV bucket is copied in full, so that each key ends with its latest value."""
+        progress = self.progress
+        if self._rhio is None and (self._lacks_record or progress.follows_rhio) and not is_kv_stream(self._stream):
+            copies = RhioCopies()
+            progress.follows_rhio = await copies.search(self._target, targets, self._subscription.author)
+            self._rhio = copies
+
+    def note_pending(self, pending: int) -> None:
+        """Note how many messages are still to come. After the last, a message like one of rhio's copies is new."""
+        if not pending:
+            self.progress.follows_rhio = False
+            self._rhio = None
+
+    def _is_copied_by_rhio(self, record: Record) -> bool:
+        if self._rhio and self._rhio.match(record._replace(subject=self._subscription.target_of(record.subject))):
+            self.progress.add(record)
+            self._counts["already copied by rhio"] += 1
+            return True
+        return False
 
     async def _unlisted_in(self, target: str) -> AsyncGenerator[Record, None]:
         """Yield the copies that the stream `target` has received since the last save, under any of the twin's keys."""
@@ -132,7 +171,7 @@ class StreamCopy:
         since = min([since, *(local.get(target, since) for local in self._record.unsearched)])
         for author in await self._record.authors():
             records = self._target.stored_since(
-                StreamPosition(target, since), author, self._stream, self._subscription.is_others_copy
+                StreamPosition(target, since), author, self._stream, self._record.is_others_copy
             )
             async with aclosing(records):
                 async for record in records:
@@ -449,6 +488,8 @@ class StreamCopy:
             if (record.subject in subjects and not record.headers) or self._admit(record, signature):
                 admitted.append((record, signature))
                 subjects.add(record.subject)
+        if self.progress.follows_rhio:
+            return [(record, signature) for record, signature in admitted if not self._is_copied_by_rhio(record)]
         return admitted
 
     def _admit(self, record: Record, signature: bytes) -> bool:

@@ -13,6 +13,8 @@ from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from rmb_peer.bridges.core.progress import Progress
+from rmb_peer.bridges.core.start import NEW, Start
+from rmb_peer.bridges.core.subjects import overlap
 from rmb_peer.bridges.core.succession import Scope, inherited
 from rmb_peer.bridges.earlier_filters import Sample, identify, unconverted
 from rmb_peer.bridges.earlier_keys import earlier_keys
@@ -31,11 +33,22 @@ class _Entry(NamedTuple):
     is_current: bool = True
 
 
+async def note_beginning(positions: Positions, own: Subscription, streams: Sequence[str], now_s: float) -> None:
+    """Save what `start = "new"` means, once: the end of these streams, and this time in streams that appear later."""
+    if own.options.start == NEW and await positions.load(_beginning_name(own)) is None:
+        await positions.save(_beginning_name(own), json.dumps([int(now_s * 1e9), streams]))
+
+
+def _beginning_name(own: Subscription) -> str:
+    return f"began {own.twins[0]} {own.subject}"
+
+
 class StreamRecord:
     """One subscription's access to the record of a stream.
 
     Attributes:
         is_entered: whether the record lists this subscription as current.
+        is_blank: neither this subscription nor a predecessor has left a position.
         unsearched: until then, `Progress.local` of each predecessor, which may have stored more after its last save.
         may_lack_predecessor: an earlier release has copied this stream with a filter that could not be found.
     """
@@ -46,6 +59,8 @@ class StreamRecord:
         self._stream = stream
         self._name = f"stream {subscription.twins[0]} {stream}"
         self._own = self._entry_of(subscription)
+        self._with_former = subscription
+        self.is_blank = False
         self.is_entered = False
         self.unsearched: list[dict[str, int]] = []
         self.may_lack_predecessor = False
@@ -54,6 +69,9 @@ class StreamRecord:
         """Return the subscription's saved progress, or the one that it inherits from its predecessors."""
         entries = await self._entries()
         self.is_entered = self._own in entries
+        own = self._subscription
+        former = [entry for entry in entries if self._is_former_copy(entry)]
+        self._with_former = replace(own, overlapping=(*own.overlapping, *(entry.scope for entry in former)))
         related = (
             [self._own] if self.is_entered else filter(self._is_related, [*await self._unlisted(entries), *entries])
         )
@@ -64,8 +82,29 @@ class StreamRecord:
         if sample is not None and all(entry.scope.subject != self._own.scope.subject for entry, _ in earlier):
             earlier = [*await self._edited(targets, sample), *earlier]
         self.unsearched = [one.local for entry, one in earlier if entry.is_current]
-        start = self._subscription.options.start
-        return inherited(self._own.scope, start, [(entry.scope, one) for entry, one in earlier])
+        self.is_blank = not earlier and not self.may_lack_predecessor
+        progress = inherited(self._own.scope, await self._start(), [(entry.scope, one) for entry, one in earlier])
+        for entry in () if earlier else former:  # the target would drop messages with the ids of that copy
+            generation = Progress.from_text(await self._positions.load(entry.name)).generation
+            progress.generation = max(progress.generation, generation + 1)
+        return progress
+
+    async def _start(self) -> Start:
+        own = self._subscription
+        if own.options.start == NEW and (text := await self._positions.load(_beginning_name(own))):
+            time_ns, streams = json.loads(text)
+            return NEW if self._stream in streams else Start(time_ns=time_ns)
+        return own.options.start
+
+    def is_others_copy(self, subject: str, stored_as: str) -> bool:
+        """Return whether another subscription, current or former, has stored `subject` as `stored_as`."""
+        return self._with_former.is_others_copy(subject, stored_as)
+
+    def _is_former_copy(self, entry: _Entry) -> bool:
+        """Return whether a removed subscription has stored some of the same messages under other subjects."""
+        own = self._subscription
+        is_removed = all(other.subject != entry.scope.subject for other in own.overlapping)
+        return is_removed and overlap(entry.scope.subject, own.subject) and not self._is_related(entry)
 
     async def save(self, text: str) -> None:
         """Save the subscription's progress, and then list it in the record. After a crash, `load` inherits again."""

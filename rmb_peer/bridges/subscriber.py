@@ -39,6 +39,7 @@ from rmb_peer.bridges.restarts import short, unexpected
 from rmb_peer.bridges.signing_work import in_thread_unless_small
 from rmb_peer.bridges.sources import REMOVED
 from rmb_peer.bridges.stream_copy import StreamCopy
+from rmb_peer.bridges.stream_record import note_beginning
 from rmb_peer.bridges.subscription import Subscription
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.protocol.backoff import Backoff
@@ -252,6 +253,7 @@ class Follower:
             while True:
                 try:
                     names = await self._list_streams(author)
+                    await note_beginning(self._positions, self.subscription, names, self._wall_clock())
                 except Exception as error:  # noqa: BLE001 - must not end other subscriptions
                     if not _is_refusal(error):
                         self._failed(_LISTING, error)
@@ -380,6 +382,24 @@ class Follower:
             outage = None
             await asyncio.sleep(backoff.next_s())
 
+    async def _await_start(self, stream: str) -> None:
+        """Wait while the configured `start` is beyond the stream's end, which the publisher would take instead."""
+        progress = self.copies[stream].progress
+        start = progress.start
+        has_copied = progress.coverage.marks or progress.ahead.bounds
+        if start in (ALL, NEW) or start != self.subscription.options.start or has_copied:
+            return
+        question = replace(self._first_request(stream, Position()), start_sequence=NEW.sequence, start_time_ns=0)
+        backoff = Backoff(RETRY_S_FIRST, LOOK_FOR_STREAMS_EVERY_S if self._metered else RETRY_S_MAX, random.random)
+        while (end := Reply.from_bytes(await self._ask_author(question.to_bytes()))).moved and (
+            start.sequence > end.through + 1 or start.time_ns > max(end.through_time_ns, self._wall_clock() * 1e9)
+        ):
+            if stream in self._errors:
+                event(_LOG, logging.WARNING, "waiting for the stream to reach `start`", stream=stream, last=end.through)
+            self.counts["checks before `start` was reached"] += 1
+            self._report(stream, "")
+            await asyncio.sleep(backoff.next_s())
+
     async def _read_author(self, stream: str, backoff: Backoff) -> None:
         """Read a stream from the publishing bridge and store its messages locally, resetting `backoff` after each
         response.
@@ -391,6 +411,7 @@ class Follower:
         progress = copy.progress
         connection = self._target.connection
         await connection.client()
+        await self._await_start(stream)
         if keys := self.key_checks.get(stream):
             keys.interrupted()
         async with aclosing(self._steps(stream, progress.position)) as steps:
@@ -412,6 +433,7 @@ class Follower:
                     if keys and error.lacks_room:
                         await keys.make_room(progress)
                     raise
+                copy.note_pending(pending)
                 if keys:
                     keys.stored(made, pending)
                 del made  # or every idle stream would keep its last response in memory
@@ -506,6 +528,7 @@ class Follower:
                         ):
                             copy.list_missed(after + 1, reply.removed, "expired")
                         self.pending[stream] = reply.pending
+                        copy.note_pending(reply.pending)
                         copy.hops = 1 + min((other.hops for other in mirrors if not other.error), default=0)
                         report(min(other.error for other in mirrors))
                         backoff.reset()

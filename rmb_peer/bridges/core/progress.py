@@ -113,6 +113,7 @@ class Progress:
         floor_ns: messages with a timestamp up to this one precede the requested start.
         keeps_floor: `start` is that of a rewind backwards, which can only lower `floor_ns`.
         lost: name of a target stream that has lost messages, until the operator runs `bridge rewind` or `bridge skip`.
+        follows_rhio: the target has copies by rhio, and this subscription has not caught up yet.
         skipped: sequence and reason of the latest skipped records.
         skipped_total: the total number of skipped records.
         rejected: sequence and timestamp of the latest records that were skipped because the target rejected them.
@@ -152,6 +153,7 @@ class Progress:
     replaced: list[tuple[Sequences, int]] = field(default_factory=list)
     bookmarks: dict[str, str] = field(default_factory=dict)
     is_chained: bool = False
+    follows_rhio: bool = False
 
     def to_text(self) -> str:
         """Serialize, as JSON, how far the subscription has copied the source stream.
@@ -176,6 +178,7 @@ class Progress:
             "keeps_floor": self.keeps_floor,
             "repeats": self.repeats,
             "gap": self.gap,
+            "follows_rhio": self.follows_rhio,
             "rejected": self.rejected,
             "lost": self.lost,
             "coverage": self.coverage.to_json(),
@@ -217,6 +220,7 @@ class Progress:
             is_restored=saved.get("restored", False),
             repeats=saved.get("repeats", ""),
             gap=saved.get("gap", 0),
+            follows_rhio=saved.get("follows_rhio", False),
             rejected=[(sequence, time_ns) for sequence, time_ns in saved.get("rejected", ())],
             written_ns=saved.get("written_ns", {}),
             coverage=Coverage.from_json(*saved.get("coverage", ())),
@@ -379,6 +383,7 @@ class Progress:
         self.replaced = []
         self.bookmarks = {}
         self.start = start
+        self.follows_rhio = False
         self.generation += is_repeat
         if is_repeat:
             self.floor_ns = self.floor_ns if is_backwards else 0

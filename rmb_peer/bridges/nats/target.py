@@ -14,6 +14,7 @@ each rejected message twice, and a program that copies the stored header gets it
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass, field
 from itertools import count
 from typing import Any, NamedTuple
@@ -28,6 +29,7 @@ from rmb_peer.bridges.core.signatures import Verifier
 from rmb_peer.bridges.core.stores import control_headers, ignored_header, is_kv_stream, is_object_info, keeps_subjects
 from rmb_peer.bridges.core.subjects import matches
 from rmb_peer.bridges.nats.connection import ANSWER_S_MAX, NO_STREAM, JetStreamRefused, NatsConnection, Raw
+from rmb_peer.bridges.nats.cursor import StreamMessage
 from rmb_peer.bridges.nats.peeker import reader
 from rmb_peer.bridges.nats.stores import free_replaced
 from rmb_peer.bridges.nats.stream import nanoseconds, stream_facts, streams_with
@@ -474,22 +476,28 @@ class Target:
             NatsUnavailable: the server is unreachable.
             StreamGone: the target stream no longer exists.
         """
+        verifier = Verifier(author)
+        async with aclosing(self.messages_since(place)) as messages:
+            async for message in messages:
+                found = from_stored(message.subject, message.headers, message.payload)
+                if found is None or (found[0].author, found[0].stream) != (author, stream):
+                    continue
+                if is_ignored(found[0].subject, message.subject):
+                    continue
+                if is_unchanged(*found, verifier):  # a program may have copied the headers
+                    yield found[0]
+
+    async def messages_since(self, place: StreamPosition) -> AsyncGenerator[StreamMessage, None]:
+        """Yield all that a local stream holds after `place`. Raise the errors of `stored_since`."""
         facts = await stream_facts(self.connection, place.stream)
         if facts.last <= place.sequence:
             return
         cursor = reader(self.connection, facts, (), place.sequence)
-        verifier = Verifier(author)
         try:
             await cursor.open()
             while messages := await cursor.read(1024 * 1024, 0):
                 for message in messages:
-                    found = from_stored(message.subject, message.headers, message.payload)
-                    if found is None or (found[0].author, found[0].stream) != (author, stream):
-                        continue
-                    if is_ignored(found[0].subject, message.subject):
-                        continue
-                    if is_unchanged(*found, verifier):  # a program may have copied the headers
-                        yield found[0]
+                    yield message
                 if cursor.position >= facts.last:
                     break
         finally:
