@@ -363,9 +363,10 @@ class Bridge:
         while True:
             try:
                 await self._admission.closed.sync(positions)
+                if await positions.load(SAVED_BY) != self.author.hex():
+                    await positions.save(SAVED_BY, self.author.hex())
                 if self._carrier is not None and (twin := self._carrier.twin) is not None and twin != owner:
                     await positions.save(OWNER, encode_twin(twin, self.settings.registry or "").decode())
-                    await positions.save(SAVED_BY, self.author.hex())
                     owner = twin
                 # If this status can be read, saving works again.
                 await positions.save(STATUS, json.dumps(self._status(time.time, positions_error="")))
