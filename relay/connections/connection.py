@@ -299,6 +299,8 @@ class Connection:
         if self._ended.done():
             return None
         now = self._loop.time()
+        if self.heartbeat.waiting:
+            self.heartbeat.backlog_at(now, self.socket.backlog_position())
         try:
             # The last receive time needs a costly system call, and matters only while a ping is outstanding.
             arriving_at_s = self._arriving_at(now) if self.heartbeat.waiting else now

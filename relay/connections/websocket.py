@@ -26,7 +26,7 @@ from relay.connections.upgrade import drained, read_on, takes_no_more
 from rmb_peer.transport.frame_writer import FrameWriter
 from rmb_peer.transport.socket_capacity import socket_capacity
 from rmb_peer.transport.splitter import BINARY, PING, PONG, RAW, Splitter
-from rmb_peer.transport.tcp import abort, limit_unsent, silent_s
+from rmb_peer.transport.tcp import abort, backlog_position, limit_unsent, silent_s
 
 CLOSE_S_MAX = 2.0
 """Seconds to wait for the WebSocket closing handshake before aborting the connection.
@@ -191,6 +191,10 @@ class ClientSocket:
     def blocked(self) -> bool:
         """Whether the transport's write buffer holds unsent bytes."""
         return self._transport.get_write_buffer_size() > 0
+
+    def backlog_position(self) -> int:
+        """Return how far the client has acknowledged a backlog; see `tcp.backlog_position`."""
+        return backlog_position(self._transport)
 
     def capacity(self) -> int:
         """Return how many bytes can be written now without delaying later frames noticeably."""

@@ -99,7 +99,7 @@ class Heartbeat(Generic[Entry]):
         self._heard_at = now
         self._progress_at = now
         self._checked_at = now
-        self._drained = 0
+        self._drained = self._backlog_position = 0
         self._is_backlogged = False
 
     @property
@@ -162,6 +162,12 @@ class Heartbeat(Generic[Entry]):
     def heard(self, now: float) -> None:
         """Record that a complete frame was received."""
         self._heard_at = now
+
+    def backlog_at(self, now: float, position: int) -> None:
+        """Restart the ping timeout if the peer's TCP has acknowledged more of a backlog (`tcp.backlog_position`)."""
+        if position > self._backlog_position:
+            self._backlog_position = position
+            self._progress_at = now
 
     def pong(self, payload: bytes) -> list[Entry]:
         """Process a received pong, and return the sent messages that it confirms as read by the peer.

@@ -6,7 +6,7 @@ from typing import Generic, TypeVar
 
 from rmb_peer.protocol.heartbeat import Heartbeat, KeepaliveSettings, LinkDead
 from rmb_peer.transport.client_socket import ClientSocket
-from rmb_peer.transport.tcp import arriving_at, silent_s
+from rmb_peer.transport.tcp import arriving_at, backlog_position, silent_s
 
 Entry = TypeVar("Entry")
 
@@ -95,6 +95,8 @@ class KeepaliveDriver(Generic[Entry]):
             transport = self._socket.transport
             silence_s = silent_s(transport) if self._heartbeat.waiting else None  # only a ping's timeout needs it
             arriving_s = now_s if self.reading_held_up else arriving_at(now_s, heard_s, silence_s)
+            if self._heartbeat.waiting:
+                self._heartbeat.backlog_at(now_s, backlog_position(transport))
             unsent_bytes = transport.get_write_buffer_size()
             drained_bytes = self._sent_bytes - unsent_bytes
             try:

@@ -38,11 +38,11 @@ All the probes together take longer than the ping timeout. So the ping timeout a
 connection.
 """
 
-_TCP_INFO = struct.Struct("=2xBB48xII8xI48xQQ")
+_TCP_INFO = struct.Struct("=2xBB48xII8xI48xQQ8xI")
 """The binary layout for reading a connection's statistics from Linux's `struct tcp_info`.
 
-It extracts retransmits, probes, last_data_recv and last_ack_recv (milliseconds), rtt (microseconds), bytes_acked and
-bytes_received.
+It extracts retransmits, probes, last_data_recv and last_ack_recv (milliseconds), rtt (microseconds), bytes_acked,
+bytes_received and notsent_bytes.
 """
 
 _GONE = (OSError, ValueError)
@@ -133,7 +133,7 @@ def tcp_state(transport: asyncio.Transport) -> TcpState | None:
     """Return the kernel's state of the connection; `None` if the OS cannot tell or the socket is closed."""
     if (info := _tcp_info(transport)) is None:
         return None
-    retransmits, probes, data_ms, ack_ms, round_trip_us, acked_bytes, received_bytes = info
+    retransmits, probes, data_ms, ack_ms, round_trip_us, acked_bytes, received_bytes, _ = info
     silence_s = min(data_ms, ack_ms) / 1000
     return TcpState(retransmits + probes, silence_s, round_trip_us / 1e6, acked_bytes + received_bytes)
 
@@ -142,6 +142,15 @@ def silent_s(transport: asyncio.Transport) -> float | None:
     """Return the seconds since the last byte was received; `None` if the OS cannot tell or the socket is closed."""
     info = _tcp_info(transport)
     return None if info is None else info[2] / 1000
+
+
+def backlog_position(transport: asyncio.Transport) -> int:
+    """Return the total bytes that the peer has acknowledged, if more wait unsent in the kernel; otherwise 0.
+
+    A write buffer shrinks in large steps, and that of a TLS transport omits what is already encrypted.
+    """
+    info = _tcp_info(transport)
+    return info[5] if info is not None and info[7] else 0
 
 
 def read_tcp_info(transport: asyncio.Transport, size_bytes: int) -> bytes | None:

@@ -1,6 +1,8 @@
 """The pings of one connection: what they measure."""
 
 import asyncio
+import socket
+import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -8,7 +10,8 @@ import pytest
 
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.transport.keepalive import KeepaliveDriver
-from tests.support.waiting import PATIENCE_S
+from rmb_peer.transport.tcp import tcp_state
+from tests.support.waiting import PATIENCE_S, until
 
 
 class Line:
@@ -75,3 +78,34 @@ async def test_writes_that_only_fill_buffers_do_not_keep_a_link_alive(waiting_by
     running.cancel()
     (ended,) = await asyncio.gather(running, return_exceptions=True)
     assert isinstance(ended, asyncio.CancelledError if lasts else TimeoutError)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs TCP_INFO")
+@pytest.mark.parametrize("peer_reads", [False, True])
+async def test_a_backlog_below_the_write_buffer_keeps_a_link_alive_while_it_moves(peer_reads) -> None:
+    """A TLS transport reports an empty write buffer while a whole message waits in the layers below it."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        _, writer = await asyncio.open_connection(*server.getsockname())
+        peer, _ = server.accept()
+    line: Any = Line()
+    line.get_extra_info = writer.get_extra_info
+    line.abort = lambda: None
+    now_s = 0.0
+    pulse: KeepaliveDriver[int] = KeepaliveDriver(line, KeepaliveSettings(), lambda: now_s, list)
+    running = asyncio.create_task(pulse.run())
+    with peer, pytest.MonkeyPatch.context() as patch:
+        patch.setattr("rmb_peer.transport.keepalive.silent_s", lambda _: now_s)
+        writer.write(bytes(2**20))
+        for _ in range(8):
+            now_s += 30.0
+            if peer_reads:
+                moved_bytes = tcp_state(line).moved_bytes
+                peer.recv(2**16)
+                await until(lambda: tcp_state(line).moved_bytes > moved_bytes)  # noqa: B023
+            pulse.soon()
+            await asyncio.sleep(0)
+        writer.transport.abort()
+    running.cancel()
+    (ended,) = await asyncio.gather(running, return_exceptions=True)
+    assert isinstance(ended, asyncio.CancelledError if peer_reads else TimeoutError)
