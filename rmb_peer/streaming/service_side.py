@@ -239,7 +239,7 @@ class ServiceSide:
                 await self._store.save_sent(stream.id, stream.caller, stream.uid, saved, command=stream.command)
             if entries:
                 self._outbox.acknowledge(entries)
-            for frame in core.frames(time.monotonic(), window_bytes - stream.unsent_bytes):
+            for frame in core.frames(time.monotonic(), min(core.room_bytes, window_bytes - stream.unsent_bytes)):
                 data = frame.SerializeToString()
                 stream.unsent_bytes += len(data)
                 self._wire.send(stream.caller, stream.uid, data, partial(_sent, stream, len(data)))

@@ -77,3 +77,26 @@ async def test_a_copy_of_a_delivered_request_is_not_rejected_at_the_limit(store_
         new, copy = await side.rejection(caller, "new"), await side.rejection(caller, "delivered")
         await store.close()
     assert (new.code, copy) == (429, None)
+
+
+async def test_parts_wait_for_the_caller_even_if_a_relay_takes_them_at_once(store_of_worker):
+    caller = Address(7)
+    frames = asyncio.Queue()
+
+    def send(_to, _uid, data, done):
+        frames.put_nowait(data)
+        done(None)
+
+    wire = SimpleNamespace(counts=Counter(), gate=lone_gate(), send=send)
+    outbox = SimpleNamespace(acknowledge=lambda _: None, flush=lambda: asyncio.sleep(0))
+    async with emptied(store_of_worker) as redis:
+        await redis.set(keys.SEEN_PREFIX + request_mark(stream_id(caller, "uid")), "")
+        store = StreamStore(StoreAddress.of(redis))
+        async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as tasks:
+            side = ServiceSide(wire, store, outbox, tasks, Journal())
+            for entry in ("1-0", "2-0"):
+                side.add(entry, OutgoingResponse("uid", bytes(2**16), caller, None, 0, None, more=True))
+            first = StreamFrame.FromString(await frames.get())
+            side.on_ack(caller, "uid", StreamAck(closed=True))
+        await store.close()
+    assert len(first.parts.parts) == 1

@@ -84,7 +84,7 @@ class World:
         if not self.sender.ended:
             self.saved = self.sender.saved
             self.deletable += self.sender.take_finished_entries()
-        for frame in self.sender.frames(self.now_s, WINDOW):
+        for frame in self.sender.frames(self.now_s, min(WINDOW, self.sender.room_bytes)):
             self.send(frame)
 
     def run_receiver(self):
@@ -128,6 +128,36 @@ def test_nothing_is_resent_without_faults():
     for seed in range(5):
         sender = check(seed, 0).sender
         assert (sender.retransmitted, sender.credit.error) == (0, None)
+
+
+def download(bytes_per_s, round_trip_s, streams, parts):
+    """Send parts of 16 KiB through one bottleneck. Return the duration, and the longest wait in its queue."""
+    senders = [Sending(Saved(credit=FIRST_CREDIT._replace(bytes=WINDOW_BYTES)), 1, 0.0) for _ in range(streams)]
+    part = StreamPart(more=True)
+    for sender in senders:
+        for number in range(parts):
+            sender.add(str(number), (number + 1, 0), part, None, kept_bytes=2**14)
+    acks = deque((0.0, sender, 0) for sender in senders)
+    free_at_s = longest_s = 0.0
+    while acks:
+        now_s, sender, stored = acks.popleft()
+        sender.on_ack(StreamAck(stored=stored, timeout_s=TIMEOUT_S), now_s)
+        for frame in sender.frames(now_s, sender.room_bytes):
+            free_at_s = max(free_at_s, now_s) + len(frame.parts.parts) * 2**14 / bytes_per_s
+            longest_s = max(longest_s, free_at_s - now_s)
+            acks.append((free_at_s + round_trip_s, sender, frame.parts.first + len(frame.parts.parts)))
+    assert all(sender.acknowledged.parts == parts for sender in senders)
+    return now_s, longest_s
+
+
+@pytest.mark.parametrize(
+    ("bytes_per_s", "round_trip_s", "streams"),
+    [(4000, 1.0, 1), (32_000, 0.05, 1), (32_000, 0.05, 4), (10**6, 0.6, 1), (10**8, 0.15, 1)],
+)
+def test_streams_fill_a_link_but_leave_its_queue_short(bytes_per_s, round_trip_s, streams):
+    duration_s, longest_s = download(bytes_per_s, round_trip_s, streams, WINDOW_BYTES // 2**14)
+    assert duration_s < 1.2 * streams * WINDOW_BYTES / bytes_per_s + 4 * round_trip_s
+    assert longest_s < 12
 
 
 def sender_with(parts):

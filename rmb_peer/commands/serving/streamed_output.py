@@ -2,8 +2,11 @@
 
 import asyncio
 
-PART_BYTES_MAX = 256 * 1024
-"""Maximum size of one part. The program's pipe is not read while this much output is waiting to be sent."""
+PART_BYTES_MAX = 64 * 1024
+"""Maximum size of one part, which must cross a slow link within the caller's timeout: it takes 17 s at 32 kbit/s.
+
+The program's pipe is not read while this much output is waiting to be sent.
+"""
 
 
 class StreamedOutput:

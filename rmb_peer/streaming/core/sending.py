@@ -8,7 +8,16 @@ from typing import NamedTuple
 from rmb_peer.protocol.credit import CREDIT_SILENCE_S, FIRST_CREDIT, PART_BYTES_MAX, Credit
 from rmb_peer.protocol.lifetime import LIFETIME_S_DEFAULT, LIFETIME_S_MAX
 from rmb_peer.protocol.pb.stream_pb2 import StreamAck, StreamError, StreamFrame, StreamPart
-from rmb_peer.streaming.core.limits import FRAME_BYTES, PROBE_S_FIRST, PROBE_S_MAX, TEXT_CHARS_MAX, WINDOW_PARTS
+from rmb_peer.streaming.core.limits import (
+    FRAME_BYTES,
+    PROBE_S_FIRST,
+    PROBE_S_MAX,
+    TEXT_CHARS_MAX,
+    TRANSIT_BYTES_MIN,
+    TRANSIT_GROWTH_MAX,
+    TRANSIT_S,
+    WINDOW_PARTS,
+)
 
 CALLER_CLOSED = 499, "the caller no longer reads the stream"
 CALLER_SILENT = 504, "the caller's gateway has stopped acknowledging the stream"
@@ -67,6 +76,9 @@ class Sending:
         self.retransmitted = 0
         self._added = self.acknowledged
         self._held: deque[_Held] = deque()
+        self._in_transit: deque[tuple[Position, int, float]] = deque()
+        """For each part in transit: its end, the bytes that were then in transit, and when it was sent."""
+        self._transit_bytes_max = TRANSIT_BYTES_MIN
         self._finished_entries: list[str] = []
         self._has_last = False
         self._sent = self._stored = self._stored_before_round = self.acknowledged.parts
@@ -87,6 +99,12 @@ class Sending:
         """The time at which `frames` has something to do even if nothing arrives."""
         silent_s = self._heard_s + self._timeout_s + CREDIT_SILENCE_S
         return min(silent_s, self._probe_at_s) if self._awaits_ack else silent_s
+
+    @property
+    def room_bytes(self) -> int:
+        """How many more bytes may be sent now without a long queue at the slowest link to the caller."""
+        sent = self._in_transit[-1][0] if self._in_transit else self.acknowledged
+        return self._transit_bytes_max - (sent.bytes - self.acknowledged.bytes)
 
     @property
     def _awaits_ack(self) -> bool:
@@ -149,6 +167,10 @@ class Sending:
             self._probe_after_s = PROBE_S_FIRST
             self._probe_at_s = now_s + self._probe_after_s
             self._release()
+        while self._in_transit and self._in_transit[0][0].parts <= self._stored:
+            _, size_bytes, sent_s = self._in_transit.popleft()
+            took_s = max(now_s - sent_s, TRANSIT_S / TRANSIT_GROWTH_MAX)
+            self._transit_bytes_max = max(TRANSIT_BYTES_MIN, int(size_bytes * TRANSIT_S / took_s))
         if ack.closed:
             self.close(*CALLER_CLOSED)
             return
@@ -162,6 +184,7 @@ class Sending:
             self._stored_before_round = self._stored
             self.retransmitted += self._sent - self.acknowledged.parts
             self._sent = self.acknowledged.parts
+            self._in_transit.clear()
 
     def _release(self) -> None:
         while self._held and self._held[0].after.parts <= self._stored:
@@ -189,7 +212,7 @@ class Sending:
             self.close(*CALLER_SILENT)
         if self.ended:
             return []
-        frames = self._unsent(bytes_max)
+        frames = self._unsent(now_s, bytes_max)
         if not frames and self._awaits_ack and now_s >= self._probe_at_s:
             frames = [self._probe()]
             self._probe_after_s = min(2 * self._probe_after_s, PROBE_S_MAX)
@@ -197,7 +220,7 @@ class Sending:
             self._probe_at_s = now_s + self._probe_after_s
         return frames
 
-    def _unsent(self, bytes_max: int) -> list[StreamFrame]:
+    def _unsent(self, now_s: float, bytes_max: int) -> list[StreamFrame]:
         frames: list[StreamFrame] = []
         frame_bytes = total_bytes = 0
         for held in islice(self._held, self._sent - self.acknowledged.parts, None):
@@ -211,6 +234,7 @@ class Sending:
             frame_bytes = frame_bytes + size_bytes
             total_bytes = total_bytes + size_bytes
             self._sent += 1
+            self._in_transit.append((held.after, held.after.bytes - self.acknowledged.bytes, now_s))
         return frames
 
     def _probe(self) -> StreamFrame:
