@@ -29,8 +29,8 @@ from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.tasks import TaskGroup, is_set_within
 from rmb_peer.runtime.ticks import until_tick_s
 
-METERED = Timing(retry_max_s=600.0)
-"""The timing on a metered link, which relies on the notification from a receiver that has come back."""
+METERED = Timing(retry_max_s=600.0, full_max_s=600.0)
+"""The timing on a metered link, which relies on hearing from a receiver that has come back or processed a request."""
 
 CONNECTED_POLL_S = 1.0
 

@@ -44,6 +44,9 @@ PROBE_GAP_S = 0.004
 NEW_MESSAGE_PROBE_S = 1.0
 """Seconds after a probe from which a new message ends the backoff of its destination."""
 
+LAST_TRIES_S = 60.0
+"""Seconds before a message expires from which each rescan ends the backoff of its destination."""
+
 UNSUPPORTED = 501
 UNSUPPORTED_AFTER = 3
 """Number of probes in a row that must show that a twin does not support durable messages, before these fail."""
@@ -150,6 +153,7 @@ class Sender:
                         for name in await queue.destinations():
                             if (known := self._destinations.get(site_of(name))) is None or name not in known.queues:
                                 self._wake(name)
+                        await self._hurry_expiring()
                     if self._destinations or sweeps % RESCAN_EVERY == 0:
                         await self._sweep()
                     sweeps += 1
@@ -193,6 +197,11 @@ class Sender:
         async with self._probe_gap:
             await self._shared.link.connected.wait()
             await asyncio.sleep(PROBE_GAP_S)
+
+    async def _hurry_expiring(self) -> None:
+        for one in await self._shared.queue.expired(time.time() + LAST_TRIES_S) if self._destinations else ():
+            if (destination := self._destinations.get(one.site)) is not None:
+                destination.heard.set()
 
     async def _sweep(self) -> None:
         while ids := await self._shared.queue.withdrawn():
@@ -299,7 +308,11 @@ class Sender:
                 continue
             await self._show(destination, name, interruption)
             if interruption.full_delay_s is not None:
-                await asyncio.sleep(min(full_backoff.next_s(), timing.full_max_s) + interruption.full_delay_s)
+                pause_s = min(full_backoff.next_s(), timing.full_max_s)
+                least_s = min(pause_s, timing.overdue_s)  # also for a twin that keeps sending to us
+                await is_set_within(destination.heard, pause_s - least_s)
+                destination.heard.clear()
+                await asyncio.sleep(least_s + interruption.full_delay_s)
                 continue
             destination.reached_s = -math.inf
             if destination.pause is None or destination.pause.done():
@@ -335,7 +348,9 @@ class Sender:
         await asyncio.sleep(self._shared.timing.retry_first_s / 2)  # also for a twin that keeps sending to us
         share_s = len(self._destinations) / RETRIES_PER_S * random.uniform(0.5, 1.5)  # noqa: S311
         if not destination.unsupported:
-            await is_set_within(destination.heard, max(destination.backoff.next_s(), share_s))
+            pause_s = destination.backoff.next_s()
+            if await is_set_within(destination.heard, max(pause_s, share_s)):
+                destination.backoff.lower_to(pause_s)  # only a whole pause doubles the next one
 
     async def _transfer(self, destination: _Destination, name: str, was_full: bool) -> tuple[Interruption | None, int]:
         shared = self._shared

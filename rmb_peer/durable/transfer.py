@@ -6,6 +6,7 @@ import secrets
 import time
 from collections import deque
 from collections.abc import Callable, Container, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -30,11 +31,12 @@ BATCH_BYTES = 128 * 1024
 
 WINDOW_BYTES = wire.WINDOW_BATCHES_MAX * BATCH_BYTES
 
+LARGE_BYTES_MAX = 32 * 2**20
 LARGE_MAX = 2
-"""Maximum messages above `WINDOW_BYTES` that are in memory, for all destinations together."""
+"""The memory for messages above `WINDOW_BYTES` to all destinations, and how many messages may exceed it."""
 
-SLOW_BYTES_PER_S = 8 * 1024
-"""The rate of the slowest link for which the timeout of a batch allows."""
+SLOW_BYTES_PER_S = 1024
+"""The rate of the slowest link for which the timeout of a batch allows. Probes find a loss much sooner."""
 
 TURN_BATCHES = 64
 """Number of batches after which a transfer ends if other destinations wait for their turn."""
@@ -50,7 +52,6 @@ TRANSIENT_CODES = (102, 103, 104, 105, 106, 429, 503)
 
 PROBE = Batch(version=wire.VERSION).SerializeToString()
 _PROBE_IN_ORDER = Batch(version=wire.VERSION, in_order=True).SerializeToString()
-_AFTER_FULL_MESSAGES = 16
 
 
 class Timing(NamedTuple):
@@ -86,10 +87,12 @@ class Limits:
     Attributes:
         bytes_max: the limit that it has announced; 0 if none.
         losses: by queue, a large message that it did not store although it was online, and how often.
+        large: held while a message above `WINDOW_BYTES` is in memory for it.
     """
 
     bytes_max: int = 0
     losses: dict[str, tuple[MessageId, int]] = field(default_factory=dict)
+    large: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
 @dataclass(slots=True)
@@ -99,6 +102,7 @@ class Shared:
     Attributes:
         batch_bytes: the size limit of a batch of several messages.
         waiting: the number of destinations that wait for their turn.
+        large_sizes: the sizes of the messages that count against `LARGE_BYTES_MAX`.
         on_delivered: called with a twin that has stored requests, and so owes reports.
         run: see `Batch.run`.
         accounts: says whom twin ids stand for; without it, messages that have no account go to any.
@@ -113,6 +117,7 @@ class Shared:
     batch_bytes: int = BATCH_BYTES
     waiting: int = 0
     large: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(LARGE_MAX))
+    large_sizes: list[int] = field(default_factory=list, kw_only=True)
     on_delivered: Callable[[int], None] = field(default=lambda _: None, kw_only=True)
     run: int = field(default_factory=new_run, kw_only=True)
     accounts: Accounts | None = field(default=None, kw_only=True)
@@ -207,10 +212,10 @@ class Transfer:
         self._added = added
         self._window: deque[_Sent] = deque()
         self._batches_max = 1 if was_full else wire.WINDOW_BATCHES_MAX
-        self._messages_max = _AFTER_FULL_MESSAGES if was_full else wire.BATCH_MESSAGES_MAX
+        self._messages_max = 1 if was_full else wire.BATCH_MESSAGES_MAX
         self._one_by_one = False
         self._batches = 0
-        self._has_large = False
+        self._large = ExitStack()
         self._sent_before = ""
         self._account = b""
 
@@ -233,7 +238,7 @@ class Transfer:
         finally:
             for sent in self._window:
                 sent.response.cancel()
-            self._release_large()
+            self._large.close()
 
     async def _fill_window(self) -> None:
         shared = self._shared
@@ -269,12 +274,11 @@ class Transfer:
             if selection.size_bytes > WINDOW_BYTES:
                 if window:
                     return  # a large message is sent alone
-                await shared.large.acquire()
-                self._has_large = True
+                await self._reserve_large(selection.size_bytes)
             if records := await read_intact(shared, self._twin, selection.ids):
                 window.append(_Sent(selection, records, self._send(selection, records, after)))
             else:
-                self._release_large()
+                self._large.close()
 
     async def _fail_unsent(self, selection: Selection) -> None:
         """Fail a single message that exceeds the limit which the receiver has announced."""
@@ -327,7 +331,7 @@ class Transfer:
             self._window.popleft()
             self._batches_max = min(self._batches_max + 1, wire.WINDOW_BATCHES_MAX)
             self._messages_max = min(2 * self._messages_max, wire.BATCH_MESSAGES_MAX)
-        self._release_large()
+        self._large.close()
         return None
 
     async def _response_to(self, sent: _Sent) -> bytes | RmbError | None:
@@ -468,7 +472,13 @@ class Transfer:
     def _window_bytes(self) -> int:
         return sum(sent.selection.size_bytes for sent in self._window)
 
-    def _release_large(self) -> None:
-        if self._has_large:
-            self._has_large = False
-            self._shared.large.release()
+    async def _reserve_large(self, size_bytes: int) -> None:
+        """Wait until a large message may be read. A destination gets one at a time, so a slow one holds little."""
+        await self._limits.large.acquire()
+        self._large.callback(self._limits.large.release)
+        if sum(sizes := self._shared.large_sizes) + size_bytes <= LARGE_BYTES_MAX:
+            sizes.append(size_bytes)
+            self._large.callback(sizes.remove, size_bytes)
+        else:
+            await self._shared.large.acquire()
+            self._large.callback(self._shared.large.release)

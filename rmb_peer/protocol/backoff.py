@@ -29,3 +29,7 @@ class Backoff:
     def raise_to(self, pause_s: float) -> None:
         """Raise the next delay (before jitter) to at least `pause_s`, without exceeding the maximum."""
         self._next_s = max(self._next_s, min(pause_s, self._most_s))
+
+    def lower_to(self, pause_s: float) -> None:
+        """Lower the next delay (before jitter) to at most `pause_s`, but not below the first."""
+        self._next_s = min(self._next_s, max(pause_s, self._first_s))

@@ -1,0 +1,63 @@
+"""The sender of durable messages on slow and metered links."""
+
+import asyncio
+
+import pytest
+
+from rmb_peer.durable.transfer import LARGE_MAX, PROBE, WINDOW_BYTES
+from rmb_peer.protocol.backoff import Backoff
+from rmb_peer.protocol.pb.durable_pb2 import Batch
+from tests.durable.test_transfer import always, waits_because
+from tests.durable.test_transfer import pair as pair
+from tests.support.durable_pair import FAST, OFFLINE, TWIN
+
+HOUR_S = 3600
+
+
+@pytest.fixture
+def long_backoff(monkeypatch):
+    monkeypatch.setattr(Backoff, "next_s", lambda _: HOUR_S)
+    monkeypatch.setattr("tests.support.durable_pair.FAST", FAST._replace(full_max_s=HOUR_S))
+
+
+async def test_a_destination_is_probed_before_its_message_expires(pair, long_backoff):
+    pair.route = always(OFFLINE)
+    await pair.add("a", keep_s=50)
+    await pair.start_sender()
+    await waits_because(pair, "offline")
+    pair.route = pair.deliver
+    await pair.drained()
+    assert await pair.delivered() == ["a"]
+
+
+async def test_a_full_list_is_tried_with_one_message_when_its_site_is_heard(pair, long_backoff):
+    pair.receiver.is_held = lambda _: True
+    await pair.add(*"abc")
+    await pair.start_sender()
+    await waits_because(pair, "unread")
+    pair.receiver.is_held = lambda _: False
+    pair.sender.heard_from(TWIN)
+    await pair.drained()
+    sizes = [len(Batch.FromString(payload).messages) for _, payload in pair.requests]
+    assert list(filter(None, sizes)) == [3, 1, 2]
+
+
+async def test_large_messages_to_slow_sites_hold_up_no_other_site(pair, monkeypatch):
+    monkeypatch.setattr("tests.support.durable_pair.FAST", FAST._replace(timeout_s=HOUR_S, overdue_s=HOUR_S))
+    fast_request = pair.request
+    slow_sites = set(range(10, 10 + LARGE_MAX))
+    under_way = set()
+
+    def request(twin, command, payload, *options):
+        if twin == TWIN or payload == PROBE:
+            return fast_request(TWIN, command, payload, *options)
+        under_way.add(twin)
+        return asyncio.Future()
+
+    pair.request = request
+    await pair.start_sender()
+    for twin in slow_sites:
+        await pair.add(twin, to=twin, payload=bytes(WINDOW_BYTES))
+    await pair.until(lambda: under_way == slow_sites)
+    await pair.add("fast", payload=bytes(WINDOW_BYTES))
+    await pair.until(pair.delivered)
