@@ -183,7 +183,10 @@ class Follower:
     @property
     def streams(self) -> dict[str, Position]:
         """How far each of the remote bridge's streams has been replicated, by stream name."""
-        return {stream: copy.progress.reached for stream, copy in self.copies.items()}
+        return {
+            stream: copy.progress.latest if copy.progress.is_chained else copy.progress.reached
+            for stream, copy in self.copies.items()
+        }
 
     @property
     def last_error(self) -> str:
@@ -261,10 +264,12 @@ class Follower:
                     # Interleaved, so that one mirror cannot use up the limit.
                     rows = zip_longest(*(one for one in lists if not isinstance(one, BaseException)))
                     names = [name for row in rows for name in row if name is not None]
-                    too_many = self._start(names, error)
-                    if _is_refusal(error) and names:
-                        self._report(_LISTING, too_many)
-                    elif _is_refusal(error):
+                    if not _is_refusal(error):
+                        self._start(names, error)
+                    elif names:
+                        await note_beginning(self._positions, self.subscription, names, self._wall_clock())
+                        self._report(_LISTING, self._start(names, error))
+                    else:
                         self._failed(_LISTING, error)
                     await asyncio.sleep(backoff.next_s())
                     continue

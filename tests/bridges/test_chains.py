@@ -14,6 +14,7 @@ from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.positions import FilePositions
 from tests.bridges.test_replication import back_up, clusters, holds, recreate, restore, write
 from tests.bridges.test_replication import short_pauses as short_pauses
+from tests.support.nats import make_stream
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -99,8 +100,9 @@ async def test_a_chain_gets_the_subjects_that_its_mirror_adds(chain, subject):
     await write(source, [1])
     async with mirroring(mirror, source, "s.a"), end.following(source, subject, also=(2,)):
         await holds(end, [1])
-    async with mirroring(mirror, source), end.following(source, "s.>", also=(2,)):
+    async with mirroring(mirror, source), end.following(source, "s.>", also=(2,)) as reader:
         await holds(end, [1, 0])
+    assert reader.streams["S"].sequence == 2
 
 
 @pytest.mark.parametrize("site", [1, 2])
@@ -195,3 +197,18 @@ async def test_mirrors_do_not_vouch_for_each_other(chain):
         await until(lambda: far.last_error, equals="")
         source.publish(Publication("s.>", "S"))
         await until(lambda: "its status" in near.last_error and "its status" in far.last_error)
+
+
+async def test_new_includes_a_stream_that_reaches_the_chain_later(chain, monkeypatch):
+    monkeypatch.setattr("rmb_peer.bridges.subscriber.LOOK_FOR_STREAMS_EVERY_S", 0.05)
+    source, mirror, end = chain
+    await recreate(source, "s.a")
+    await make_stream(source.connection, "LATER", "s.b")
+    async with mirroring(mirror, source):
+        async with end.following(source, "s.>", also=(2,), start=NEW) as reader:
+            await until(lambda: reader.last_error, equals="")
+        source.publish(FOR_THE_MIRROR, replace(FOR_THE_MIRROR, stream="LATER"))
+        await write(source, [0], "s.b")
+        await holds(mirror, [0])
+        async with end.following(source, "s.>", also=(2,), start=NEW):
+            await holds(end, [0])
