@@ -83,6 +83,12 @@ class KeyChecks:
         kept = _about(self._orphans, "are kept although the source lacks them: put them there, or delete them here")
         return "; ".join(filter(None, (self._difference, kept)))
 
+    def cannot_compare(self, reason: str) -> None:
+        """Warn with `reason` until the publisher has listed all its keys."""
+        self.error = ""
+        self._difference = f"the keys of {self.stream} are not compared, because {reason}"
+        self._filters = ()
+
     def interrupted(self) -> None:
         """Note that reading begins again, so that the source may have changed unseen."""
         self._was_interrupted = True
@@ -136,9 +142,7 @@ class KeyChecks:
         try:
             await self._compare(progress)
         except _Unsupported:
-            self.error = ""
-            self._difference = f"the keys of {self.stream} are not compared, because its publisher is older than 0.6.0"
-            self._filters = ()
+            self.cannot_compare("its publisher is older than 0.6.0")
             if is_object_stream(self.stream):  # or chunks would wait for a comparison
                 progress.gap = 0
         finally:

@@ -474,6 +474,8 @@ class Follower:
             nonlocal outage
             outage = error
             progress.is_chained |= _is_refusal(error)
+            if progress.is_chained and (keys := self.key_checks.get(stream)):
+                keys.cannot_compare("this site is not among its publisher's `readers`")
 
         def report(mirror_error: str) -> None:
             self._report(stream, mirror_error if _is_refusal(outage) else _reason(outage))

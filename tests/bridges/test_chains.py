@@ -212,3 +212,19 @@ async def test_new_includes_a_stream_that_reaches_the_chain_later(chain, monkeyp
         await holds(mirror, [0])
         async with end.following(source, "s.>", also=(2,), start=NEW):
             await holds(end, [0])
+
+
+async def test_a_chain_warns_that_it_cannot_compare_keys(chain):
+    source, mirror, end = chain
+    for side in chain:
+        await make_stream(side.connection, "KV_b", "$KV.b.>", allow_rollup_hdrs=True)
+    source.publish(replace(FOR_THE_MIRROR, subject="$KV.b.>", stream="KV_b"))
+    await source.connection.request("$KV.b.key", b"value")
+    async with mirror.following(source, "$KV.b.>", readers=None) as near:
+        await until(lambda: near.counts["stored"])
+        mirror.publish(followers=[near])
+        async with end.following(source, "$KV.b.>", also=(2,)) as far:
+            await until(lambda: far.counts["stored"])
+            assert "not compared" in far.key_checks["KV_b"].warning
+            source.publish(Publication("$KV.b.>", "KV_b", None))
+            await until(lambda: far.key_checks["KV_b"].warning, equals="")
