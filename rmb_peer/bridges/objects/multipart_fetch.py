@@ -7,6 +7,8 @@ the version that the local bucket has.
 """
 
 import asyncio
+import hashlib
+import json
 import threading
 import time
 from collections.abc import Awaitable, Callable, Coroutine
@@ -29,6 +31,7 @@ from rmb_peer.bridges.objects.sources import NotFetched
 from rmb_peer.bridges.objects.subscriber_db import PendingObject, SubscribedBucket
 from rmb_peer.bridges.objects.transfer import TransferContext
 from rmb_peer.bridges.objects.tree_file import TreeFile
+from rmb_peer.bridges.s3.headers import lacks_headers
 from rmb_peer.bridges.s3.store import ObjectGone, Part, S3Store
 from rmb_peer.runtime.former_names import keep_former_names
 
@@ -79,9 +82,10 @@ class LargeFetch:
         self._earlier = EarlierVersion(store, target, line.local_pace)
         self._writing = threading.Lock()
         self._downloading = asyncio.Lock()
-        root, _, upload = (wanted.upload or "").partition(" ")
-        self._upload = upload
-        self._is_upload_ours = root == wanted.root.hex()
+        fixed_at_start = json.dumps(store.options.arguments(target[1], wanted.headers), sort_keys=True)
+        self._identity = hashlib.sha256(wanted.root + fixed_at_start.encode()).hexdigest()
+        identity, _, self._upload = (wanted.upload or "").partition(" ")
+        self._is_upload_ours = identity in (self._identity, wanted.root.hex())  # 0.5.0 recorded only the root
         self.done_bytes = 0
 
     async def run(self) -> str:
@@ -156,7 +160,7 @@ class LargeFetch:
             await self._store.abort_uploads(*self._target)  # uploads that were started but never recorded
             self._upload = await self._store.begin_upload(*self._target, wanted.headers)
             self._is_upload_ours = True
-            await asyncio.to_thread(self._notes.uploads, wanted, f"{wanted.root.hex()} {self._upload}")
+            await asyncio.to_thread(self._notes.uploads, wanted, f"{self._identity} {self._upload}")
         cut = dict(enumerate(pieces(0, wanted.size, part_bytes(wanted.size)), 1))
         have = {part.number: part for part in done or () if part.number in cut and part.size == cut[part.number][1]}
         self.done_bytes = sum(part.size for part in have.values())
@@ -179,7 +183,7 @@ class LargeFetch:
     async def _resume_upload(self) -> list[Part] | None:
         """Return the parts that an interrupted upload of this version left in S3; `None` if it cannot be resumed.
 
-        An unfinished upload of another version of the object is aborted.
+        An unfinished upload with other content, metadata or write options is aborted.
         """
         if self._is_upload_ours:
             return await self._store.resumable_parts(*self._target, self._upload)
@@ -191,10 +195,10 @@ class LargeFetch:
         if not self._is_upload_ours:
             return None
         try:
-            version, _ = await self._store.head(*self._target)
+            version, headers = await self._store.head(*self._target)
         except ObjectGone:
             return None
-        if version.size != self._wanted.size:
+        if version.size != self._wanted.size or lacks_headers(headers, self._wanted.headers, tags=False):
             return None
         root, outboard = await ObjectHasher(self._store, self._folder, ByteRateLimiter()).run(*self._target, version)
         if root != self._wanted.root:

@@ -473,11 +473,6 @@ class BucketFollower:
         if why := await self._why_skipped(one):
             await self._leave_out(one, why)
             return True
-        key = self.subscription.prefix + one.key
-        if one.held_root is None and (known := await self.sidecars.taken_over(key)) and known[0].root == one.root:
-            self.counts["taken over"] += 1
-            await asyncio.to_thread(self.notes.held, [(one, known[1].etag)], needs_sidecar=False)
-            return True
         if one.held_root is None and self._may_exist(one) and await self._adopt(one, fetch):
             return True
         there = await self._locate(one.root) if one.size else None
@@ -520,9 +515,12 @@ class BucketFollower:
         return true.
         """
         policy = self.subscription
+        known = await self.sidecars.taken_over(policy.prefix + one.key)
         try:
-            there = await self.local.head(one.key, tags=policy.write.tags)
-            if there is None or not await self.local.has_content(
+            if (there := await self.local.head(one.key, tags=policy.write.tags)) is None:
+                return False
+            is_known = known is not None and (known[0].root, known[1]) == (one.root, there[0])
+            if not is_known and not await self.local.has_content(
                 one.key, there[0], one.root, one.size, store_tree=True
             ):
                 return False
@@ -531,7 +529,7 @@ class BucketFollower:
                 etag = await self._copy(one, (policy.local, policy.prefix + one.key), etag, fetch)
         except StoreError:  # fetching replaces it, or reports what is wrong with the bucket
             return False
-        await self._mark_stored([(one, etag)], "adopted")
+        await self._mark_stored([(one, etag)], "taken over" if is_known else "adopted")
         return True
 
     async def _copy(self, one: PendingObject, source: tuple[str, str], etag: str, fetch: LargeFetch | None) -> str:

@@ -102,7 +102,7 @@ class PendingObject:
         size, root, headers: describe the version to fetch.
         signature: the author's signature of the change.
         held_root, held_etag: the version stored locally under that key; `None` if there is none.
-        upload: the root hash and id of an unfinished multipart upload, if any.
+        upload: a hash of what an unfinished multipart upload writes, and its id, if any.
     """
 
     id: int
@@ -447,7 +447,7 @@ class SubscribedBucket:
     def uploads(self, one: PendingObject, upload: str | None) -> None:
         """Remember the unfinished S3 multipart upload of the object `one` to the local bucket.
 
-        `upload` holds the content's root hash and the upload id; `None` clears it.
+        `upload` holds a hash of content, metadata and write options, and the upload id; `None` clears it.
         """
         with self._database.change() as rows:
             rows.execute("UPDATE objects SET upload = ? WHERE id = ?", (upload, one.id))

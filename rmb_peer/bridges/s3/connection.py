@@ -3,7 +3,7 @@
 import asyncio
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
 from rmb_peer.bridges.s3.login import S3Login
@@ -25,6 +25,7 @@ class Connection:
         login: the settings for the next client.
         threads: the pool that runs the requests.
         needs_md5: buckets that reject uploads without a checksum.
+        abandoned: the running writes whose callers were cancelled, each with its bucket and key.
     """
 
     def __init__(self, login: S3Login, size: int, guard: WriteGuard | None = None) -> None:
@@ -37,6 +38,7 @@ class Connection:
         self._guard = guard
         self.threads = ThreadPoolExecutor(size, "s3")
         self.needs_md5: set[str] = set()
+        self.abandoned: dict[Future[Any], tuple[str, str]] = {}
         self._client: Any = None
         self._created_s = 0.0
         self._is_outdated = False

@@ -92,6 +92,24 @@ def has_headers(stored: Headers, announced: Headers, *, tags: bool) -> bool:
     return not differences or any(differences == {("content-type", default)} for default in DEFAULT_TYPES)
 
 
+def lacks_headers(stored: Headers, announced: Headers, *, tags: bool) -> bool:
+    """Return whether some of the metadata `announced` is certainly not in `stored`; its tags count only with `tags`.
+
+    Servers and other programs add metadata. Servers also respell names, default types and values outside ASCII.
+    """
+
+    def items(headers: Headers) -> set[tuple[str, str]]:
+        return {
+            (name.lower(), one) for name, value in headers for one in (value.split("&") if name == TAGS else [value])
+        }
+
+    return any(
+        tags if name == TAGS else name.startswith((_META, *_KEPT))
+        for name, value in items(announced) - items(stored)
+        if value.isascii() and value not in ("", *DEFAULT_TYPES)
+    )
+
+
 def tags_header(tags: Iterable[Mapping[str, str]]) -> Headers:
     """Convert an object's tags (the `TagSet` of S3's GetObjectTagging) to a tuple with one `x-amz-tagging` header, or
     to an empty tuple if there are no tags.

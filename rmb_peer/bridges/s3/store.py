@@ -112,7 +112,7 @@ class S3Store:
     def __init__(self, login: S3Login, guard: WriteGuard | None = None) -> None:
         """Store the settings; the connection is made on the first request. `guard` fences all writes."""
         self._connection = Connection(login, CONNECTIONS, guard)
-        self._options = WriteOptions()
+        self.options = WriteOptions()
 
     @property
     def login(self) -> S3Login:
@@ -136,15 +136,25 @@ class S3Store:
         The copy shares the login and connections, and needs no `close`.
         """
         view = copy.copy(self)
-        view._options = options
+        view.options = options
         return view
 
     async def close(self) -> None:
         """Shut down the thread pool and close the connections."""
         await self._connection.close()
 
-    async def _call(self, work: Callable[[Any], T], bucket: str, key: str = "") -> T:
-        return await asyncio.get_running_loop().run_in_executor(self._connection.threads, self._run, work, bucket, key)
+    async def _call(self, work: Callable[[Any], T], bucket: str, key: str = "", *, is_write: bool = False) -> T:
+        """Run `work` in a thread. A running write cannot be cancelled, so later requests for its key wait for it."""
+        abandoned = self._connection.abandoned
+        if earlier := [write for write, place in abandoned.copy().items() if place == (bucket, key)]:
+            await asyncio.gather(*map(asyncio.wrap_future, earlier), return_exceptions=True)
+        request = self._connection.threads.submit(self._run, work, bucket, key)
+        try:
+            return await asyncio.wrap_future(request)
+        finally:
+            if is_write and not request.done():
+                abandoned[request] = bucket, key
+                request.add_done_callback(abandoned.pop)
 
     def _run(self, work: Callable[[Any], T], bucket: str, key: str) -> T:
         from botocore.exceptions import ClientError, EndpointConnectionError, HTTPClientError, NoCredentialsError
@@ -285,9 +295,9 @@ class S3Store:
 
     async def put(self, bucket: str, key: str, data: bytes | BinaryIO, headers: Headers = ()) -> str:
         """Upload an object from bytes or an open file in one request, and return its ETag."""
-        kept = self._options.arguments(key, headers)
+        kept = self.options.arguments(key, headers)
         response = await self._call(
-            lambda s3: self._upload(s3.put_object, data, Bucket=bucket, Key=key, **kept), bucket, key
+            lambda s3: self._upload(s3.put_object, data, Bucket=bucket, Key=key, **kept), bucket, key, is_write=True
         )
         return _etag(response)
 
@@ -296,8 +306,8 @@ class S3Store:
 
         `source` is the original's bucket and key, and must still have the ETag `etag`. `headers` replace its metadata.
         """
-        kept = self._options.arguments(key, headers)
-        if self._options.tags:
+        kept = self.options.arguments(key, headers)
+        if self.options.tags:
             kept["TaggingDirective"] = "REPLACE"
 
         def copy(s3: Any) -> str:
@@ -315,14 +325,14 @@ class S3Store:
 
     async def _copied(self, work: Callable[[Any], T], bucket: str, key: str) -> T:
         try:
-            return await self._call(work, bucket, key)
+            return await self._call(work, bucket, key, is_write=True)
         except (ObjectArchived, AccessDenied, _Unsupported) as error:
             raise CopyRejected(f"cannot copy: {error}") from None
 
     async def delete(self, bucket: str, key: str) -> None:
         """Delete an object; a missing object is not an error."""
         try:
-            await self._call(lambda s3: s3.delete_object(Bucket=bucket, Key=key), bucket, key)
+            await self._call(lambda s3: s3.delete_object(Bucket=bucket, Key=key), bucket, key, is_write=True)
         except ObjectGone:
             await self.confirm_absence(bucket, key)
 
@@ -330,7 +340,7 @@ class S3Store:
 
     async def begin_upload(self, bucket: str, key: str, headers: Headers) -> str:
         """Start a multipart upload and return its id."""
-        kept = self._options.arguments(key, headers)
+        kept = self.options.arguments(key, headers)
         return await self._call(
             lambda s3: str(s3.create_multipart_upload(Bucket=bucket, Key=key, **kept)["UploadId"]), bucket, key
         )
@@ -425,7 +435,7 @@ class S3Store:
             )
 
         try:
-            return await self._call(complete, bucket, key)
+            return await self._call(complete, bucket, key, is_write=True)
         except StoreError as error:
             if error.code in _LOST_UPLOAD:
                 await self.abort(bucket, key, upload)

@@ -5,6 +5,7 @@ import json
 import logging
 import random
 import sqlite3
+import threading
 from contextlib import AsyncExitStack, closing
 from pathlib import Path
 
@@ -12,11 +13,13 @@ import pytest
 import pytest_asyncio
 
 from rmb_peer.bridges.bucket_settings import DeleteLimit
+from rmb_peer.bridges.core import parts
 from rmb_peer.bridges.core.object_requests import ARCHIVED
 from rmb_peer.bridges.core.sidecars import META_BYTES_MAX, meta_key, outboard_key
 from rmb_peer.bridges.objects import audit, change_feed, subscriber
 from rmb_peer.bridges.objects import server as server_module
 from rmb_peer.bridges.objects.status import of_follower
+from rmb_peer.bridges.s3.headers import TAGS, WriteOptions
 from rmb_peer.bridges.s3.store import StoreError
 from rmb_peer.commands.bridge_buckets import print_buckets
 from tests.support.objects import becomes, sides
@@ -26,6 +29,8 @@ from tests.support.waiting import until
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 OBJECTS = {"a": b"1", "b": b"22", "dir/c": b"333", "empty": b""}
+OLD = ("cache-control", "max-age=1")
+NEW = ("cache-control", "max-age=2")
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -132,6 +137,70 @@ async def test_identical_objects_are_adopted_and_others_fetched(pair, monkeypatc
     assert await contents(b.store, "into") == OBJECTS | {"large": large}
     assert (await b.store.head("into", "large"))[1] == headers
     await b.store.head("into", outboard_key("large"))
+
+
+async def test_a_bucket_seeded_with_the_publishers_sidecars_gets_current_metadata_and_own_sidecars(pair):
+    a, b = pair
+    await a.store.put("out", "a", b"1", (NEW,))
+    await b.store.put("into", "a", b"1", (OLD,))
+    async with a.publishing("out") as publisher:
+        await until(lambda: publisher._sidecars.written >= len(OBJECTS))
+        await b.store.put("into", meta_key("a"), (await a.store.read_whole("out", meta_key("a"), META_BYTES_MAX))[2])
+        async with b.following(a, "out", "into") as follower:
+            await until(lambda: follower.is_complete)
+    assert (follower.counts["taken over"], follower.local.hashed_bytes) == (1, 0)
+    assert NEW in (await b.store.head("into", "a"))[1]
+    assert json.loads((await b.store.read_whole("into", meta_key("a"), META_BYTES_MAX))[2])["owned"]
+
+
+@pytest.mark.parametrize("change", ["metadata", "options", "release", "nothing"])
+async def test_an_upload_is_resumed_only_if_it_would_begin_the_same(pair, monkeypatch, change):
+    monkeypatch.setattr(parts, "PART_BYTES", 5 << 20)
+    a, b = pair
+    source = a.store.writing(WriteOptions(tags=True))
+    await source.put("out", "large", bytes(6 << 20), (OLD, (TAGS, "x=1")))
+    async with a.publishing("out") as publisher:
+        async with b.following(a, "out", "into", bytes_per_s=100_000) as follower:
+            await until(lambda: follower.large and follower.large[1].done_bytes)
+            if change == "release":
+                one, fetch = follower.large
+                follower.notes.uploads(one, f"{one.root.hex()} {fetch._upload}")
+        if change == "metadata":
+            last = publisher.bucket.last
+            await source.put("out", "large", bytes(6 << 20), (NEW,))
+            await until(lambda: publisher.bucket.last > last)
+        b.store = b.store.writing(WriteOptions(tags=change == "options"))
+        urls = []
+        intercept(b.store, lambda request: urls.append(request.url))
+        async with b.following(a, "out", "into") as follower:
+            await until(lambda: follower.is_complete)
+    assert any(url.endswith("large?uploads") for url in urls) == (change in ("metadata", "options"))
+    assert await b.store.uploads("into", "large") == []
+
+
+async def test_the_writes_of_a_stopped_subscription_do_not_undo_those_of_the_next(pair):
+    a, b = pair
+    delayed = set()
+    may_arrive = threading.Event()
+
+    def delay(request):
+        if request.method == "PUT" and request.url.endswith(("into/a", "into/b")) and request.url not in delayed:
+            delayed.add(request.url)
+            may_arrive.wait(60)
+
+    intercept(b.store, delay)
+    async with a.publishing("out") as publisher:
+        await until(lambda: publisher.bucket.is_whole)
+        async with b.following(a, "out", "into"):
+            await until(lambda: len(delayed) == 2)
+        await a.store.delete("out", "a")
+        await a.store.put("out", "b", b"new")
+        await until(lambda: publisher.bucket.last == len(OBJECTS) + 2)
+        async with b.following(a, "out", "into") as follower:
+            asyncio.get_running_loop().call_later(1, may_arrive.set)  # the latency of the server
+            await until(lambda: follower.is_complete)
+    await b.store.close()
+    assert await contents(a.store, "into") == await contents(a.store, "out")
 
 
 async def test_unrelated_objects_cause_no_lookups(pair):
