@@ -10,9 +10,9 @@ from contextlib import AbstractContextManager, ExitStack, nullcontext
 from pathlib import Path
 from typing import BinaryIO
 
-from rmb_peer.bao.core import Check, ChunkRanges, Planner, VerificationFailed
+from rmb_peer.bao.core import Check, ChunkRanges, Planner, VerificationFailed, WrongArgument
 from rmb_peer.bao.core.engines.constants import CHUNK_BYTES, PAIR_BYTES
-from rmb_peer.bao.core.geometry import HEADER_BYTES
+from rmb_peer.bao.core.geometry import HEADER_BYTES, pairs_bytes
 from rmb_peer.bao.files.file_repair import FileRepair
 from rmb_peer.bao.files.reading import FileBytes, stream_as_it_comes, stream_pieces
 from rmb_peer.bao.files.verify import findings
@@ -51,6 +51,12 @@ def repair(arguments: argparse.Namespace) -> int:
         stored = open_stored(arguments, content, outboard, engine, copy, slice_size)
         store = stored.store
         check = Check(store, arguments.root, engine)
+        if change and _is_no_outboard(arguments, check, outboard.size - pairs_bytes(store.size, 0)):
+            raise WrongArgument(
+                f"{printable(str(arguments.outboard))} is not an outboard for this root, and is not overwritten: "
+                "give the file that `bao encode` wrote, or an empty one; a copy goes after --from"
+            )
+        surplus = max(0, content.size - store.size)
         planner = Planner(check)
         with progress("verifying", store.size, not arguments.quiet) as advance:
             for finding in findings(check, threads_of(arguments), advance):
@@ -60,11 +66,11 @@ def repair(arguments: argparse.Namespace) -> int:
         outcome.fields |= {"chunks": chunks_text(selection), "fetch_bytes": plan.fetch_bytes(check)}
         if arguments.plan:
             pairs = sum(len(block.pairs) // PAIR_BYTES for block in plan.pairs)
-            outcome.fields |= {"pairs": pairs, "good": not plan.missing and not pairs}
+            outcome.fields |= {"pairs": pairs, "good": not (plan.missing or pairs or surplus)}
             outcome.tell(store.size, [chunks_text(selection)] if selection else [])
-            if stored.wrong_size:
-                complain(PROG, stored.wrong_size)
-            return EXIT_FAILED if plan.missing or pairs else EXIT_OK
+            if stored.wrong_size or surplus:
+                complain(PROG, stored.wrong_size or f"the file is too long: a repair would cut off {surplus} bytes")
+            return EXIT_FAILED if plan.missing or pairs or surplus else EXIT_OK
         repair = FileRepair(check, store, content, outboard, plan)
         repair.write_pairs()
         if plan.missing and copy is not None:
@@ -75,7 +81,7 @@ def repair(arguments: argparse.Namespace) -> int:
             except VerificationFailed as error:
                 complain(PROG, f"{printable(arguments.from_slice)}: {error}")
         done = repair.done
-        if not done.missing and content.size > store.size:
+        if cut_bytes := 0 if done.missing else surplus:
             content.resize(store.size)  # all content is verified, and so is the size
         repair.sync()
         missing = ChunkRanges.of(
@@ -86,11 +92,14 @@ def repair(arguments: argparse.Namespace) -> int:
         "pairs": done.pairs,
         "content_bytes": done.content_bytes,
         "fetched_bytes": done.fetched_bytes,
+        "cut_bytes": cut_bytes,
         "missing_chunks": chunks_text(missing),
     }
     summary = f"{done.pairs} pairs and {done.content_bytes} bytes written, {done.fetched_bytes} bytes fetched"
+    summary += f", {cut_bytes} bytes cut off" if cut_bytes else ""
     outcome.tell(
-        store.size, [summary if done.pairs or done.content_bytes else "nothing to repair"] if not done.missing else []
+        store.size,
+        [summary if done.pairs or done.content_bytes or cut_bytes else "nothing to repair"] if not done.missing else [],
     )
     if done.missing:
         if stored.wrong_size:
@@ -99,6 +108,14 @@ def repair(arguments: argparse.Namespace) -> int:
                        "give another copy with --from, or a slice of these chunks with --from-slice")  # fmt: skip
         return EXIT_FAILED
     return EXIT_OK
+
+
+def _is_no_outboard(arguments: argparse.Namespace, check: Check, beyond_any_tree: int) -> bool:
+    """Return whether the given outboard is another input, or is too long for any chunk log and has wrong hashes."""
+    inputs = arguments.file, arguments.copy, arguments.from_slice
+    return any(Path(arguments.outboard).samefile(one) for one in inputs if one not in (None, STREAM)) or (
+        beyond_any_tree > HEADER_BYTES and (damage := check.edge(False)) is not None and damage.item == "parent"
+    )
 
 
 def _source(name: str) -> AbstractContextManager[BinaryIO]:

@@ -175,7 +175,10 @@ def test_wrong_sizes(content: Path, root: str, capsys: pytest.CaptureFixture[str
     assert bao("verify", content, outboard, "--root", root) == 1
     assert bao("verify", content, outboard, "--root", root, "--size", SIZE) == 1
     assert "4 bytes more than the 3000001 that are verified" in capsys.readouterr().err
+    assert bao("repair", content, outboard, "--root", root, "--size", SIZE, "--plan") == 1
+    assert "would cut off 4 bytes" in capsys.readouterr().err
     assert bao("repair", content, outboard, "--root", root, "--size", SIZE) == 0
+    assert "4 bytes cut off" in capsys.readouterr().out
     assert content.read_bytes() == data
 
 
@@ -268,6 +271,20 @@ def test_repair_from_a_copy(content: Path, root: str, tmp_path: Path, capsys: py
     outboard.write_bytes(b"")  # content is whole: the outboard is computed again
     assert bao("repair", content, outboard, "--root", root) == 0
     assert outboard.read_bytes() == pairs
+
+
+def test_repair_does_not_take_content_for_the_outboard(content: Path, root: str, tmp_path: Path) -> None:
+    data = content.read_bytes()
+    copy = tmp_path / "copy"
+    copy.write_bytes(data)
+    for mistaken in (content, copy):
+        assert bao("repair", content, mistaken, "--root", root) == 2
+        assert mistaken.read_bytes() == data
+    content.write_bytes(data[:100])
+    assert bao("repair", content, content, "--root", root, "--size", SIZE, "--from", copy) == 2
+    outboard = Path(f"{content}.bao4")
+    outboard.write_bytes(outboard.read_bytes() + data)  # merely too long
+    assert bao("repair", content, outboard, "--root", root, "--size", SIZE, "--from", copy) == 0
 
 
 def test_a_bad_slice_changes_nothing_wrongly(content: Path, root: str, tmp_path: Path) -> None:
