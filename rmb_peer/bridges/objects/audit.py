@@ -18,6 +18,7 @@ from rmb_peer.bridges.core.sidecars import PREFIX
 from rmb_peer.bridges.objects.local import LocalObjects
 from rmb_peer.bridges.objects.subscriber_db import ReplicatedObject, SubscribedBucket
 from rmb_peer.bridges.restarts import short
+from rmb_peer.bridges.s3.headers import lacks_headers
 from rmb_peer.bridges.s3.store import BucketMissing, ObjectArchived, ObjectChanged, ObjectGone, StoreError, Version
 from rmb_peer.runtime.tasks import is_set_within
 
@@ -181,6 +182,25 @@ class Comparison:
         if returned and inspect and refetch and self.on_returned is not None:
             await self.on_returned(returned)
         return found
+
+    async def check_headers(self, found: Differences, *, repair: bool) -> None:
+        """Add the intact copies that lack their metadata to `found`. No listing shows it, so each costs a request.
+
+        Tags count only with `repair`, because those that the login may not read look like none.
+        """
+        tags = repair and self._local.wanted.write.tags
+        after = ""
+        while copies := await asyncio.to_thread(self._notes.copies, after, INSPECTORS):
+            after = copies[-1].key
+            heads = await asyncio.gather(*(self._local.head(one.key, tags=tags) for one in copies))
+            for one, there in zip(copies, heads, strict=True):
+                if (
+                    there is not None
+                    and there[0].etag == one.held_etag
+                    and lacks_headers(there[1], one.headers, tags=tags)
+                    and await asyncio.to_thread(self._notes.note_lost_headers, one, rewrite=repair)
+                ):
+                    found.add(REPLACED, one.key)
 
     async def _inspect(self, suspects: list[ReplicatedObject], refetch: tuple[str, ...], found: Differences) -> None:
         lost = []

@@ -159,6 +159,7 @@ async def _check(wanted: BucketSubscription, one: Subscription | None, is_repair
     result |= {"wanted": totals.wanted, "left_out": totals.left, "held_deletions": one.deletions.held}
     try:
         found = await one.comparison.run((MISSING, REPLACED) if is_repair else ())
+        await one.comparison.check_headers(found, repair=is_repair)
     except (StoreError, OSError) as error:
         return result | {"error": short(str(error))}
     one.refresh()

@@ -351,6 +351,16 @@ class SubscribedBucket:
         """
         return self._select("+state IN (?, ?) AND key > ? ORDER BY key LIMIT 100", WANTED, PENDING, after_key)
 
+    def copies(self, after_key: str, count: int) -> list[PendingObject]:
+        """Return up to `count` stored objects after `after_key` that should have metadata, in key order."""
+        return self._select("+state = ? AND headers != '[]' AND key > ? ORDER BY key LIMIT ?", HELD, after_key, count)
+
+    def note_lost_headers(self, one: PendingObject, *, rewrite: bool) -> bool:
+        """Return whether `one` is still the stored version. If so, `rewrite` queues it to be written again."""
+        query = "UPDATE objects SET state = ? WHERE id = ? AND number = ? AND state = ?"
+        with self._database.change() as rows:
+            return bool(rows.execute(query, (WANTED if rewrite else HELD, one.id, one.number, HELD)).rowcount)
+
     def _select(self, condition: str, *values: int | str) -> list[PendingObject]:
         with self._database.look() as rows:
             return [

@@ -16,7 +16,7 @@ from rmb_peer.bridges.bucket_settings import DeleteLimit
 from rmb_peer.bridges.core import parts
 from rmb_peer.bridges.core.object_requests import ARCHIVED
 from rmb_peer.bridges.core.sidecars import META_BYTES_MAX, meta_key, outboard_key
-from rmb_peer.bridges.objects import audit, change_feed, subscriber
+from rmb_peer.bridges.objects import audit, change_feed, operations, subscriber
 from rmb_peer.bridges.objects import server as server_module
 from rmb_peer.bridges.objects.status import of_follower
 from rmb_peer.bridges.s3.headers import TAGS, WriteOptions
@@ -201,6 +201,34 @@ async def test_the_writes_of_a_stopped_subscription_do_not_undo_those_of_the_nex
             await until(lambda: follower.is_complete)
     await b.store.close()
     assert await contents(a.store, "into") == await contents(a.store, "out")
+
+
+async def test_check_finds_lost_metadata_and_repair_restores_it_without_a_download(pair):
+    a, b = pair
+    await a.store.put("out", "a", b"1", (NEW,))
+    async with a.publishing("out"), b.following(a, "out", "into") as follower:
+        await until(lambda: follower.is_complete)
+        await b.store.put("into", "a", b"1", (OLD,))
+        await b.store.put("into", "b", b"22", (("x-amz-meta-added", "here"),))
+        for is_repair in (False, True):
+            result = await operations._check(follower.subscription, follower, is_repair)
+            assert result["differences"] == [{"key": "a", "state": "replaced"}]
+        await until(lambda: follower.is_complete)
+    assert NEW in (await b.store.head("into", "a"))[1]
+    assert follower.counts["fetched"] == len(OBJECTS)
+
+
+async def test_repair_adds_the_tags_that_are_wanted_later(pair):
+    a, b = pair
+    await a.store.writing(WriteOptions(tags=True)).put("out", "a", b"1", ((TAGS, "x=1"),))
+    async with a.publishing("out"):
+        for tags in (False, True):
+            b.store = b.store.writing(WriteOptions(tags=tags))
+            async with b.following(a, "out", "into", write=b.store.options) as follower:
+                await until(lambda: follower.is_complete)
+                assert (await operations._check(follower.subscription, follower, True))["replaced"] == tags
+                await until(lambda: follower.is_complete)
+            assert ((TAGS, "x=1") in (await b.store.head("into", "a", tags=True))[1]) == tags
 
 
 async def test_unrelated_objects_cause_no_lookups(pair):
