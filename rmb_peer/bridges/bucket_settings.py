@@ -146,6 +146,10 @@ class BucketSubscription:
         """The publisher's display name: its author key in hex, or `twin N`."""
         return self.author.hex() if self.author is not None else f"twin {self.twin}"
 
+    def follows_deletion(self, key: str) -> bool:
+        """Return whether a deletion of `key` at the publisher applies to the local copy."""
+        return self.deletes and not self.refusal(key, 0)
+
     def refusal(self, key: str, size: int) -> str:
         """Return the reason to skip an object, or an empty string if the object is to be replicated."""
         target = self.prefix + key

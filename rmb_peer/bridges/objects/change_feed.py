@@ -55,6 +55,7 @@ class ChangeFeed:
         has_all_so_far: whether all changes that the publisher knows of are recorded; this can be true even if the
             publisher cannot read part of its bucket.
         listing: the publisher's last report on its scan of the bucket; `None` if its software is too old to send one.
+        mirror_errors: while the publisher is offline, why mirrors send no changes, by twin.
     """
 
     def __init__(
@@ -82,6 +83,7 @@ class ChangeFeed:
         self._needs_review = True
         self.has_caught_up = self.has_all_so_far = self.has_reached_end = False
         self.before_recording: Callable[[Sequence[tuple[Change, bytes]], bool], Awaitable[None]] | None = None
+        self.mirror_errors: dict[int, str] = {}
         self._began_at = 0
         self._mirror_positions: dict[int, int] = {}  # the last change number received from each mirror
 
@@ -136,6 +138,7 @@ class ChangeFeed:
         self.has_caught_up = is_current and (reply.is_whole or listing.is_complete)
         self.has_all_so_far = (is_current and not listing.hashing) or (bool(listing.error) and not changes)
         self._mirror_positions.clear()
+        self.mirror_errors.clear()
         self._news()
         if wait and not changes:
             await asyncio.sleep(began_s + EMPTY_EVERY_S - clock())
@@ -157,26 +160,29 @@ class ChangeFeed:
     async def ask_holders(self) -> None:
         """Fetch and record the changes known to the mirrors (other bridges that replicate the bucket).
 
-        This is the fallback while the author is offline. That outage is already reported, so their errors are ignored.
+        This is the fallback while the author is offline.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(HOLDERS_S_MAX):
                 await asyncio.gather(*map(self._read_mirror, self._sources.twins[1:]))
-        if self._mirror_positions:
+        if self._mirror_positions.keys() - self.mirror_errors.keys():  # a part of the log is not reviewed
             await self._review()
             self._news()
 
     async def _read_mirror(self, twin: int) -> None:
-        with suppress(RmbError, TimeoutError):
+        try:
             while True:
                 question = self._make_request(self._mirror_positions.get(twin, self._notes.number))
                 reply, changes = await self._request_changes(twin, question)
+                self.mirror_errors.pop(twin, None)
                 if not changes or reply.after != question.after:
                     return
                 await asyncio.to_thread(self._notes.note_handed_on, changes)
                 self._mirror_positions[twin] = changes[-1][0].number
                 self._needs_review = True
                 self._news()
+        except (RmbError, TimeoutError) as error:
+            self.mirror_errors[twin] = str(error) or "it does not respond"
 
     def _make_request(self, after: int) -> ObjectsQuestion:
         sources = self._sources

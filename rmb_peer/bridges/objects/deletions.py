@@ -39,6 +39,7 @@ class Deletions:
         """
         self._database = database
         self._id = subscription
+        self._follows_deletion = wanted.follows_deletion
         self.limit = wanted.delete_limit
         setting = "" if self.limit is None else str(self.limit)
         with database.change() as rows:
@@ -100,8 +101,8 @@ class Deletions:
         The publisher has deleted these objects. The copies wait until the `max-delete` limit or an operator allows
         their deletion.
         """
-        query = "SELECT count(*) FROM objects WHERE subscription = ? AND state = ? AND held_etag IS NOT NULL"
-        return int(rows.execute(query, (self._id, PENDING)).fetchone()[0])
+        query = "SELECT key FROM objects WHERE subscription = ? AND state = ? AND held_etag IS NOT NULL"
+        return sum(self._follows_deletion(key) for (key,) in rows.execute(query, (self._id, PENDING)))
 
     def _move(self, rows: sqlite3.Connection, old: int, new: int) -> None:
         rows.execute(

@@ -1,7 +1,7 @@
 """Recognition of a subscription's own objects where its database does not know them.
 
 The database lags behind the local bucket after a stop during a write, a restore, or a standby's turn. An object is the
-subscription's own if its sidecar says so, or if it has the content of a write that was recorded as intended. The
+subscription's own if it has the ETag or the content that its sidecar, the database or an intended write names. The
 database is corrected for a key before its change is recorded, so `overwrite`, `deletes` and `max-delete` apply.
 """
 
@@ -119,20 +119,23 @@ class Ownership:
                 [(self._notes.id, one.key, one.root, one.size) for one in objects],
             )
 
-    def intents(self, key: str) -> list[tuple[bytes, int]]:
-        """Return the root hash and size of each write to `key` whose result is unknown."""
-        query = "SELECT root, size FROM intents WHERE subscription = ? AND key = ?"
+    def written(self, key: str) -> list[tuple[bytes, int]]:
+        """Return the root hash and size of the recorded copy at `key`, and of each write with an unknown result."""
+        query = (
+            "SELECT root, size FROM intents WHERE subscription = :id AND key = :key UNION"
+            " SELECT held_root, held_size FROM objects WHERE subscription = :id AND key = :key AND held_root NOTNULL"
+        )
         with self._database.look() as rows:
-            return rows.execute(query, (self._notes.id, key)).fetchall()
+            return rows.execute(query, {"id": self._notes.id, "key": key}).fetchall()
 
     async def is_foreign(self, one: PendingObject) -> bool:
         """Return whether the key of `one` holds an object that the subscription is not known to have written."""
         there = await self._local.head(one.key)
         return there is not None and there[0].etag != one.held_etag and not await self._recognize(one, *there)
 
-    async def give_up(self, key: str, etag: str) -> None:
+    async def give_up(self, key: str) -> None:
         """Note in its sidecar that a copy outlives its source, so that no later comparison deletes it."""
-        if meta := await self._sidecar(key, etag):
+        if meta := await self._sidecar(key):
             data = replace(meta, is_owned=False).to_json()
             with suppress(AccessDenied):  # an archive may forbid every change to what it has stored
                 await self._local.store.put(self._policy.local, meta_key(self._policy.prefix + key), data, META_TYPE)
@@ -214,14 +217,13 @@ class Ownership:
         )  # a standby's sidecar may be missing
         return await self._recognize(one, version, headers, [(one.root, one.size)] if may_adopt else [])
 
-    async def _sidecar(self, key: str, etag: str) -> Meta | None:
-        """Return the sidecar of this version of `key`, if the subscription has written one."""
+    async def _sidecar(self, key: str) -> Meta | None:
+        """Return the sidecar of `key`, if the subscription has written one."""
         policy = self._policy
         with suppress(ObjectGone, ObjectChanged, ObjectArchived, AccessDenied):
             _, _, data = await self._local.store.read_whole(policy.local, meta_key(policy.prefix + key), META_BYTES_MAX)
             meta = Meta.from_json(data)
-            own = policy.remote, key, etag
-            if meta is not None and meta.author in self._authors and (meta.bucket, meta.key, meta.etag) == own:
+            if meta is not None and meta.author in self._authors and (meta.bucket, meta.key) == (policy.remote, key):
                 return meta
         return None
 
@@ -230,13 +232,16 @@ class Ownership:
     ) -> _Copy | None:
         """Describe this version of `one` if it is the subscription's own, or has a hash and size in `contents`."""
         key = one.key
-        if meta := await self._sidecar(key, version.etag):
+        meta = await self._sidecar(key)
+        if meta and meta.etag == version.etag:
             is_owned = self._has_standbys if meta.is_owned is None else meta.is_owned
             if is_owned or (meta.root == one.root and (self._policy.overwrite or meta.is_owned is None)):
                 return _Copy(key, version.etag, meta.root, meta.size, headers, needs_sidecar=meta.is_owned is False)
             if meta.is_owned is None and one.root == GONE and self._policy.deletes:
                 self._log_kept(key)
-        for root, size in {*contents, *await asyncio.to_thread(self.intents, key)}:
+        elif meta and meta.is_owned:  # moving a bucket can change its ETags
+            contents = [*contents, (meta.root, meta.size)]
+        for root, size in {*contents, *await asyncio.to_thread(self.written, key)}:
             if await self._local.has_content(key, version, root, size, store_tree=self._may_write):
                 return _Copy(key, version.etag, root, size, headers, needs_sidecar=True)
         return None

@@ -15,6 +15,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
+from itertools import compress
 from pathlib import Path
 from typing import Any
 
@@ -248,6 +249,9 @@ class Publisher:
             seen.extend(unchanged)
             for key in self._problems.due({key: page[key] for key in changed}, time.monotonic()):
                 await self._hash(key, page[key])
+        # A new log knows earlier objects only by their sidecars. The server may have them without listing them.
+        earlier = filter(publication.publishes, self._sidecars.take_unused(self.hashing))
+        self._missing.add(dict.fromkeys(earlier, 0), {})
         await self._announce_deletions(await asyncio.to_thread(bucket.unseen, seen, through))
         await asyncio.to_thread(bucket.forget_gone)
         self._excluded = excluded
@@ -304,24 +308,34 @@ class Publisher:
         return True
 
     async def _announce_deletions(self, unlisted: list[str]) -> None:
-        """Note the keys that a successful listing lacked, and announce all deletions that wait for no hashing."""
+        """Note the keys that a successful listing lacked, and announce all deletions that wait for no hashing.
+
+        They enter the log together, because a subscriber checks `max-delete` whenever it reaches the log's end.
+        """
         if new := [key for key in unlisted if key not in self._missing.keys]:
             self._missing.add(await asyncio.to_thread(self.bucket.living, new), self.hashing)
         due = self._missing.take_due()
+        confirmed: list[bool] = []
         for start in range(0, len(due), WORKERS):
-            await asyncio.gather(*map(self._announce_deletion, due[start : start + WORKERS]))
+            confirmed += await asyncio.gather(*map(self._confirm_deletion, due[start : start + WORKERS]))
+        if gone := [key for key in compress(due, confirmed) if key in self._missing.keys]:
+            await asyncio.to_thread(self.bucket.note_gone, gone)
+            self._tell()
+        self._missing.keys.difference_update(gone)
+        for key in due:
+            self._check_done(key)
 
-    async def _announce_deletion(self, key: str) -> None:
+    async def _confirm_deletion(self, key: str) -> bool:
+        """Return whether a HEAD request confirms that the missing `key` is gone. If so, remove its sidecars."""
         if await self._check_key(key) and key in self._missing.keys:
             self._problems.discard(key)
-            await asyncio.to_thread(self.bucket.note_gone, [key])
-            self._tell()
             try:
                 await self._sidecars.remove(key)
             except StoreError as error:
                 self._failed(str(error))
+            return True
         self._missing.keys.discard(key)
-        self._check_done(key)
+        return False
 
     async def _hash(self, key: str, version: Version) -> None:
         self._missing.keys.discard(key)

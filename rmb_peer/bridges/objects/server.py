@@ -178,13 +178,14 @@ class ObjectServer:
         listing = publisher.listing(since_s)
         is_whole = bucket.is_whole
         last = bucket.last
-        found = await asyncio.to_thread(bucket.changes, self._network, self.author, after, count)
+        found = await asyncio.to_thread(bucket.changes, self._network, self.author, after, count + 1)
+        last = max(last, found[-1].number if found else 0)  # the log may have grown, even beyond this page
+        del found[count:]
         records = [encode(change) for change in found]
         signatures = list(sign(self._key, records))
-        through = found[-1].number if len(found) == count else max(last, found[-1].number if found else 0)
+        through = found[-1].number if len(found) == count else last
         self.counts["changes sent"] += len(found)
         changes = list(zip(records, signatures, strict=True))
-        last = max(last, through)
         return ObjectsReply(
             bucket.incarnation_ns, after, changes, through, last, is_whole, listing, bucket.run
         ).to_bytes()

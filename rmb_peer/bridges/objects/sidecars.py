@@ -6,10 +6,11 @@ its database need them.
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import BinaryIO, Protocol
 
+from rmb_peer.bridges.core.object_safety import unsafe_key
 from rmb_peer.bridges.core.parts import GROUP_BYTES
 from rmb_peer.bridges.core.sidecars import (
     META,
@@ -192,6 +193,12 @@ class Sidecars:
         except AccessDenied:  # a login may be limited to the published prefix
             if not self._is_optional:
                 raise
+
+    def take_unused(self, needed: Iterable[str]) -> list[str]:
+        """Forget the unread sidecars that `find` listed, except for the objects `needed`. Return their object keys."""
+        unused = self._found.difference(map(meta_key, needed))
+        self._found -= unused
+        return [key for name in unused if not unsafe_key("", key := name[len(PREFIX) : -len(META)])]
 
     async def taken_over(self, key: str, version: Version | None = None) -> tuple[Meta, Version] | None:
         """Read the sidecar (hash metadata file) that the bucket already had for the object `key`, to avoid hashing it

@@ -207,6 +207,7 @@ class BucketFollower:
             self.audit.error,
             next((one.summary for one in self.stuck), "") or self._stall(),
             self.failures.sidecar,
+            *(f"the mirror {twin} fails too: {why}" for twin, why in self.feed.mirror_errors.items()),
         ]
         if self._lost_count:
             errors.append(f"{self._lost_count} objects were lost from the local bucket and are being fetched again")
@@ -554,14 +555,18 @@ class BucketFollower:
         return "another object has its key here, and is not overwritten" if is_foreign else ""
 
     async def _may_delete(self, one: PendingObject) -> bool:
-        has_written = one.held_etag is not None or bool(await asyncio.to_thread(self._ownership.intents, one.key))
-        return self.subscription.deletes and has_written and not await self._ownership.is_foreign(one)
+        has_written = one.held_etag is not None or bool(await asyncio.to_thread(self._ownership.written, one.key))
+        if not self.subscription.follows_deletion(one.key) or not has_written or await self._ownership.is_foreign(one):
+            return False
+        if await asyncio.to_thread(self.notes.may_be_hidden, one.key) and await self.local.head(one.key):
+            raise StoreError("a source object with the name of its folder may hide it: rename that, or delete the copy")
+        return True
 
     async def _remove(self, one: PendingObject) -> None:
         """Delete the local copy of an object that the publisher deleted, unless another writer has replaced it."""
         policy = self.subscription
         key = policy.prefix + one.key
-        if policy.deletes and one.held_etag is not None:
+        if policy.follows_deletion(one.key) and one.held_etag is not None:
             await asyncio.to_thread(self.notes.tombstones.add, one.key)
         if await self._may_delete(one):
             await self._store.delete(policy.local, key)
@@ -569,9 +574,9 @@ class BucketFollower:
             await self.sidecars.remove(key)
             self.counts["removed"] += 1
         else:
-            if one.held_etag is not None and not policy.deletes:
+            if one.held_etag is not None and not policy.follows_deletion(one.key):
                 await self.sidecars.written_for(key)
-                await self._ownership.give_up(one.key, one.held_etag)
+                await self._ownership.give_up(one.key)
             self.counts["deletions not applied"] += 1
         await asyncio.to_thread(self.notes.removed, one)
 

@@ -374,6 +374,18 @@ class SubscribedBucket:
                 )
             ]  # fmt: skip
 
+    def may_be_hidden(self, key: str) -> bool:
+        """Return whether the publisher's log lacks `key`, and has an object with the name of one of its folders.
+
+        MinIO does not list such a folder. A deleted object counts too: what it hid may not be announced yet. While
+        the log is being read again, every folder counts.
+        """
+        folders = [key[:end] for end, character in enumerate(key) if character == "/"]
+        query = "SELECT 1 FROM changes WHERE subscription = ? AND key = ?"
+        with self._database.look() as rows:
+            is_logged, *others = (rows.execute(query, (self.id, name)).fetchone() for name in (key, *folders))
+            return not is_logged and (any(others) or (bool(folders) and self.is_comparing))
+
     def is_newest(self, one: PendingObject) -> bool:
         """Return whether the pending object `one` has the content hash that its author last announced for its key."""
         with self._database.look() as rows:

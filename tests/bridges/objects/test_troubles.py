@@ -75,6 +75,9 @@ async def test_a_holder_tells_changes_to_its_readers_only(store, three):
         async with c.following(a, a.bucket, c.bucket, also=(2,)) as follower:
             await until(lambda: b.server.counts["refused: NotReadable"])
             assert follower.notes.totals().wanted == 0
+            await until(lambda: "may not read this bridge's copy" in follower.last_error)
+            c.cut_off = set()
+            await until(lambda: follower.is_complete)
 
 
 async def test_a_newcomer_reads_past_forgotten_deletions(store, three, monkeypatch):

@@ -1,0 +1,138 @@
+"""Which copies follow a deletion at the source, and which stay. On a real S3 server."""
+
+import asyncio
+import shutil
+
+import pytest
+
+from rmb_peer.bridges.bucket_settings import DeleteLimit
+from rmb_peer.bridges.core.object_requests import ObjectsQuestion, ObjectsReply
+from rmb_peer.bridges.core.sidecars import meta_key
+from rmb_peer.bridges.objects import publisher as publisher_module
+from rmb_peer.bridges.objects import server as server_module
+from tests.bridges.objects import test_verifying
+from tests.bridges.objects.test_verifying import OBJECTS
+from tests.support.objects import NETWORK
+from tests.support.s3 import contents
+from tests.support.waiting import until
+
+pytestmark = test_verifying.pytestmark
+server = test_verifying.server
+pair = test_verifying.pair
+
+
+async def sync(a, b, **settings):
+    """Run both sides until the subscriber is healthy, and return its objects."""
+    async with a.publishing("out") as publisher:
+        await until(lambda: publisher.listing(0).is_fresh and not publisher.bucket.without_sidecar(0, 1))
+        async with b.following(a, "out", "into", **settings) as follower:
+            await until(lambda: follower.is_complete)
+    return await contents(b.store, "into")
+
+
+async def empty(store):
+    for key in OBJECTS:
+        await store.delete("out", key)
+
+
+async def test_the_deletions_of_one_listing_are_announced_together(pair, monkeypatch):
+    """A subscriber applies `max-delete` whenever it reaches the end of the log."""
+    a, b = pair
+    monkeypatch.setattr(publisher_module, "WORKERS", 1)
+    await sync(a, b)
+    await empty(a.store)
+    async with a.publishing("out") as publisher:
+        while publisher.bucket.last == len(OBJECTS):
+            await asyncio.wait_for(publisher.news.wait(), 30)
+        assert publisher.bucket.last == 2 * len(OBJECTS)
+
+
+async def test_a_page_is_not_the_end_of_a_log_that_grew_while_it_was_read(pair, monkeypatch):
+    a, _ = pair
+    monkeypatch.setattr(server_module, "CHANGES", 2)
+    async with a.publishing("out", poll_s=600) as publisher:
+        bucket = publisher.bucket
+        await until(lambda: bucket.is_whole)
+        changes = bucket.changes
+        bucket.changes = lambda *arguments: bucket.note_gone(OBJECTS) or changes(*arguments)
+        question = ObjectsQuestion(NETWORK, a.author, "out", bucket.incarnation_ns, bucket.last)
+        reply = ObjectsReply.from_bytes(await a.server.changes(2, question.to_bytes()))
+    assert question.after + 2 == reply.through < reply.last
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+@pytest.mark.parametrize("has_sidecar", [False, True])
+async def test_a_new_change_log_deletes_no_hidden_object(pair, monkeypatch, has_sidecar, is_deleted):
+    """MinIO lists an object `dir` instead of those below `dir/`, and still serves them. SeaweedFS cannot hold both."""
+    a, b = pair
+    await sync(a, b)
+    shutil.rmtree(a.folder)
+    pages = a.store.pages
+    read_whole = a.store.read_whole
+    head = a.store.head
+    alias = {"dir": "a"}
+
+    async def hiding(*arguments, **options):
+        async for page in pages(*arguments, **options):
+            page.pop("dir/c", None)
+            yield page | {"dir": page["a"]} if "a" in page else page
+
+    def aliased(request):
+        return lambda bucket, key, *more, **options: request(bucket, alias.get(key, key), *more, **options)
+
+    monkeypatch.setattr(a.store, "pages", hiding)
+    monkeypatch.setattr(a.store, "read_whole", aliased(read_whole))
+    monkeypatch.setattr(a.store, "head", aliased(head))
+    if not has_sidecar:
+        await a.store.delete("out", meta_key("dir/c"))
+    if is_deleted:
+        await a.store.delete("out", "dir/c")
+    async with a.publishing("out"), b.following(a, "out", "into", exclude=("dir",)) as follower:
+        await until(lambda: follower.is_complete if has_sidecar else "may hide" in follower.last_error)
+        assert ("dir/c" in await contents(b.store, "into")) != (has_sidecar and is_deleted)
+        if is_deleted:
+            await b.store.delete("into", "dir/c")
+        else:
+            monkeypatch.setattr(a.store, "pages", pages)
+            alias.clear()
+        await until(lambda: follower.is_complete)
+        assert is_deleted or follower.counts["removed"] == 0
+
+
+@pytest.mark.parametrize("selection", [{"exclude": ("b", "dir/*", "empty")}, {"keys": ("a",)}])
+async def test_copies_outside_the_selection_stay_and_do_not_count_as_deletions(pair, selection):
+    a, b = pair
+    await sync(a, b)
+    await empty(a.store)
+    assert set(await sync(a, b, max_delete=DeleteLimit(1), **selection)) == {"b", "dir/c", "empty"}
+
+
+async def move(store, key, content):
+    """Give a copy another ETag, as a tool that uploads in parts does."""
+    upload = await store.begin_upload("into", key, ())
+    await store.complete("into", key, upload, [await store.upload_part("into", key, upload, 1, content)])
+
+
+@pytest.mark.parametrize("lost", ["sidecars", "database"])
+async def test_a_copy_with_a_new_etag_is_recognized_by_its_content(pair, lost):
+    a, b = pair
+    await sync(a, b)
+    for key, content in {"a": b"1", "b": b"22", "dir/c": b"own"}.items():
+        await move(b.store, key, content)
+        if lost == "sidecars":
+            await b.store.delete("into", meta_key(key))
+    if lost == "database":
+        shutil.rmtree(b.folder)
+    await empty(a.store)
+    await a.store.put("out", "b", b"newer")
+    assert await sync(a, b, overwrite=False) == {"b": b"newer", "dir/c": b"own"}
+
+
+async def test_a_kept_copy_with_a_new_etag_stays_kept(pair):
+    a, b = pair
+    await sync(a, b)
+    await move(b.store, "a", OBJECTS["a"])
+    await a.store.delete("out", "a")
+    await sync(a, b, deletes=False)
+    shutil.rmtree(b.folder)
+    assert await sync(a, b) == OBJECTS
