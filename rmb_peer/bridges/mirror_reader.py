@@ -91,7 +91,7 @@ class MirrorReader:
             await requests.ensure_one(question)
 
     def _list_unverified(self, made: Step) -> None:
-        """Report the messages that only the publisher could sign anew, unless it will."""
+        """Report the messages that only the publisher could sign again, unless it will."""
         progress = self._copy.progress
         if progress.is_chained and (missed := progress.coverage.unmarked(progress.new_of_holder(made.records))):
             reason = f"{self._peer} has {len(missed)} messages from here on only with a revoked or unknown key"

@@ -306,7 +306,7 @@ class Progress:
         ]
 
     def set_aside_for(self, record: Record) -> bool:
-        """Return whether a new record shows a restore or recreation of the source, and if so, begin `ahead` anew."""
+        """Return whether a new record shows a restore or recreation of the source, and if so, begin `ahead` again."""
         bounds = self.ahead.bounds
         conflicts = bounds and (record.sequence < bounds[-1] or record.incarnation_ns != self.ahead_incarnation_ns)
         is_reused = record.timestamp_ns > self.latest.time_ns and record.sequence <= self.latest.sequence
