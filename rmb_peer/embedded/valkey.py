@@ -10,11 +10,12 @@ import re
 import shlex
 import shutil
 import sys
+from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Literal, Self
 
-from rmb_peer.embedded.append_only_file import is_oversized, trim_zeros
+from rmb_peer.embedded.append_only_file import Reserve, is_oversized, trim_zeros
 from rmb_peer.embedded.folder import EmbeddedServerFailed as EmbeddedServerFailed
 from rmb_peer.embedded.folder import free_port, make_folder
 from rmb_peer.embedded.server import POLL_S, START_S_MAX, STOP_S_MAX, EmbeddedServer
@@ -53,9 +54,13 @@ With Valkey's default of 64 MiB, large payloads would start a rewrite every seco
 COMPACT_EVERY_S = 60.0
 """Interval of the check for an oversized file. Valkey rewrites when the file grows, not when the data shrinks."""
 
+TIGHT_EVERY_S = 1.0
+"""The same on a disk that the file could fill before Valkey rewrites it."""
+
 _ANSWER_BYTES_MAX = 64 * 1024
 _LOADED_PERCENT = re.compile(rb"loading_loaded_perc:([\d.]+)")
 _USED_BYTES = re.compile(rb"used_memory:(\d+)")
+_UNWRITTEN_BYTES = re.compile(rb"aof_buffer_length:(\d+)")
 _DAMAGED = re.compile(r"Bad file format reading the append only file ([\w.]+\.incr\.aof):[^#]*$")
 """Matches only the last line of the log: earlier ones may be from before a repair."""
 _LOG = get_logger("embedded")
@@ -90,6 +95,7 @@ class EmbeddedValkey(EmbeddedServer):
         self._fsync = fsync
         self._memory_bytes_max = default_bytes_max(memory_bytes()) if memory_bytes_max is None else memory_bytes_max
         self._socket = socket_path(folder)
+        self._reserve = Reserve(folder)
 
     @property
     def url(self) -> str:
@@ -132,15 +138,34 @@ class EmbeddedValkey(EmbeddedServer):
             await super().keep_running()
         finally:
             await end_tasks([compacting])
+            self._reserve.release()
 
     async def _keep_compact(self) -> None:
+        self._reserve.take()
         while True:
-            await asyncio.sleep(COMPACT_EVERY_S)
             try:
-                if is_oversized(await self._ask(b"INFO") or b""):
+                is_tight = self._reserve.room_bytes() < 2 * REWRITE_BYTES_MIN
+                await asyncio.sleep(TIGHT_EVERY_S if is_tight else COMPACT_EVERY_S)
+                info = await self._ask(b"INFO") or b""
+                if self._stopping or b"aof_rewrite_in_progress:0" not in info:
+                    continue
+                if is_oversized(info, self._reserve.room_bytes()):
+                    self._reserve.release()
                     await self._ask(b"BGREWRITEAOF")
+                else:
+                    self._reserve.take()
             except (EmbeddedServerFailed, OSError) as error:
                 self._report("the append-only file cannot be compacted", logging.WARNING, reason=str(error))
+                await asyncio.sleep(COMPACT_EVERY_S)
+
+    async def _end_process(self) -> None:
+        with suppress(EmbeddedServerFailed, OSError):
+            if (room_bytes := self._reserve.room_bytes()) < REWRITE_BYTES_MIN:
+                unwritten = _UNWRITTEN_BYTES.search(await self._ask(b"INFO persistence") or b"")
+                if unwritten and int(unwritten[1]) > room_bytes:
+                    self._report("the disk is full, so this stop loses the last writes", bytes=int(unwritten[1]))
+        self._reserve.release()
+        await super()._end_process()
 
     async def _leave_headroom(self) -> None:
         """Raise `maxmemory` if the data that was just loaded is from a release with a higher limit, or with none.

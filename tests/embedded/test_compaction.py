@@ -37,9 +37,15 @@ async def test_the_file_shrinks_without_further_writes_and_keeps_the_data(tmp_pa
         ({"used_memory": 3 * MIB}, False),
         ({"aof_last_write_status": "err"}, False),
         ({"aof_last_bgrewrite_status": "err"}, False),
+        ({"room": 20 * MIB, "used_memory": 8 * MIB, "aof_last_write_status": "err"}, True),
+        ({"room": 20 * MIB, "used_memory": 13 * MIB}, False),
+        ({"room": 20 * MIB, "aof_buffer_length": 20 * MIB}, False),
     ],
 )
-def test_only_a_large_file_with_little_data_on_a_working_disk_is_compacted(changes, expected):
-    fields = {"used_memory": MIB, "aof_current_size": 24 * MIB}
+def test_only_a_large_file_with_little_data_and_enough_room_is_compacted(changes, expected):
+    fields = {"room": 1000 * MIB, "used_memory": MIB, "aof_current_size": 24 * MIB}
     fields |= {"aof_last_write_status": "ok", "aof_last_bgrewrite_status": "ok"} | changes
-    assert is_oversized("".join(f"{name}:{value}\r\n" for name, value in fields.items()).encode()) is expected
+    assert (
+        is_oversized("".join(f"{name}:{value}\r\n" for name, value in fields.items()).encode(), fields["room"])
+        is expected
+    )
