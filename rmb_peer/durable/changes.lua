@@ -5,9 +5,11 @@
 -- The first action of a change is its guard. The others run only if it returns true, which it does once.
 -- Returns: for each change, 1 if it was applied, else 0
 local OUTBOX, DEAD = KEYS[1], KEYS[2]
-local LARGE, RESPONSES, GONE, spare_bytes_max = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4])
+local LARGE, RESPONSES, GONE, SPARE_BYTES_MAX = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4])
 local SPARES, SPARE, TOTALS = DURABLE .. "spares", DURABLE .. "spare:", DURABLE .. "totals"
 local SPARE_OVERHEAD_BYTES, LEADER = 300, "first "
+local QUEUED_BYTES_MAX = 4 * SPARE_BYTES_MAX -- `quota.py`
+local OPTIONAL_REPEATS_MAX = 16
 local actions, held = {}, ""
 
 -- Messages fail in any order, so a dead letter has the field `order`, by which a bulk retry sorts. The copy of a
@@ -82,14 +84,27 @@ function actions.drop_spare(name)
   end
 end
 
--- Stores the held value. Above the limit, the values that would expire first are deleted.
+-- Returns the size of all spare values above which the one called `name` is deleted. The copy of a message may be its
+-- last, so it also gets what the queues leave unused.
+local function spare_bytes_max(name)
+  if name:find("^key ") then return SPARE_BYTES_MAX end
+  return SPARE_BYTES_MAX + math.max(0, QUEUED_BYTES_MAX - (redis.call("HGET", TOTALS, "bytes") or 0))
+end
+
+local function trim_spares()
+  while true do
+    local bytes = tonumber(redis.call("HGET", TOTALS, "spare") or 0)
+    local first = bytes > SPARE_BYTES_MAX and redis.call("ZRANGE", SPARES, 0, 0)[1]
+    if first == nil then redis.call("HDEL", TOTALS, "spare") end
+    if not first or bytes <= spare_bytes_max(first) then return end
+    actions.drop_spare(first)
+  end
+end
+
+-- Stores the held value.
 function actions.keep_spare(name, until_s)
   actions.drop_spare(name)
-  if #held + SPARE_OVERHEAD_BYTES > spare_bytes_max then return end
-  while tonumber(redis.call("HGET", TOTALS, "spare") or 0) + #held + SPARE_OVERHEAD_BYTES > spare_bytes_max do
-    local first = redis.call("ZRANGE", SPARES, 0, 0)[1]
-    if first then actions.drop_spare(first) else redis.call("HDEL", TOTALS, "spare") end
-  end
+  if #held + SPARE_OVERHEAD_BYTES > spare_bytes_max(name) then return end
   redis.call("SET", SPARE .. name, held)
   redis.call("ZADD", SPARES, until_s, name)
   redis.call("HINCRBY", TOTALS, "spare", #held + SPARE_OVERHEAD_BYTES)
@@ -105,8 +120,11 @@ function actions.lead(group, name)
 end
 
 -- Lets a repeat of a key wait for the first message's outcome; if that is not awaited, the repeat is due now.
-function actions.follow(group, deadlines, name)
-  if redis.call("EXISTS", group) == 1 then redis.call("SADD", group, name) else redis.call("ZADD", deadlines, 0, name) end
+-- Only a few wait of those that need no outcome, since a program may repeat one for days.
+function actions.follow(group, deadlines, name, is_optional)
+  local count = redis.call("SCARD", group)
+  local waits = count > 0 and (is_optional == "0" or count <= OPTIONAL_REPEATS_MAX)
+  if waits then redis.call("SADD", group, name) else redis.call("ZADD", deadlines, 0, name) end
 end
 
 -- If the message `name` still leads its key, stores the held outcome and makes the repeats due.
@@ -115,6 +133,15 @@ function actions.release(group, deadlines, name, spare, until_s)
   actions.keep_spare(spare, until_s)
   for _, member in ipairs(redis.call("SMEMBERS", group)) do redis.call("ZADD", deadlines, "XX", 0, member) end
   redis.call("DEL", group)
+end
+
+-- Moves the expiry of a received idempotency key by `seconds`, and leaves it at least `left_s`.
+function actions.shift_key(twin, key, now_s, seconds, left_s)
+  local known = DURABLE .. "keys:" .. twin
+  local until_s = math.max(redis.call("ZSCORE", known, key) or 0, now_s) + seconds
+  redis.call("ZADD", known, math.max(until_s, now_s + left_s), key)
+  local life_s = redis.call("ZRANGE", known, -1, -1, "WITHSCORES")[2] - now_s
+  for _, name in ipairs({ known, DURABLE .. "key-uses:" .. twin }) do redis.call("EXPIRE", name, life_s) end
 end
 
 redis.call("XLEN", DEAD) -- a key of a wrong type fails here, before anything is removed
@@ -130,4 +157,5 @@ while at <= #ARGV do
   end
   applied[#applied + 1] = passed and 1 or 0
 end
+trim_spares()
 return applied

@@ -1,6 +1,6 @@
 -- Records when the counter of evicted keys was last seen to change.
 -- KEYS: a key that never exists, the record. ARGV: the Unix time
--- Returns: 1 if the policy evicts only keys with an expiry; the record's fields `any` and `expiring`
+-- Returns: the record's fields `any` and `expiring`
 local function field(section, name)
   local info = redis.pcall("INFO", section) -- the user may lack the permission
   return type(info) == "string" and string.match(info, "\n" .. name .. ":([%w-]+)") or "0"
@@ -12,5 +12,4 @@ if count ~= (redis.call("HGET", KEYS[2], "count") or "0") then
   redis.call("HSET", KEYS[2], "count", count)
   if count ~= "0" then redis.call("HSET", KEYS[2], only_expiring and "expiring" or "any", ARGV[1]) end -- 0: a restart
 end
-local times = redis.call("HMGET", KEYS[2], "any", "expiring")
-return { only_expiring and 1 or 0, times[1], times[2] }
+return redis.call("HMGET", KEYS[2], "any", "expiring")

@@ -13,14 +13,9 @@ REREAD_S = 1.0
 
 
 class Evictions:
-    """The eviction policy of Redis, and when it last evicted keys. Without the right to call INFO, it never has.
-
-    Attributes:
-        only_expiring: whether Redis evicts only keys with an expiry, so that a list without one is safe.
-    """
+    """When Redis last evicted keys. Without the right to call INFO, it never has."""
 
     def __init__(self, store: RetryingStore) -> None:
-        self.only_expiring = False
         self._store = store
         self._script = Script(lua_source("evictions.lua"), (PROBE, keys.EVICTIONS))
         self._read_s = self._of_any_s = self._of_expiring_s = -math.inf
@@ -28,8 +23,7 @@ class Evictions:
     async def refresh(self, *, now: bool = False) -> None:
         """Read the state from Redis, unless that was just done and `now` is false."""
         if now or time.monotonic() - self._read_s >= REREAD_S:
-            only_expiring, *times_s = await self._store.run(self._script, (math.ceil(time.time()),))
-            self.only_expiring = bool(only_expiring)
+            times_s = await self._store.run(self._script, (math.ceil(time.time()),))
             self._read_s = time.monotonic()
             self._of_any_s, self._of_expiring_s = (int(one) if one else -math.inf for one in times_s)
 

@@ -26,7 +26,7 @@ from rmb_peer.durable.local_messages import (
 )
 from rmb_peer.durable.queue import DurableQueue, placeholder
 from rmb_peer.durable.receiver import KEY_S_MIN
-from rmb_peer.durable.wire import BATCH_MESSAGES_MAX, WINDOW_BATCHES_MAX, has_content, key_digest
+from rmb_peer.durable.wire import BATCH_MESSAGES_MAX, KEEP_S_MAX, WINDOW_BATCHES_MAX, has_content, key_digest
 from rmb_peer.durable.wire import KEY_USED as KEY_USED
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
 from rmb_peer.protocol.errors import MessageTooLarge, NoAnswer
@@ -51,6 +51,7 @@ SWEEP_COUNT = 256
 SCAN_COUNT = 1000
 
 _CANCELLED = CANCELLED, CANCELLED_TEXT
+_FIRST_CANCELLED = "it repeats the key of a cancelled message: send it again, with a new key if a worker has had that"
 _Failure = tuple[int, str] | None
 
 
@@ -166,7 +167,7 @@ class Outcomes:
         message = outcome.record.message
         twin = outcome.twin
         is_request = message.kind == Message.REQUEST
-        keeps_copy = is_request and message.one_way and outcome.error is None and not outcome.duplicate
+        keeps_copy = is_request and message.one_way and outcome.error is None
         change = Change(message.uid, "dequeue", str(outcome.id), *(("hold",) if keeps_copy else ()))
         if outcome.error is not None:
             code, text = outcome.error
@@ -181,6 +182,9 @@ class Outcomes:
                 change.bury(_letter(record if message.command else None, text, with_key=True))
         elif not is_request:
             change.note("stored-at-peer", twin=twin)
+            if key := bytes.fromhex(record.reference):  # `Reports` has held it until now
+                left_s = 0 if message.no_response else KEY_S_MIN
+                change.do("shift_key", twin, key, int(time.time()), -record.keep_s - KEEP_S_MAX, left_s)
         else:
             self._delivered(change, outcome, keeps_copy)
         return change
@@ -200,16 +204,16 @@ class Outcomes:
             source_name = self._names.peek_name(twin)
             entry = reply_entry(record, source=twin, source_name=source_name, now_s=now_s, stage="delivered")
             change.tell(record.reply_to, entry)
-        if outcome.duplicate and _is_optional(message):
-            return
         deadline_s = now_s + life_s(message, record.keep_s) + record.keep_s + TRANSFER_S
         change.do("call", "SET", keys.AWAITED_PREFIX + name, record.SerializeToString())
         change.do("call", "ZADD", keys.AWAITED_DEADLINES, deadline_s, name)
         if keeps_copy:
             change.do("keep_spare", name, deadline_s)
         if outcome.duplicate:
-            change.do("follow", keys.REPEATS_PREFIX + _key_name(twin, message), keys.AWAITED_DEADLINES, name)
+            group = keys.REPEATS_PREFIX + _key_name(twin, message)
+            change.do("follow", group, keys.AWAITED_DEADLINES, name, int(_is_optional(message)))
         elif message.key:
+            change.do("drop_spare", _key_name(twin, message))
             change.do("lead", keys.REPEATS_PREFIX + _key_name(twin, message), name)
 
     async def _conclude_reported(self, source: int, reports: Sequence[Message]) -> None:
@@ -301,7 +305,8 @@ class Outcomes:
             change.tell(record.reply_to, entry(error=(report.error_code, report.error_text), last_seen=seen))
             step = "cancelled" if is_cancelled else "answered-error"
             change.note(step, source=str(twin), code=report.error_code, text=report.error_text)
-            if message.one_way and not record.duplicate and not is_cancelled:
+            # The first message's letter stands for its repeats too, but a cancelled one has none.
+            if message.one_way and not is_cancelled and (not record.duplicate or report.error_text == _FIRST_CANCELLED):
                 # If the receiver still knows the key, it would drop a retry that has it.
                 reason = f"failed at twin {twin} with error {report.error_code}: {report.error_text[:1000]}"
                 change.bury(_letter(await self._spare(name), reason, with_key=report.untaken or not received))
@@ -325,12 +330,14 @@ class Outcomes:
             return failure_report(message, *(failure or _uncertain(twin, what)))
         first = await self._spare(_key_name(twin, message))
         if first is not None and (message.one_way or first.message.kind == Message.RESPONSE):
+            if (first.message.error_code, first.message.error_text) == _CANCELLED and message.one_way:
+                first.message.error_text = _FIRST_CANCELLED
             return first.message
         text = (
             f"twin {twin} already got a message with this key, and its outcome is not available here: "
             "use a new key to have it processed again"
         )
-        return failure_report(message, KEY_USED, text)
+        return failure_report(message, KEY_USED, text, no_response=_is_optional(message))
 
     def _site(self, record: Record, twin: int) -> str:
         return (self._names.peek_name(twin) or f"twin {twin}") if twin else record.destination

@@ -71,6 +71,7 @@ class Receiver:
     Attributes:
         is_cancelled: returns whether a twin has cancelled its request with this uid.
         is_held: returns whether a twin's messages must wait, as if their lists were full.
+        is_cancelling: returns whether a twin's cancellation may be about to free a key. Its repeats then wait.
         on_fetch: returns the response to a twin's fetch of reports. Without it, a fetch is an ordinary probe.
     """
 
@@ -104,6 +105,7 @@ class Receiver:
         self._counts = counts
         self.is_cancelled = is_cancelled
         self.is_held: Callable[[int], bool] = lambda _source: False
+        self.is_cancelling: Callable[[int], bool] = lambda _source: False
         self.on_fetch = on_fetch
         self._turns: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         self._warned: set[int] = set()
@@ -130,6 +132,7 @@ class Receiver:
             async with self._turns.setdefault(source, asyncio.Lock()):
                 if batch.messages:
                     await self._store_batch(source, batch, sealed, signers, ack)
+                    await self._store.call(("DEL", PROBE))  # on a full disk, Redis rejects only the next write
         return ack.SerializeToString()
 
     async def take_reports(self, source: int, messages: Sequence[Message]) -> None:
@@ -161,7 +164,7 @@ class Receiver:
             Delivery(p.list_name, p.value, (), p.life_s, None, source if p.life_s else 0, p.stays) for p in pushes
         ]
         lives_s = [] if self.is_held(source) else await self._lists.admit_in_order(deliveries, self._store)
-        arguments = _arguments(source, batch, rejections, pushes, lives_s, signers)
+        arguments = _arguments(source, batch, rejections, pushes, lives_s, signers, self.is_cancelling(source))
         large = any(len(push.value) >= LARGE_BYTES for push in pushes)
         ack.stop, evicted, *reply = await self._store.run(self._script, arguments, large)
         results = reply[::2]
@@ -240,12 +243,13 @@ def _arguments(
     pushes: Sequence[Push],
     lives_s: Sequence[int],
     signers: Signers | None,
+    repeats_wait: bool,
 ) -> tuple[bytes | str | int, ...]:
     """Return the arguments of `receiving.lua`. Messages beyond `lives_s` exceed a quota."""
     now_s = int(time.time())
     after = f"{batch.after.series:x}" if batch.HasField("after") else ""
     arguments: list[bytes | str | int] = [source, now_s, f"{batch.series:x}", after, batch.after.number]
-    arguments.append(signers.listed if signers else b"")
+    arguments += (signers.listed if signers else b"", int(repeats_wait))
     for index, (message, code, planned) in enumerate(zip(batch.messages, rejections, pushes, strict=True)):
         verdict, push, life_s = ("push", planned, lives_s[index]) if index < len(lives_s) else ("wait", NO_PUSH, 0)
         has_key = message.key and message.kind == Message.REQUEST

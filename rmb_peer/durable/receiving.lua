@@ -1,7 +1,8 @@
 -- Stores a batch of durable messages in order, atomically with the sender's position.
 -- KEYS: a key that never exists, the senders
 -- ARGV: the limits and the constants below; then the sender's twin, the time, the batch's series, the series and number
---   of the message that must come before it ("" for none), the signers in the twin's record; then for each message:
+--   of the message that must come before it ("" for none), the signers in the twin's record, 1 if repeats must wait;
+--   then for each message:
 --   number, verdict ("push", "wait" or the result itself), list or "" to push nothing, value, the list's time to live (-1
 --   for no expiry), idempotency key or "", its expiry, its use (`signers.py`) or "", number of commands (each: number
 --   of words, words)
@@ -11,7 +12,7 @@ local entries_max, series_max, results_max, keys_max, senders_max = tonumber(ARG
   tonumber(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[5])
 local state_s = ARGV[6]
 local signer_bytes = tonumber(ARGV[7])
-local twin, now_s, series, after_series, after_number, signers = unpack(ARGV, 12, 17)
+local twin, now_s, series, after_series, after_number, signers, repeats_wait = unpack(ARGV, 12, 18)
 local POSITIONS, RESULTS, KNOWN, USES = ARGV[8] .. twin, ARGV[9] .. twin, ARGV[10] .. twin, ARGV[11] .. twin
 local STORED, KNOWN_KEY, OTHER_PAYLOAD, OTHER_COMMAND, FAILED = 0, 1, 2, 409, 500
 local GAP, FULL, CODES, CONTENT_BYTES = 1, 2, 1000, 16
@@ -46,6 +47,7 @@ end
 local function store(verdict, list, value, life_s, key, key_until_s, use, commands)
   if verdict ~= "push" and verdict ~= "wait" then return tonumber(verdict), 0 end
   local repeated = key ~= "" and repeat_result(key, use)
+  if repeated and repeats_wait == "1" then return end
   if repeated then return repeated, 0 end
   if verdict == "wait" then return end
   if list == "" then
@@ -68,7 +70,7 @@ local function store(verdict, list, value, life_s, key, key_until_s, use, comman
   return STORED, length
 end
 
-local reply, unusual, known, last, at = { 0, 0 }, {}, position(series), nil, 18
+local reply, unusual, known, last, at = { 0, 0 }, {}, position(series), nil, 19
 while at <= #ARGV do
   local number, verdict, list, value, life_s, key, key_until_s, use, count = unpack(ARGV, at, at + 8)
   local commands, name, result, length = {}, series .. ":" .. number, nil, 0

@@ -29,8 +29,8 @@ from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.queues.base import DeadLetter, TakenItem
 from rmb_peer.queues.durable_fields import KEEP_S_MAX
-from rmb_peer.queues.keys import LOCAL_REPLIES, OVERDUE, command_list
-from rmb_peer.queues.leases import ONE_WAY_SPARE_S, TRIES_SPARE_S
+from rmb_peer.queues.keys import LATER, LEASES, LOCAL_REPLIES, OVERDUE, command_list
+from rmb_peer.queues.leases import ONE_WAY_SPARE_S, TRIES_SPARE_S, parse_lease
 from rmb_peer.queues.messages import OutgoingResponse, incoming_request
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.tasks import is_set_within
@@ -40,7 +40,10 @@ GRACE_S = 2
 """Seconds between a request's expiry and its timeout, in which a response that was pushed in time is still taken."""
 
 LIST_SPARE_S = ONE_WAY_SPARE_S
-"""Seconds for which a service's list outlives a request, so that a late sweep still finds one that no service took."""
+"""Seconds for which a request's list outlives it, if an older release has given that list an expiry."""
+
+HELD_S = 10
+"""Seconds between the searches for an expired one-way message that a worker still has."""
 
 ONE_WAY_OWED_MAX = 50_000
 """Maximum one-way messages of one sender that are owed a report. The oldest end early, as no response may come."""
@@ -106,6 +109,7 @@ class Reports:
         self._message_bytes_max = message_bytes_max
         self._untaken = Script(lua_source("untaken.lua"), (), (keys.OWED_PREFIX,))
         self._one_way_senders: set[int] = set()
+        self._held: set[str] = set()
         self._has_news = asyncio.Event()
 
     def push_of(self, source: int, message: Message, sealed: bool, account: bytes = b"") -> Push:
@@ -138,18 +142,16 @@ class Reports:
             report_keep_s=min(message.report_keep_s, KEEP_S_MAX),
         )
         then: list[Sequence[Word]] = [
-            ("HSET", keys.OWED_PREFIX + name, "request", request.SerializeToString(), "account", account),
+            ("HSET", keys.OWED_PREFIX + name, "request", request.SerializeToString(), "account", account, "stays", 1),
             ("ZADD", keys.OWED_DEADLINES, now_s + lives_s + GRACE_S, name),
         ]
         if message.key:
             then.append(("HSET", keys.OWED_PREFIX + name, "key", key_digest(message.key)))
-        if stays := self.evictions.only_expiring:
-            then.append(("HSET", keys.OWED_PREFIX + name, "stays", 1))
         if message.one_way:
             then.append(("ZADD", f"{keys.OWED_ONE_WAY_PREFIX}{source}", now_s, name))
             self._one_way_senders.add(source)
         self._has_news.set()
-        return Push(command_list(message.command), value, lives_s + LIST_SPARE_S, then=then, stays=stays)
+        return Push(command_list(message.command), value, lives_s + LIST_SPARE_S, then=then, stays=True)
 
     async def take(self, replies: Sequence[Reply]) -> list[Reply]:
         """Replace the outbox entries of responses by reports. Return the responses that no durable request is owed."""
@@ -175,6 +177,7 @@ class Reports:
                     message=failure_report(report, MessageTooLarge.code, text),
                     keep_s=keep_s,
                     account=one.record.account,
+                    reference=optional(one.record, "reference"),
                 )
                 async with self._queue.appending() as new_id:
                     change = Change(report.uid, "call", "EXISTS", keys.MESSAGE_PREFIX + str(one.id))
@@ -218,8 +221,9 @@ class Reports:
         command = ("ZRANGE", keys.OWED_DEADLINES, "-inf", repr(now_s), "BYSCORE", "LIMIT", 0, SWEEP_COUNT, "WITHSCORES")
         found = await self._store.call(command)
         due = {name.decode(): float(deadline_s) for name, deadline_s in zip(found[::2], found[1::2], strict=True)}
-        await self._find_untaken(list(due), remove=True)
-        names = [*due, *await self._surplus(now_s)]
+        untaken = await self._find_untaken(list(due), remove=True)
+        postponed = await self._postpone_held([name for name in due if name not in untaken], now_s)
+        names = [*(name for name in due if name not in postponed), *await self._surplus(now_s)]
         await self.evictions.refresh(now=bool(names))
         reports = []
         damaged = []
@@ -233,6 +237,24 @@ class Reports:
         await self._writer.apply(damaged)
         await self._send(reports)
         return len(names)
+
+    async def _postpone_held(self, names: Sequence[str], now_s: float) -> set[str]:
+        """Postpone the timeouts of the one-way messages that are leased or await a retry, and return their names.
+
+        They may still fail. One that was held at the last search waits once more, for a response that is on its way.
+        """
+        debts = zip(names, await self._owed(names), strict=True)
+        commands = {name: owed.request.command for name, owed in debts if owed and owed.request.one_way}
+        if not commands:
+            return set()
+        leases = [parse_lease(raw.decode(errors="replace")) for raw in await self._store.call(("SMEMBERS", LEASES))]
+        places = [lease.list_name for lease in leases if lease and lease.command in commands.values()]
+        held = await self._search({place: list(commands) for place in (*places, LATER)}, remove=False)
+        postponed = held | self._held.intersection(names)
+        self._held = self._held.difference(names) | held
+        for name in postponed:
+            await self._store.call(("ZADD", keys.OWED_DEADLINES, "XX", int(now_s) + HELD_S, name))
+        return postponed
 
     async def _surplus(self, now_s: float) -> list[str]:
         """Return some of the oldest one-way messages of a sender that has more than `ONE_WAY_OWED_MAX`.
@@ -255,19 +277,22 @@ class Reports:
     async def _find_untaken(self, names: Sequence[str], *, remove: bool) -> set[str]:
         """Return those of the named requests that no service has taken, and optionally remove them."""
         by_list = defaultdict(list)
-        untaken = set[str]()
         for name, owed in zip(names, await self._owed(names), strict=True):
             if owed is not None:
                 by_list[command_list(owed.request.command)].append(name)
         if by_list:
             by_list[OVERDUE] = list(names)  # last, because requests move there
+        return await self._search(by_list, remove=remove)
+
+    async def _search(self, by_list: dict[str, list[str]], *, remove: bool) -> set[str]:
+        present = set[str]()
         for list_name, wanted in by_list.items():
             at = 1  # from the head, where a concurrent push or pop cannot make the scan skip an entry
             while at:
                 arguments = (list_name, at - 1, SCAN_COUNT, "remove" if remove else "", *wanted)
                 at, *found = await self._store.run(self._untaken, arguments)
-                untaken.update(name.decode() for name in found)
-        return untaken
+                present.update(name.decode() for name in found)
+        return present
 
     async def _owed(self, names: Sequence[str]) -> list[_Owed | None]:
         fields = ("request", "untaken", "unfinished", "stays", "account", "withheld")
@@ -286,6 +311,7 @@ class Reports:
                 request = owed.request
                 queue = report_queue(owed.twin)
                 changes.append(change := _settled(f"{owed.twin} {request.uid}"))
+                self._held.discard(f"{owed.twin} {request.uid}")
                 if taken is not None:
                     change.do("take_entry", taken.entry)
                     change.note("reply-taken", twin=owed.twin, err=report.error_code or None)
@@ -293,6 +319,9 @@ class Reports:
                     change.note("expired", twin=owed.twin, why=report.error_text)
                 if report.untaken:
                     _free_key(change, owed)
+                elif request.key:  # a sender without the report may retry, so the key waits for its acknowledgement
+                    key = key_digest(request.key)
+                    change.do("shift_key", owed.twin, key, int(time.time()), request.report_keep_s + KEEP_S_MAX, 0)
                 problem = None
                 stretch = 1.0 if report.payload else SMALL_STRETCH
                 try:
@@ -312,6 +341,7 @@ class Reports:
                     message=failure_report(request, *problem) if problem else report,
                     keep_s=keep_s,
                     account=owed.account,
+                    reference=key_digest(request.key).hex() if request.key and not report.untaken else None,
                 )
                 change.do("hold", record.SerializeToString())
                 change.do("add", str(new_id(request.uid, queue)), b"", int(time.time()) + 1 + keep_s)

@@ -1,12 +1,13 @@
--- Finds requests in a part of a service's list. With "remove", it removes them and marks them as untaken or unfinished.
+-- Finds requests in a part of a list, or of the retry set. With "remove", it removes them and marks them as untaken or unfinished.
 -- ARGV: prefix of the records, the list, index of the first entry, number of entries, "remove" or "", then the requests' names
 -- Returns: the index of the next entry plus 1, or 0 at the end of the list; then the names found
 local list, first, count, due = ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4]), {}
 for i = 6, #ARGV do due[ARGV[i]] = true end
-local entries = redis.pcall("LRANGE", list, first, first + count - 1)
+local is_set = list == "rmb:later" -- `queues/keys.py`; its members have a prefix
+local entries = redis.pcall(is_set and "ZRANGE" or "LRANGE", list, first, first + count - 1)
 local following, found = first + count, { 0 }
 for _, entry in ipairs(entries) do
-  local uid, twin = string.match(entry, '^{"ver":1,"ref":"([^"]*)","src":"(%d+)"')
+  local uid, twin = string.match(entry, (is_set and "" or "^") .. '{"ver":1,"ref":"([^"]*)","src":"(%d+)"')
   local name = uid and twin .. " " .. uid
   if name and due[name] and redis.call("EXISTS", ARGV[1] .. name) == 1 then
     found[#found + 1] = name

@@ -137,6 +137,7 @@ class MessagePath:
         )
         endpoint.on_request(CANCEL_COMMAND, self.cancel_command.answer)
         self.inbound.is_cancelled = self.cancel_command.drops  # each of the two needs the other
+        durable.receiver.is_cancelling = self.cancel_command.seeks_durable
         unread = UnreadResponses(queues.store, config.unread_age)
         # These do not wait for the features to load: local programs may be using their lists already.
         tasks.create_task(waiting.run())

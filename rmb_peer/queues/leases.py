@@ -26,7 +26,7 @@ TRIES_SPARE_S = 2 * 24 * 3600
 """Seconds for which the count of failed attempts outlives its request. Only it shows that a worker had the request."""
 
 ONE_WAY_SPARE_S = 24 * 3600
-"""Seconds for which a service's list outlives a one-way message, so that the gateway finds one that no service took."""
+"""Seconds after a one-way message's expiry within which the gateway can tell that no service took it."""
 
 GIVEN_UP = 502
 """Error code of a request that has exhausted its retries; as in HTTP, the service behind the gateway failed."""
@@ -136,13 +136,13 @@ def life_s(entry: bytes, now_s: int, earlier_s: int = 0) -> int:
 
     The result is at least 1, even for an expired request. The exception is 0, which means that no expiry applies. That
     is returned if `entry` is not a valid request, or if its timestamp is before the Unix time `earlier_s`.
-    A one-way message gets `ONE_WAY_SPARE_S` more.
+    A one-way message also gets 0: only its entry shows that no service has finished it.
     """
     request, _ = _read(entry)
-    if request is None or request.timestamp_s < earlier_s:
+    if request is None or request.one_way or request.timestamp_s < earlier_s:
         return 0
     left_s = request.timestamp_s + request.expiration_s - now_s
-    return max(1, min(left_s, KEEP_S_MAX) + ONE_WAY_SPARE_S if request.one_way else min(left_s, TRIES_S_MAX))
+    return max(1, min(left_s, TRIES_S_MAX))
 
 
 def overdue(entry: bytes, now_s: int) -> GiveUp | None:

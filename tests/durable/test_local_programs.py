@@ -46,7 +46,7 @@ from rmb_peer.store.client import StoreClient
 from rmb_peer.store.heartbeats import FILE_STATE
 from rmb_peer.store.script import Script
 from tests.support.services import emptied
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
@@ -239,12 +239,99 @@ async def test_the_dead_letter_of_an_expired_message_is_the_same_request(site: S
     assert await site.queued() == [original]
 
 
-async def test_copies_of_delivered_messages_are_limited(site: Site) -> None:
-    uids = [await site.send(one_way=True, json="x" * 6000, keep=DAY_S + n * 60) for n in range(2)]
-    await site.conclude()
+@pytest.mark.parametrize("is_needed", [False, True])
+async def test_copies_of_delivered_messages_use_the_quota_until_it_is_needed(site: Site, is_needed: bool) -> None:
+    uids = []
+    for number in range(3):
+        uids.append(await site.send(one_way=True, json="x" * 15_000, keep=DAY_S + number * 60))
+        await site.conclude()
+    if is_needed:
+        await site.send(json="x" * 15_000)
     for uid in uids:
         await site.report(uid, kind=Message.FINISHED, error_code=7)
-    assert (await site.told(), [bool(letter) for letter in await site.letters()]) == ([7, 7], [False, True])
+    assert await site.told() == [7, 7, 7]
+    assert [bool(letter) for letter in await site.letters()] == [not is_needed, True, True]
+
+
+async def test_outcomes_of_keys_use_only_a_quarter_of_the_quota(site: Site) -> None:
+    for key in "ab":
+        await site.report(await site.send(key=key), payload=b"1" * 6000)
+    assert await site.redis.zcard(keys.SPARES) == 1
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+@pytest.mark.parametrize(("code", "told", "letters"), [(None, [], []), (7, [7, 7], [None]), (499, [499, 499], ["k"])])
+async def test_a_one_way_repeat_shares_the_fate_of_the_first_message(site: Site, is_late, code, told, letters) -> None:
+    first = await site.send(one_way=True, key="k")
+    await site.conclude()
+    await site.send(one_way=True, key="k")
+    if not is_late:
+        await site.conclude(duplicate=True)
+    if code == 499:
+        await site.local.outcomes.cancel(first)
+    else:
+        await site.report(first, kind=Message.FINISHED, error_code=code)
+    if is_late:
+        await site.conclude(duplicate=True)
+    await site.local.outcomes.sweep(time.time())
+    assert (await site.told(), [letter.get("key") for letter in await site.letters()]) == (told, letters)
+    assert not await site.redis.exists(keys.AWAITED_DEADLINES)
+
+
+@pytest.mark.parametrize("fate", ["waits", "expired", "delivered"])
+async def test_a_key_outlives_the_senders_doubt(site: Site, fate: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    await site.receive_with_key(1)
+    await site.respond("u1", b"1")
+    ids = await site.local.queue.first("7/reports")
+    (record,) = await site.local.queue.records(ids)
+    if fate != "waits":
+        await site.local.conclude([Outcome(ids[0], record, 7, (102, "") if fate == "expired" else None)])
+    assert await site.receive_with_key(2) == wire.KNOWN_KEY
+    assert (await site.redis.ttl(f"{keys.KEYS_PREFIX}7") > 20 * DAY_S) == (fate != "delivered")
+    monkeypatch.setattr("rmb_peer.durable.receiver.time", SimpleNamespace(time=lambda: time.time() + 2 * DAY_S))
+    assert await site.receive_with_key(3) == (wire.STORED if fate == "delivered" else wire.KNOWN_KEY)
+
+
+async def test_a_batch_is_acknowledged_only_after_a_later_write(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    run = RetryingStore.run
+
+    async def then_fail(store: RetryingStore, *arguments: Any) -> Any:
+        result = await run(store, *arguments)
+        if await site.redis.exists("msgbus.x"):
+            await site.redis.config_set("min-replicas-to-write", 1)  # rejects writes, as a full disk does
+            stores.append(store)
+        return result
+
+    async def is_decided() -> bool:
+        return receiving.done() or any(store.trouble for store in stores)
+
+    stores: list[RetryingStore] = []
+    monkeypatch.setattr(RetryingStore, "run", then_fail)
+    receiving = asyncio.create_task(site.receive_with_key(1))
+    try:
+        await until(is_decided)
+        assert not receiving.done()
+    finally:
+        await site.redis.config_set("min-replicas-to-write", 0)
+    assert await receiving == wire.STORED
+
+
+@pytest.mark.parametrize("is_delayed", [False, True])
+@pytest.mark.parametrize("responds", [False, True])
+async def test_a_one_way_message_has_no_outcome_while_a_worker_has_it(site: Site, is_delayed, responds) -> None:
+    await site.receive("u", one_way=True)
+    entry = await site.redis.rpop("msgbus.x")
+    lease = lease_list("w", "1", "x")
+    await site.redis.sadd(LEASES, lease)
+    await (site.redis.zadd("rmb:later", {b"1:1:x" + entry: 1}) if is_delayed else site.redis.lpush(lease, entry))
+    for late_s in (100, 200):
+        await site.local.reports.sweep(time.time() + DAY_S + late_s)
+    await site.redis.delete(lease, "rmb:later")
+    await site.local.reports.sweep(time.time() + DAY_S + 300)  # the response may still be in the input list
+    if responds:
+        await site.respond("u", b"")
+    await site.local.reports.sweep(time.time() + DAY_S + 400)
+    assert [report.no_response for report in await site.queued("7/reports")] == [not responds]
 
 
 async def test_a_silent_receiver_is_an_error_even_if_no_response_is_needed(site: Site) -> None:
@@ -376,13 +463,13 @@ async def test_expired_requests_are_found_anywhere_in_their_list(site: Site, mon
     }
     left = await site.redis.lrange("msgbus.x", 0, -1)
     assert [json.loads(entry)["ref"] for entry in left] == ["u6", "u3", "u0"]
-    assert leases.life_s(left[0], int(time.time())) > DAY_S  # also after a janitor has requeued it
+    assert leases.life_s(left[0], int(time.time())) == 0  # no expiry, also after a janitor has requeued it
 
 
 async def test_a_late_sweep_still_finds_a_request_that_no_service_took(site: Site) -> None:
     await site.receive_with_key(1)
     passed_s = DAY_S // 2
-    await site.redis.expire("msgbus.x", await site.redis.ttl("msgbus.x") - passed_s)  # below 0, this deletes the list
+    assert await site.redis.ttl("msgbus.x") == -1  # so the clock of Redis cannot delete it
     await site.local.reports.sweep(time.time() + passed_s)
     (report,) = await site.queued("7/reports")
     assert report.untaken

@@ -6,6 +6,7 @@ import signal
 import threading
 import time
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -267,6 +268,34 @@ async def test_a_durable_message_is_withdrawn_at_either_site(net: Network) -> No
             assert without_gateway.twin is not None
         waiting = await client.send(without_gateway.twin.id, "test.echo", timeout_s=PATIENCE_S)
         assert await cancel(a, waiting.uid) == (0, ["removed"])
+
+
+async def test_a_replacement_does_not_overtake_the_search_for_the_cancelled_message(net: Network) -> None:
+    a, b = net.sites
+    async with Client(a.store.url) as client:
+        send = partial(client.send, b.twin, "test.echo", key="replaced", wait="delivered", timeout_s=PATIENCE_S)
+        first = await send()
+        assert await cancel(a, (await send()).uid) == (3, ["unconfirmed"])  # only a repeat
+        await b.redis.lpush(LIST, *range(7000))  # a long search
+        await a.redis.lpush(keys.CANCELLATIONS, json.dumps({"uid": first.uid}))
+        await until(lambda: b.redis.zscore(keys.CANCELLED, f"{a.twin} {first.uid}"))
+        assert not (await send()).duplicate
+
+
+async def test_the_cancellation_of_a_durable_message_is_repeated_after_a_timeout(net: Network) -> None:
+    a, b = net.sites
+    async with Client(a.store.url) as client:
+        sent = await client.send(b.twin, "test.echo", wait="delivered", timeout_s=PATIENCE_S)
+    await b.gateway.kill()
+    await a.redis.delete(keys.DEADLINES)
+    await a.redis.lpush(keys.CANCELLATIONS, json.dumps({"uid": sent.uid, "confirm": "results"}))
+    await until(lambda: a.redis.zcard(keys.DEADLINES))
+    (first,) = await a.redis.zrange(keys.DEADLINES, 0, -1)
+    await a.redis.zadd(keys.DEADLINES, {first: 1})
+    assert [one["results"][0]["outcome"] for one in await a.pop_all(2, "results")] == ["sent", "unconfirmed"]
+    await until(lambda: a.redis.zcount(keys.DEADLINES, 2, "+inf"))
+    await b.gateway.start()
+    assert await queued(b, 0) == []
 
 
 async def test_cancelling_a_stream_ends_it_at_both_sites(net: Network) -> None:

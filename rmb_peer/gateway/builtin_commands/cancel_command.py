@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
+from rmb_peer.durable.local_messages import may_be_durable
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import TOO_MANY
@@ -121,6 +122,10 @@ class CancelCommand:
     def is_marked(self, twin: int, uid: str) -> bool:
         """Return whether a twin's gateway has cancelled its request `uid`."""
         return self._marks.has_request(twin, uid, time.time())
+
+    def seeks_durable(self, twin: int) -> bool:
+        """Return whether the search for a twin's cancelled durable message is in progress."""
+        return any(twin_of(mark) == twin and may_be_durable(mark.partition(" ")[2]) for mark in self._wanted)
 
     def drops(self, request: Arrival) -> bool:
         """Return whether a received request has been cancelled already. The caller must then drop it."""

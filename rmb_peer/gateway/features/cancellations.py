@@ -20,7 +20,7 @@ from rmb_peer.gateway.features.durable_setup import DurableMessages
 from rmb_peer.gateway.sending.pending import PendingRequests
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND, CANCELLED, CANCELLED_TEXT, CancelRequest, read_outcome
 from rmb_peer.protocol.discovery import one_line
-from rmb_peer.protocol.errors import BadRequest, NoAnswer, UnknownBuiltin
+from rmb_peer.protocol.errors import BadRequest, NoAnswer, RequestExpired, UnknownBuiltin
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import (
@@ -57,7 +57,12 @@ SCAN_COUNT = 1000
 
 _POLL_S = 0.005
 _TAG = "rmb.cancel "
-"""The start of the `ref` of the gateway's `rmb.cancel` requests. The rest is JSON: uid, site and `confirm` list."""
+"""The start of the `ref` of the gateway's `rmb.cancel` requests. The rest is JSON: uid, site and `confirm` list.
+
+If a timeout repeats the request, the last is an array of that list, the command and the number of repeats left.
+"""
+
+_REPEAT = "it only repeated the key of an earlier message, which may still run: cancel that one"
 
 _LOG = get_logger("gateway")
 
@@ -156,7 +161,12 @@ class Cancellations:
 
         async def tell(copies: Sequence[Outcome]) -> list[CancelResult]:
             request = CancelRequest(uid, copies[0].record.message.command or None if copies else None)
-            return await self._tell_sites(request, list(dict.fromkeys(map(_site_of, copies))), LIFETIME_S_MAX, confirm)
+            sites = list(dict.fromkeys(_site_of(one) for one in copies if not one.record.duplicate))
+            repeats = copies[0].record.keep_s // LIFETIME_S_MAX if copies else 0
+            results = await self._tell_sites(request, sites, LIFETIME_S_MAX, confirm, repeats)
+            return results + [
+                CancelResult(uid, one.twin, "unconfirmed", _REPEAT) for one in copies if one.record.duplicate
+            ]
 
         sent = await tell(await self.durable.sent_copies(uid))
         told = {result.site for result in sent}
@@ -247,12 +257,13 @@ class Cancellations:
         return results
 
     async def _tell_sites(
-        self, request: CancelRequest, sites: Sequence[int | str], life_s: int, confirm: str | None
+        self, request: CancelRequest, sites: Sequence[int | str], life_s: int, confirm: str | None, repeats: int = 0
     ) -> list[CancelResult]:
-        """Put one `rmb.cancel` for each site at the front of the input list."""
+        """Put one `rmb.cancel` for each site at the front of the input list. Timeouts repeat it `repeats` times."""
+        sequel = [confirm, request.command, repeats] if repeats else confirm
         entries = [
             request_json(
-                reference=_TAG + orjson.dumps([request.uid, site, confirm]).decode(),
+                reference=_TAG + orjson.dumps([request.uid, site, sequel]).decode(),
                 command=CANCEL_COMMAND,
                 expiration_s=life_s,
                 payload=request.encode(),
@@ -275,6 +286,9 @@ class Cancellations:
             if not reference.startswith(_TAG):
                 return False
             uid, site, confirm = orjson.loads(reference.removeprefix(_TAG))
+            confirm, command, repeats = confirm if isinstance(confirm, list) else (confirm, None, 0)
+            if repeats > 0 and response.error and response.error[0] in (NoAnswer.code, RequestExpired.code):
+                await self._tell_sites(CancelRequest(uid, command), [site], LIFETIME_S_MAX, None, repeats - 1)
         except (BadRequest, ValueError, TypeError):
             return False
         result = _result_of(str(uid), site, response)
