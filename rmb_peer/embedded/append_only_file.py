@@ -59,7 +59,7 @@ def is_oversized(info: bytes, room_bytes: int) -> bool:
     data_bytes -= int(fields.get(b"mem_aof_buffer", 0))
     if data_bytes + int(fields.get(b"aof_buffer_length", 0)) > room_bytes:
         return False
-    fills_disk = size_bytes > max(room_bytes, 2 * data_bytes)
+    fills_disk = size_bytes > max(room_bytes // 2, 2 * data_bytes)
     return fills_disk or (is_healthy and size_bytes > max(OVERSIZED_BYTES_MIN, OVERSIZED_FACTOR * data_bytes))
 
 

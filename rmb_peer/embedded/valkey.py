@@ -15,7 +15,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Literal, Self
 
-from rmb_peer.embedded.append_only_file import Reserve, is_oversized, trim_zeros
+from rmb_peer.embedded.append_only_file import RESERVE_BYTES_MAX, Reserve, is_oversized, trim_zeros
 from rmb_peer.embedded.folder import EmbeddedServerFailed as EmbeddedServerFailed
 from rmb_peer.embedded.folder import free_port, make_folder
 from rmb_peer.embedded.server import POLL_S, START_S_MAX, STOP_S_MAX, EmbeddedServer
@@ -149,7 +149,9 @@ class EmbeddedValkey(EmbeddedServer):
                 info = await self._ask(b"INFO") or b""
                 if self._stopping or b"aof_rewrite_in_progress:0" not in info:
                     continue
-                if is_oversized(info, self._reserve.room_bytes()):
+                if is_oversized(info, room_bytes := self._reserve.room_bytes()):
+                    if room_bytes < 2 * RESERVE_BYTES_MAX:
+                        await self._ask(b"CLIENT PAUSE 1000 WRITE")  # new writes would take the room
                     self._reserve.release()
                     await self._ask(b"BGREWRITEAOF")
                 else:
