@@ -6,7 +6,10 @@ It can have several queues, whose names `lanes.py` describes.
 PREFIX = "rmb:durable:"
 
 MESSAGE_PREFIX = PREFIX + "message:"
-"""Prefix of the strings that hold one waiting message each, as a serialised `Record`, by message id."""
+"""Prefix of the strings that hold one waiting message each, as a serialised `Record`, by message id.
+
+The `reference` of a report is the hashed idempotency key, in hex, whose expiry is postponed until its acknowledgement.
+"""
 
 QUEUE_PREFIX = PREFIX + "queue:"
 """Prefix of the sorted sets that hold the ids of one queue's waiting messages, scored by `order`."""
