@@ -121,7 +121,7 @@ async def test_an_evicted_list_is_never_taken_for_processed(net, policy):
         await b.redis.config_set("maxmemory", (await b.redis.info("memory"))["used_memory"] - MIB)
         await until(lambda: b.redis.exists("cache"), equals=0)
         await b.redis.config_set("maxmemory", before, "maxmemory-policy", policy)
-        assert (await b.redis.ttl(LIST) == -1) == (policy == "volatile-lru")
+        assert await b.redis.ttl(LIST) == -1
         await b.redis.delete(LIST)  # taken by a service, or evicted if that was possible
         (owed,) = await b.redis.zrange(durable_keys.OWED_DEADLINES, 0, -1)
         await b.redis.zadd(durable_keys.OWED_DEADLINES, {owed: (await b.redis.time())[0] - 1})
