@@ -298,6 +298,8 @@ class Gateway:
         keyring = who.new_keyring()
         keeper = PrekeyStore(keyring, queues.call, twin, None if config.no_update or who.most_format < 2 else cache)
         await self._unless_stopped(keeper.start())
+        cache.listeners.append(keeper.record_changed)
+        collector.problem_sources.append(keeper.problems)
         mirror = NameMirror(
             self.names, queues.call, is_outsider=lambda other: other != twin.id and self._rules.access.excludes(other)
         )

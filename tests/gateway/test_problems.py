@@ -19,6 +19,7 @@ from rmb_peer.commands.diagnostics.store import examine_store
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.connections.listener import Listener
 from rmb_peer.durable import keys as durable_keys
+from rmb_peer.endpoint.sealing.prekey_store import PrekeyStore
 from rmb_peer.gateway.access_control.access import Access
 from rmb_peer.gateway.app import Gateway
 from rmb_peer.gateway.configuration import topic_problems
@@ -31,6 +32,7 @@ from rmb_peer.gossip.membership import JoinedTopic
 from rmb_peer.inspection.health import LISTED_MAX, site_problems
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.monitoring.status_page import routes
+from rmb_peer.protocol.twin import WorkingKey
 from rmb_peer.queues import keys
 from rmb_peer.registry.opening import open_tfchain
 from rmb_peer.runtime.problems import Problem, Severity
@@ -201,6 +203,18 @@ def record_differs(*more_relays, **changes):
     return cause
 
 
+def key_expires(in_s):
+    def cause(site):
+        sources = (getattr(source, "__self__", None) for source in site.collector.problem_sources)
+        [store] = [one for one in sources if isinstance(one, PrekeyStore)]
+        twin = store._twin
+        site.patch(store, "_twin", twin)
+        key = WorkingKey(twin.account, 0, site.redis.time()[0] + in_s, b"")
+        store.record_changed(replace(twin, keys=(key,), version=twin.version + 1))
+
+    return cause
+
+
 def topic(rule, **subscribers):
     def cause(site):
         returns("rules.topics.joined", [JoinedTopic("news", bytes(32), subscribers=subscribers)])(site)
@@ -257,6 +271,8 @@ CAUSES = {
     "topic_without_allowed_site": topic("7:*"),
     "topic_without_partner": returns("rules.topics.problems", TEXTS),
     "tunnels_not_working": returns("collector.tunnels", {"problems": [{"text": "No entry", "advice": "start it"}]}),
+    "working_key_expired": key_expires(-1),
+    "working_key_expiring": key_expires(3600),
 }
 SEEN_FROM_OUTSIDE = {
     "gateway_locked_out": {"running": False, "store_problem": "refuses to confirm writes"},

@@ -6,7 +6,9 @@ requested from the peer (`negotiation`).
 
 import asyncio
 import logging
+import math
 import time
+from collections.abc import Iterator
 from contextlib import suppress
 from itertools import chain, islice
 
@@ -21,6 +23,7 @@ from rmb_peer.queues.keys import FORMAT_PINS, PREKEYS
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.persistent_cache import Call
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.problems import Problem, Severity
 from rmb_peer.runtime.tasks import TaskGroup
 
 LOOK_S = 5.0
@@ -48,11 +51,12 @@ Registries rate-limit writes per address, so immediate retries are avoided.
 """
 
 WARN_DAYS = 14
-"""Days before its signing key expires at which the gateway starts to log a daily warning.
+"""Days before its signing key expires at which the gateway starts to warn.
 
 This applies to the temporary keys that `rmb-peer keys rotate` creates.
 """
 
+_RENEW = "restart with a new one from `rmb-peer keys rotate`"
 _DAY_S = 24 * 3600
 _RETRY_S = 1.0
 _PINS_AT_ONCE = 1000
@@ -113,7 +117,7 @@ class PrekeyStore:
                 await asyncio.sleep(LOOK_S)
                 self._changed.set()
                 await self._publish()
-                self._warn_of_expiry(time.time())
+                self._warn_of_expiry()
                 self._warn_of_clock()
 
     def write_all(self) -> None:
@@ -131,13 +135,27 @@ class PrekeyStore:
             text = "replaced a prekey that is dated in the future: the clock was ahead then, or is behind now"
             event(_LOG, logging.WARNING, text, ahead_s=before_s - self._dated_s)
 
-    def _warn_of_expiry(self, now_s: float) -> None:
-        for key in self._twin.keys:
-            days = int((key.until_s - now_s) / _DAY_S)
-            if key.key == self._keyring.own.current.signer and days < WARN_DAYS and time.monotonic() >= self._warn_at_s:
-                self._warn_at_s = time.monotonic() + _DAY_S
-                text = "our working key expires soon: restart with a new one from `rmb-peer keys rotate`"
-                event(_LOG, logging.WARNING, text, days_left=days)
+    def record_changed(self, twin: Twin) -> None:
+        """Take note of any twin's new record. A rotation shortens the life of the working key in use."""
+        if twin.id == self._twin.id and twin.version > self._twin.version:
+            self._twin = twin
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield a problem if the working key in use has expired, or will soon."""
+        if (days := self._days_left()) <= 0:
+            yield Problem("working_key_expired", Severity.CRITICAL, "This gateway's working key has expired", _RENEW)
+        elif days < WARN_DAYS:
+            cause = f"This gateway's working key expires within {math.ceil(days)} d"
+            yield Problem("working_key_expiring", Severity.WARNING, cause, _RENEW)
+
+    def _days_left(self) -> float:
+        ends = (key.until_s for key in self._twin.keys if key.key == self._keyring.own.current.signer)
+        return (max(ends, default=math.inf) - time.time()) / _DAY_S
+
+    def _warn_of_expiry(self) -> None:
+        if (days := self._days_left()) < WARN_DAYS and time.monotonic() >= self._warn_at_s:
+            self._warn_at_s = time.monotonic() + _DAY_S
+            event(_LOG, logging.WARNING, f"our working key expires soon: {_RENEW}", days_left=int(days))
 
     async def _keep_written(self) -> None:
         while True:
