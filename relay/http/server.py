@@ -274,6 +274,8 @@ class Server:
         if self._contacts is not None and not probes:
             connection.on_displaced = partial(self._contacts.displaced, owner.twin, request.remote or "")
             self._contacts.signed_in(owner.twin, request.headers.get(hdrs.USER_AGENT, ""))
+            if self._exchange.federation is not None:
+                self._exchange.federation.connected(proofs[0][0])
         self._close_unadmitted([connection])  # it may have been suspended during the handshake
         [(twin, key)], latest = proofs, self._admits.peek(owner.twin)  # it may have changed during the handshake
         self.revocations.add(connection, latest if isinstance(latest, Twin) else twin, key)

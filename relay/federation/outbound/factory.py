@@ -79,7 +79,17 @@ async def open_federation(
     senders = SenderPool(
         outboxes,
         relays,
-        Fallbacks(outboxes, candidates, lookup, domains, tell, deliver_here, now_s, border=places.border),
+        Fallbacks(
+            outboxes,
+            candidates,
+            lookup,
+            domains,
+            tell,
+            deliver_here,
+            now_s,
+            border=places.border,
+            is_connected=here.delivery.connected_anywhere,
+        ),
         speakers.speaker,
         settings,
         random=random.random,
@@ -99,6 +109,7 @@ async def open_federation(
         wake=senders.wake,
         now_s=now_s,
         payers=payers,
+        recheck=senders.recheck,
         border=places.border,
     )
     running = [asyncio.create_task(senders.run()), asyncio.create_task(moved_mail.run())]

@@ -45,6 +45,7 @@ class Fallbacks:
         now_s: Callable[[], float],
         *,
         border: "Border | None" = None,
+        is_connected: Callable[[Address], Awaitable[bool]] | None = None,
     ) -> None:
         """Set up the rerouting of envelopes that a remote relay has not accepted.
 
@@ -57,7 +58,9 @@ class Fallbacks:
             deliver_here: delivers to twins that have moved to this relay.
             now_s: returns Unix seconds.
             border: the border to partner networks, if this relay is in a network.
+            is_connected: returns whether a session is connected to this relay.
         """
+        self._is_connected = is_connected
         self._border = border
         self._outboxes = outboxes
         self._candidates = candidates
@@ -102,7 +105,7 @@ class Fallbacks:
             target = None if twin is None else self._candidates.after_refusal(twin, name, tried, self._now_s())
             if twin is not None and target is None:
                 twin = await self._lookup.refresh(twin.id)
-                if twin is not None and uses_this_relay(twin, self._domains) and not tried.refused & self._domains:
+                if twin is not None and await self._is_here(twin, queued, tried):
                     return await self._delivered_here(queued)
                 target = None if twin is None else self._candidates.after_refusal(twin, name, tried, self._now_s())
         except RegistryUnavailable:
@@ -133,7 +136,7 @@ class Fallbacks:
         if twin is None:
             return await self._give_up(queued, UNKNOWN_TWIN.text)
         tried = Tried.read(queued.tried)
-        if uses_this_relay(twin, self._domains) and not tried.refused & self._domains:
+        if await self._is_here(twin, queued, tried):
             return await self._delivered_here(queued)
         target = self._candidates.after_failure(twin, name, tried, self._now_s(), whole=whole)
         if target is not None and await self._moved(queued, target, replace(tried, failed=tried.failed | {name})):
@@ -142,6 +145,13 @@ class Fallbacks:
         if envelope is not None and (is_fail_fast(envelope) or (lasting and envelope.HasField("request"))):
             return await self._give_up(queued, self._text(tried, trouble.text))
         return False
+
+    async def _is_here(self, twin: Twin, queued: QueuedEnvelope, tried: Tried) -> bool:
+        """Return whether a new envelope would stay here. A connected session gets it, whatever its record lists."""
+        if uses_this_relay(twin, self._domains) and not tried.refused & self._domains:
+            return True
+        envelope = _read(queued)
+        return bool(envelope and self._is_connected and await self._is_connected(destination_of(envelope)))
 
     async def _twin(self, queued: QueuedEnvelope) -> Twin | None:
         envelope = _read(queued)

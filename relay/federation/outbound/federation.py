@@ -16,7 +16,7 @@ from relay.federation.outbound.outbox import HELD_BYTES_MAX, LIFETIME_S_MAX, Out
 from relay.federation.outbound.outbox_records import OutboxFailed, OutboxFull
 from relay.federation.outbound.partner_shares import PartnerShares
 from relay.federation.settings import FederationSettings
-from relay.routing_rules import RETRY_STORE_MS, Refusal
+from relay.routing_rules import RETRY_STORE_MS, Refusal, is_foreign
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.large_envelope import for_routing
 from rmb_peer.protocol.twin import Twin
@@ -80,6 +80,7 @@ class Federation:
         now_s: Callable[[], float],
         payers: Callable[[bytes], str] = lambda data: "",
         border: "Border | None" = None,
+        recheck: Callable[[], None] = lambda: None,
     ) -> None:
         """Create the object that queues envelopes for other relays.
 
@@ -94,7 +95,9 @@ class Federation:
             now_s: returns Unix seconds.
             payers: returns the keys of the storage quotas that an envelope counts against, see `Mailboxes.append`.
             border: the border to partner networks, if this relay is in a network.
+            recheck: makes the senders check their queued envelopes again.
         """
+        self._recheck = recheck
         self._border = border
         self._partner_shares = PartnerShares(relays, settings)
         self._payers = payers
@@ -111,6 +114,11 @@ class Federation:
         self._domains = domains
         self._wake = wake
         self._now_s = now_s
+
+    def connected(self, twin: Twin) -> None:
+        """Note that a site has connected. If its record lacks this relay, its envelopes may wait for a failed one."""
+        if is_foreign(twin, self._domains):
+            self._recheck()
 
     def put(self, twin: Twin, data: bytes, expires_at_s: int, *, absent_here: bool = False) -> "asyncio.Future[int]":
         """Queue an envelope for a twin that uses other relays.

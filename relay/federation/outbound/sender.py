@@ -144,7 +144,7 @@ class RelaySender:
         self._wake.set()
 
     def recheck(self) -> None:
-        """Read the outbox again from its start, because what may cross to or from partners has changed."""
+        """Read the outbox again from its start, because envelopes may have another route now, or none."""
         self._is_stale = True
         self._wake.set()
 

@@ -1,5 +1,6 @@
 """The relays of a network: joining, following, passing on, promotion, moving and retirement."""
 
+import asyncio
 import json
 import time
 from contextlib import AsyncExitStack
@@ -16,7 +17,7 @@ from relay.directory.application import ALIASES_MAX, Application, NameTaken, lis
 from relay.directory.relays import NetworkRelays
 from relay.federation.address_policy import AddressForbidden, AddressPolicy
 from relay.federation.identity import RelayIdentity
-from relay.federation.outbound import transport_selection
+from relay.federation.outbound import sender, transport_selection
 from relay.network.peer_state import PeerStates
 from relay.network.peers import client
 from relay.network.peers.client import RelaySigner
@@ -41,7 +42,7 @@ from tests.support.hosted_registry import signer
 from tests.support.named_network import Member, NamedRelay, relay_on
 from tests.support.ports import server_port
 from tests.support.services import put_back, snapshot, valkey
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_S, until
 
 slow = pytest.mark.slow
 
@@ -519,3 +520,25 @@ async def test_a_running_relay_whose_redis_is_emptied_copies_the_records_again(p
     await until(has_read_all)
     await a.redis.flushall()
     await until(lambda: version_at(a, porto))
+
+
+@slow
+async def test_what_waits_for_a_failed_relay_goes_to_a_site_that_connects_here(pair, monkeypatch):
+    async def sleep_until_woken(self, _):
+        if self.health.failures:
+            is_waiting.set()
+        await self._wake.wait()
+
+    is_waiting = asyncio.Event()
+    monkeypatch.setattr(sender.RelaySender, "_sleep", sleep_until_woken)
+    a, b = pair
+    shop = await a.relay.join("shop")
+    hq = await a.relay.join("hq")
+    await b.relay.publish(hq, 2)
+    await until(lambda: version_at(b.relay, shop))
+    await a.stop()
+    async with asyncio.timeout(PATIENCE_S), b.relay.client(hq) as caller:
+        await caller.send(request(hq, shop).SerializeToString())
+        await is_waiting.wait()
+        async with b.relay.client(shop) as receiver:
+            assert parse_envelope(await receiver.recv()).source.twin == hq.id
