@@ -53,7 +53,7 @@ async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
     elif not await print_table_pages((*HEADS, "fingerprint"), (list(map(_cells, page)) async for page in pages)):
         is_filtered = flags.name or flags.group or flags.removed
         print("no such sites" if is_filtered else "no sites: `rmb-relay invite --for NAME --once` invites one")
-    if flags.removed and not flags.json and (recorded := await read_withdrawals(network.store)):
+    if flags.removed and not flags.json and (recorded := await read_withdrawals(network.store, network.writer)):
         print("These commands also apply to what a restore has lost, when it returns:", file=sys.stderr)
         for command in sorted({withdrawal.command for withdrawal in recorded}):
             print(f"  {printable(command)}", file=sys.stderr)

@@ -174,8 +174,8 @@ class SiteChanges:
         outcomes = await self._change(words, facts, is_strict=True)
         if not is_suspended:
             for outcome in outcomes:
-                await cancel_withdrawal(self._redis, Withdrawal("remove", outcome.twin))
-                await cancel_withdrawal(self._redis, Withdrawal("suspend", outcome.twin))
+                await cancel_withdrawal(self._redis, self._writer, Withdrawal("remove", outcome.twin))
+                await cancel_withdrawal(self._redis, self._writer, Withdrawal("suspend", outcome.twin))
         return outcomes
 
     async def remove(self, words: Sequence[SiteWord]) -> list[Outcome]:

@@ -1,5 +1,6 @@
 """Applies pending withdrawals to the entries that return to a primary, before those can give any right."""
 
+import asyncio
 import logging
 from collections.abc import Sequence
 from contextlib import suppress
@@ -9,11 +10,11 @@ from relay.directory.alarm import raise_alarm, read_alarm
 from relay.directory.application import names_of
 from relay.directory.arrivals import own_entries
 from relay.directory.invitation_terms import unseal
-from relay.directory.live import LiveDirectory
+from relay.directory.live import LOOK_S, LiveDirectory
 from relay.directory.store import EVERY_CHANNEL
 from relay.directory.writer import NotPrimary
 from relay.network.changes import SiteChanges
-from relay.network.pending_withdrawals import Withdrawal, read_withdrawals
+from relay.network.pending_withdrawals import Recorded, Withdrawal, read_withdrawals
 from relay.network.relay_changes import relay_id
 from relay.network.since_restore import outranked, restored_version
 from relay.store import keys
@@ -22,6 +23,7 @@ from relay.store.client import Store
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import Fact, Membership, Relay, Retirement, Site, Slot, Suspension, fact_of
 from rmb_peer.protocol.directory.partner_facts import Export, Partner, Share
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime.logs import event, get_logger
 
 _LOG = get_logger("relay.network")
@@ -43,7 +45,7 @@ class ReturnedGrants:
         """Write the withdrawals that concern verified entries, or raise `RegistryUnavailable`."""
         if not (entries and self._live.is_primary):
             return
-        pending = await read_withdrawals(self._redis)
+        pending = await self._pending()
         restored = None if self._live.directory.is_shared else await restored_version(self._redis)
         if not ((pending or restored) and (returned := await self._live.store.not_held(entries))):
             return
@@ -71,17 +73,31 @@ class ReturnedGrants:
 
     async def withdraw_restored(self) -> None:
         """After `restore --replace`, apply the withdrawals to the backup's entries, or raise `RegistryUnavailable`."""
-        if not await answer_of(self._redis.exists(keys.NETWORK_WITHDRAWALS_DUE)):
-            return
-        pending = await read_withdrawals(self._redis)
+        if await answer_of(self._redis.exists(keys.NETWORK_WITHDRAWALS_DUE)):
+            await self._withdraw_held()
+            await answer_of(self._redis.unlink(keys.NETWORK_WITHDRAWALS_DUE))
+
+    async def withdraw_resubmitted(self) -> None:
+        """Once a px member has a majority, apply the withdrawals to what it has added to the log from its backup."""
+        while self._live.directory.is_shared:
+            with suppress(RegistryUnavailable):  # the relay's status reports it
+                await self._withdraw_held()
+                return
+            await asyncio.sleep(LOOK_S)
+
+    async def _pending(self) -> dict[Withdrawal, Recorded]:
+        await self._live.store.position()  # makes a px member catch up
+        return await read_withdrawals(self._redis, self._live.writer)
+
+    async def _withdraw_held(self) -> None:
+        pending = await self._pending()
         after = 0
-        has_more = True
+        has_more = bool(pending)
         while has_more:
             numbered, after, has_more = await self._live.store.page(EVERY_CHANNEL, after)
             entries = [entry for _, entry in numbered]
             for withdrawal, (sequence, _) in pending.items():
                 await self._write(withdrawal, await self._against_all(withdrawal, _before(entries, sequence)), sequence)
-        await answer_of(self._redis.unlink(keys.NETWORK_WITHDRAWALS_DUE))
         await self._live.sync()
 
     async def _write(self, withdrawal: Withdrawal, facts: list[Fact], sequence: int, above: int = 0) -> None:

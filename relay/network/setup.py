@@ -66,6 +66,7 @@ class NetworkRelay:
         shared: the registry of a px member, which is opened with the network.
         registry: the twin records; set when the registry has opened.
         border: what may cross to and from partner networks; set by `open_network`.
+        grants: set by `open_network`.
         monitor: set by `start_monitor`.
     """
 
@@ -89,6 +90,7 @@ class NetworkRelay:
         self.shared = shared
         self.registry: RegistryStore
         self.border: Border
+        self.grants: ReturnedGrants
         self.monitor: NetworkMonitor
 
     def use_registry(self, registry: RegistryStore, metrics: Metrics) -> None:
@@ -128,7 +130,7 @@ class NetworkRelay:
     def start(self, run: Callable[..., None]) -> None:
         """Pass the network's long-lived coroutines to `run`, once the registry has opened."""
         run(self.live.run(), self.peers.run(), self.links.run(), Returns(self.live).run(), self.border.sent.run())
-        run(self.announcer.run(), announce_past_namings(self.live))
+        run(self.announcer.run(), announce_past_namings(self.live), self.grants.withdraw_resubmitted())
 
     def start_monitor(
         self, redis: Store, run: Callable[..., None], metrics: Metrics, now_s: Callable[[], float]
@@ -244,6 +246,7 @@ async def open_network(
     members = Members(rule, invitations, redis, live, may_be_open=config.network.is_given)
     relay = NetworkRelay(live, members, own, peers, shared, PartnerLinks(redis, live, RelaySigner(identity)))
     relay.border = Border(live, peers.relays, redis, config.inbound.partner_per_s)
+    relay.grants = grants
     return relay
 
 
