@@ -79,6 +79,7 @@ class Metrics:
         sessions: returns the number of connected sessions.
         links: returns the number of inbound links from other relays.
         federation: returns the federation metrics; see `federation.outbound.metrics`.
+        registry_member: returns the `MemberState` of the registry's px member, in whichever process it runs.
         agreed_registry: returns whether the registry's px member has a quorum, and the replica's lag in entries.
         registry_copy: returns the name, help text and value of each gauge of the copy of another relay's registry.
         network: like `registry_copy`, for a named network.
@@ -141,6 +142,7 @@ class Metrics:
     registry_copy: Callable[[], Iterable[tuple[str, str, float]]] | None = None
     registry_copy_rejected: int = 0
     untrusted_proxies: UntrustedProxies = field(default_factory=UntrustedProxies, init=False, compare=False)
+    registry_member: Callable[[], int] = field(default=int, kw_only=True)
     chain_unavailable: Callable[[], bool] = field(default=bool, kw_only=True)
     directory_forged: int | None = field(default=None, kw_only=True)
     directory_foreign: int = field(default=0, kw_only=True)
@@ -226,6 +228,7 @@ class Metrics:
         name = "events_listener_"
         stages: tuple[ListenerStage, ...] = ("decode", "cache_set")
         errors = [({"stage": stage}, self.chain_errors[stage]) for stage in stages]
+        yield _gauge("relay_registry_member_state", "1: the px member warns; 2: cut off.", int(self.registry_member()))
         yield _gauge("relay_chain_unavailable", "1 while no chain node is up to date.", self.chain_unavailable())
         yield _gauge(f"{name}reconnecting", "1 while the chain cannot be followed.", self.chain_reconnecting)
         yield _counter(f"{name}reconnect_cycles_total", "Attempts to follow the chain again.", self.chain_reconnects)

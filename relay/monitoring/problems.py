@@ -5,6 +5,7 @@ Those of a named network are in `network/status.py` and `network/partners/status
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from enum import IntEnum
 from typing import Any, NamedTuple
 
 from relay.monitoring.registry_copy import copy_status
@@ -23,6 +24,14 @@ PARTNER_OUTBOX = ".partner.invalid"
 
 Total = Callable[[str], float | None]
 """Returns a metric by name, summed over its labels."""
+
+
+class MemberState(IntEnum):
+    """The health of the px member of a shared registry. One that is `CUT_OFF` does not learn of changes."""
+
+    HEALTHY = 0
+    WARNS = 1
+    CUT_OFF = 2
 
 
 class Notice(NamedTuple):
@@ -100,6 +109,14 @@ def _metric_notices(total: Total) -> Iterator[Notice]:
     if total("relay_chain_unavailable"):
         cause = "New and changed twins cannot be read from tfchain: its nodes are down or behind"
         yield notice("chain_unavailable", cause, "The log has the reason. Repair a node, or add one with --substrate")
+    if member := total("relay_registry_member_state"):
+        remedy = "Run `rmb-peer px status` with the file in --registry, and check the relay's log"
+        if member == MemberState.CUT_OFF:
+            cause = "The px member reaches no majority or has stopped, so this relay may miss removals and key changes"
+            yield notice("registry_cut_off", cause, remedy)
+        else:
+            cause = "The px member reports a problem, such as a missing member or a certificate that expires soon"
+            yield notice("registry_member_warns", cause, remedy, severity=Severity.WARNING)
     if copy := copy_status(total):
         cause = f"Registry copy: {copy['text']}"
         if copy["state"] == "older_relay":

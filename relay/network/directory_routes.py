@@ -23,7 +23,7 @@ from relay.registry.reads import RegistryReads
 from relay.registry.responses import Rejected, json_array, json_response
 from relay.registry.store import RegistryStore
 from rmb_peer.protocol.directory.entry import Entry, is_channel
-from rmb_peer.protocol.directory.facts import COMMON, Relay, Site, fact_of, removal_place, site_place
+from rmb_peer.protocol.directory.facts import COMMON, Relay, Site, Suspension, fact_of, removal_place, site_place
 from rmb_peer.protocol.directory.keys import NetworkKeys
 from rmb_peer.protocol.directory.keys_fact import KEYS_PLACE
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
@@ -130,10 +130,18 @@ class DirectoryRoutes:
 
     async def _site(self, request: web.Request) -> web.Response:
         twin_id = parse_twin_id(request.match_info["id"])
-        caller = await self.reads.check_read(request)
+        caller = await self.reads.check_read(request, about=await self._suspended_root(request, twin_id))
         if self._network.guests is not None and (guest := await self._network.guests.response(twin_id, caller)):
             return json_response(200, guest)
         return await self._about(twin_id)
+
+    async def _suspended_root(self, request: web.Request, twin_id: int) -> bytes | None:
+        """Return the signer if it is the root key of this site, which is suspended. It reads to change its keys."""
+        caller = None if self.callers is None else await self.callers.identify(request)
+        if caller is None or caller.twin_id != twin_id:
+            return None
+        is_suspended = Suspension(twin_id) in map(fact_of, await self._directory.get([Suspension(twin_id).place]))
+        return caller.key if is_suspended and await self._records.id_of(caller.key) == twin_id else None
 
     async def _named(self, request: web.Request) -> web.Response:
         name = check_site_name(request.match_info["name"])
@@ -181,7 +189,8 @@ class DirectoryRoutes:
         now = await self._records.changes(None, 1)
         digests = await self._directory.digests(channels)
         self._limits.read_more(request, 0, entries=len(digests), caller=caller, urgent=True)
-        return json_response(200, {"feed": now.feed, "next": now.next, "digests": digests})
+        stale = {"stale": True} if self._records.is_cut_off else {}
+        return json_response(200, {"feed": now.feed, "next": now.next, "digests": digests, **stale})
 
     async def _is_unknown(self, key: bytes) -> bool:
         return await self._records.id_of_signer(key) is None and not await self._directory.get([Relay(key, "").place])

@@ -18,6 +18,7 @@ from relay.registry.responses import Rejected, json_response
 from relay.registry.store import RegistryStore
 from relay.signin.token import ticket_of
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.errors import RateLimited, RegistryUnavailable
 
 
@@ -64,7 +65,8 @@ class NetworkWrites:
         if (passed := await self._pass_on(request, self._limits.write)) is not None:
             return passed
         record = await read_record(request, twin_id)
-        await self._check_not_excluded(twin_id)
+        if not await self._is_key_change(record.twin):
+            await self._check_not_excluded(twin_id)
         try:
             first = await self._members.store_record(self._store, record)
         except IdNotYours as error:
@@ -91,6 +93,12 @@ class NetworkWrites:
         if not self._network.peers.is_from_relay(request) and not await self._members.rates.take(request):
             limit(request)
         return await self._network.peers.pass_on(request)
+
+    async def _is_key_change(self, twin: Twin) -> bool:
+        """Return whether a suspended site only changes its keys, so that resuming it need not admit a thief."""
+        if not self._members.rule.is_shut_out(twin.id) or (held := await self._store.get(twin.id)) is None:
+            return False
+        return twin.relays == held.relays and (twin.account, twin.keys) != (held.account, held.keys)
 
     async def _check_not_excluded(self, twin_id: int) -> None:
         await self._store.exclusions.check(twin_id)

@@ -17,7 +17,7 @@ _LARGEST = (
     *("_block_number", "_reconnecting", "_age_seconds", "_entries_shared", "_max_fds", "_chain_unavailable"),
     *("_federation_waiting", "_federation_waiting_bytes", "_federation_oldest_seconds", "_federation_open"),
     *("_federation_last_error", "_stored_messages", "_stored_bytes", "_store_may_evict", "_shards_unavailable"),
-    *("_registry_copy_state", "_registry_copy_twins", "_untrusted_proxy"),
+    *("_registry_copy_state", "_registry_copy_twins", "_registry_member_state", "_untrusted_proxy"),
     *("_network_primary", "_network_sites", "_network_relays", "_network_relays_silent", "_network_problems"),
     *("_partner_up", "_partner_exported", "_partner_imported", "_partner_waiting", "_partner_problems"),
     *("_partner_throttled", "rmb_problems"),

@@ -115,6 +115,10 @@ class ChangeFeed:
         until_s = clock() + wait_s
         while True:
             changes = await self._page(recent, after, limit, excluded, channels)
+            if self._store.is_cut_off and after is not None and not _has_news(changes):
+                raise RegistryUnavailable(
+                    "this relay is cut off from its px cluster, and may miss changes: ask another"
+                )
             left_s = until_s - clock()
             if after is None or _has_news(changes) or self._closed or left_s <= 0 or is_gone():
                 return changes
@@ -186,6 +190,8 @@ class ChangeFeed:
             if self._failed or self._outdated.is_set():
                 with suppress(RegistryUnavailable):  # the woken polls report it
                     await self._update()
+            if self._store.is_cut_off:
+                self._wake_all()
             if clock() >= sweep_at_s:
                 sweep_at_s = clock() + SWEEP_S
                 for woken, is_gone in (self._all.waiting | self._essential.waiting).items():

@@ -211,6 +211,7 @@ async def _open_store(
     await stack.enter_async_context(member.running(tasks))
     stack.push_async_callback(registry.close)
     metrics.agreed_registry = member.state
+    metrics.registry_member = lambda: registry.member_state
     return registry
 
 

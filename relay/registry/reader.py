@@ -69,6 +69,7 @@ class RegistryReader:
         latest = 0
         failed = False
         while True:
+            await self._check_member()
             next_change = self.next_change
             try:
                 changes = await self.changes(after, _WATCH_BATCH, excluded=True)
@@ -141,6 +142,14 @@ class RegistryReader:
 
         A standalone registry is always up to date, so this returns at once. The replicated registry overrides it.
         """
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether this is a replica that does not learn of changes now. `watch` keeps it up to date."""
+        return False
+
+    async def _check_member(self) -> None:
+        """Update `is_cut_off`."""
 
     def stir(self) -> None:
         """Signal that the registry has changed, by waking all tasks that wait for `next_change`."""

@@ -20,7 +20,7 @@ from relay.federation.outbound.known_relays import RelayStatus
 from relay.federation.outbound.outbox_records import OutboxView
 from relay.monitoring import readiness
 from relay.monitoring.metrics import Metrics
-from relay.monitoring.problems import readiness_notices
+from relay.monitoring.problems import MemberState, readiness_notices
 from relay.monitoring.registry_copy import Condition, CopyState
 from relay.monitoring.untrusted_proxies import ProxyState
 from relay.network import monitor
@@ -110,6 +110,8 @@ CAUSES = {
     "proxy_untrusted": proxy(ProxyState.SEEN),
     "proxy_clients_rejected": proxy(ProxyState.REJECTED),
     "chain_unavailable": state("metrics", "chain_unavailable", lambda: True),
+    "registry_cut_off": state("metrics", "registry_member", lambda: MemberState.CUT_OFF),
+    "registry_member_warns": state("metrics", "registry_member", lambda: MemberState.WARNS),
     "registry_copy_failing": registry_copy(Condition.UNREACHABLE),
     "registry_outdated": registry_copy(Condition.OLDER_RELAY),
     "remote_relay_failing": failing("far.test"),

@@ -51,6 +51,7 @@ async def open_shared(
     await stack.enter_async_context(member.running(tasks))
     stack.push_async_callback(registry.close)
     metrics.agreed_registry = member.state
+    metrics.registry_member = lambda: registry.member_state
     has_waited = False
     while True:
         try:

@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Never, TypeVar
 
+from relay.monitoring.problems import MemberState
 from relay.registry.errors import NoAgreement
 from relay.registry.replicated import entries
 from relay.registry.replicated.follower import RETRY_S
@@ -61,6 +62,7 @@ class ReplicatedRegistry(RegistryStore):
     ) -> None:
         """Create the registry; `socket` is the Unix socket of the relay's px member."""
         super().__init__(redis, twins_max=twins_max, clock=clock, watch_poll_s=watch_poll_s)
+        self.member_state = MemberState.HEALTHY
         self._socket = socket
         self._idle_clients: list[tuple[str, int]] = []
         self._next_round: asyncio.Task[str | RegistryUnavailable] | None = None
@@ -128,6 +130,22 @@ class ReplicatedRegistry(RegistryStore):
     async def catch_up(self) -> None:
         await self._current_cluster()
 
+    @property
+    def is_cut_off(self) -> bool:
+        return self.member_state is MemberState.CUT_OFF
+
+    async def _check_member(self) -> None:
+        try:
+            async with _px_timeout(), connected(self._socket) as line:
+                self._note_state(_state_of(await line.status()))
+        except NoAgreement:
+            self._note_state(MemberState.CUT_OFF)
+
+    def _note_state(self, state: MemberState) -> None:
+        if state is not self.member_state:
+            self.member_state = state
+            self.stir()
+
     async def close(self) -> None:
         await end_tasks(self._rounds)
 
@@ -157,6 +175,7 @@ class ReplicatedRegistry(RegistryStore):
             try:
                 async with _px_timeout(), connected(self._socket) as line:
                     status = await _poll(line.status, lambda found: found["majority"] and found["cluster"])
+                    self._note_state(_state_of(status))
                     number = await line.read()
                     cluster: str = status["cluster"]
                     position = partial(position_of, self._redis)
@@ -198,6 +217,12 @@ class ReplicatedRegistry(RegistryStore):
                 continue
             self._idle_clients.append((client, seq + 1))
             return number or 0
+
+
+def _state_of(status: dict[str, Any]) -> MemberState:
+    if not status["majority"] or status["disk_full"]:
+        return MemberState.CUT_OFF
+    return MemberState.WARNS if status.get("problems") else MemberState.HEALTHY
 
 
 @asynccontextmanager

@@ -276,11 +276,14 @@ class DirectoryCopy:
             if self.stored is not None:
                 self.stored.note_addresses(new)
 
-    async def confirm(self, channels: Collection[str], feed: str, following: int) -> None:
-        """Note that the copy has all that a relay had in these channels at a position of its changes."""
+    async def confirm(self, channels: Collection[str], feed: str, following: int, *, is_stale: bool = False) -> None:
+        """Note that the copy has all that a relay had in these channels at a position of its changes.
+
+        A relay that `is_stale` may miss changes itself, so the copy keeps its age.
+        """
         if self.view.pending is not None:
             return
-        position = Position(feed, following, int(time.time()))
+        position = Position(feed, following, (is_stale and self.view.confirmed_at_s) or int(time.time()))
         positions = {channel: position for channel in self.view.channels if channel in channels}
         is_new = not self.view.loaded.issuperset(positions)
         self.positions |= positions

@@ -133,7 +133,7 @@ class Exchange:
         except RegistryUnavailable:
             self._hosts.avoid(address)
             raise
-        await self._copy.confirm(compared.channels, compared.feed, compared.next)
+        await self._copy.confirm(compared.channels, compared.feed, compared.next, is_stale="stale" in reply.body)
         return compared
 
     async def _compare_channels(self, address: Address, reply: Reply, channels: list[str]) -> Compared:

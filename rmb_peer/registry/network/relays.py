@@ -214,7 +214,7 @@ class NetworkHosts(Hosts):
             raise RegistryUnavailable(f"{error.detail}; {_NEEDS_PRIMARY}") from error.__cause__
 
     async def _is_final(self, address: Address, reply: Reply, method: str) -> bool:
-        """Return whether no other relay need be asked. Any but the primary may lag."""
+        """Return whether no other relay need be asked. Any but the primary may lag, and so may any px member."""
         if is_failure(reply) or reply.status == STRANGER:
             return False
         if method != "GET":
@@ -223,7 +223,8 @@ class NetworkHosts(Hosts):
             return address.is_primary and reply.status != _TOO_MANY
         body = reply.body if isinstance(reply.body, dict) else {}
         record = body.get("twin", body)
-        return address.is_primary or (record is not None and not await self.is_outdated(record))
+        is_sole_primary = address.is_primary and not self._directory.is_shared
+        return is_sole_primary or (record is not None and not await self.is_outdated(record))
 
     async def _client(self, address: Address) -> Host:
         if (key := (address.url, *self._trust.pins_of(relay_of_url(address.url)))) not in self._clients:

@@ -17,13 +17,16 @@ from relay.store import keys
 from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.px.api.socket_client import connected
 from rmb_peer.px.node import JournalError, Node
+from rmb_peer.registry.credentials import Credentials
+from rmb_peer.registry.network.registry import NetworkRegistry
 from tests.relay.network.test_fleets import rush
+from tests.relay.network.test_returned_entries import give_back, lost, site
 from tests.support.hosted_registry import signer
 from tests.support.named_network import Member, relay_on
 from tests.support.ports import server_port
 from tests.support.px_members import cluster_files
 from tests.support.services import valkey
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.slow
 
@@ -159,6 +162,50 @@ async def test_every_member_changes_the_network_while_there_is_a_majority(cluste
     await alpha.join("braga")
     await agree(cluster, alpha, beta, gamma)
     assert (len(beta.live.directory.relays), faro.id in alpha.live.directory.removed) == (3, True)
+
+
+async def test_a_relay_without_a_majority_does_not_claim_that_nothing_has_changed(cluster):
+    alpha, _, _ = await cluster.start(range(3), *NETWORK)
+    lisbon = await alpha.join("lisbon")
+
+    async def get(path):
+        return await alpha.request("GET", path, key=lisbon.signer)
+
+    _, digests = await get("/network/digests?channels=all")
+    assert "stale" not in digests
+    path = f"/changes?after={digests['next']}&directory=@shops"
+    poll = asyncio.create_task(get(f"{path}&wait=50"))
+    await cluster.stop(1)
+    await until(lambda: b'code="registry_member_warns"' in alpha.app.metrics.text())
+    assert not poll.done()
+    await cluster.stop(2)
+    await until(poll.done)
+    assert poll.result()[0] == 503
+    assert b'code="registry_cut_off"' in alpha.app.metrics.text()
+    assert (await get("/network/digests?channels=all"))[1]["stale"]
+    client = NetworkRegistry(alpha.live.network.key, [alpha.url], credentials=Credentials(lisbon.signer, [alpha.url]))
+    client.network().confirmed_at_s = 1
+    try:
+        await client.excluded()
+    finally:
+        await client.close()
+    assert (set(client.network().loaded), client.network().confirmed_at_s) == ({"all"}, 1)
+    await cluster.start([1, 2], *NETWORK)
+    await until(lambda: b'code="registry_' not in alpha.app.metrics.text())
+    assert (await get(path))[0] == 200
+
+
+async def test_a_recorded_command_holds_at_every_member(cluster):
+    alpha, beta, gamma = await cluster.start(range(3), *NETWORK)
+    resubmitted, *returned = await lost(alpha, site(1), site(2), site(3))
+    assert "is recorded" in (await beta.command("remove", "site-1", "site-2", "3"))[2]
+    await cluster.stop(1)
+    await run(gamma, "twins", "resume", "3")
+    await give_back(alpha, returned)
+    assert set(alpha.live.directory.removed) == {2}
+    await alpha.live.store.merge([resubmitted])  # as a member does that starts with a later backup
+    await cluster.start([1], *NETWORK)
+    await until(lambda: set(alpha.live.directory.removed), equals={1, 2})
 
 
 async def test_a_registry_in_use_is_adopted(cluster):
