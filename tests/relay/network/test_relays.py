@@ -524,13 +524,14 @@ async def test_a_running_relay_whose_redis_is_emptied_copies_the_records_again(p
 
 @slow
 async def test_what_waits_for_a_failed_relay_goes_to_a_site_that_connects_here(pair, monkeypatch):
-    async def sleep_until_woken(self, _):
+    async def sleep_without_retry(self, _):
         if self.health.failures:
             is_waiting.set()
+            await until(lambda: self._is_stale)
         await self._wake.wait()
 
     is_waiting = asyncio.Event()
-    monkeypatch.setattr(sender.RelaySender, "_sleep", sleep_until_woken)
+    monkeypatch.setattr(sender.RelaySender, "_sleep", sleep_without_retry)
     a, b = pair
     shop = await a.relay.join("shop")
     hq = await a.relay.join("hq")
