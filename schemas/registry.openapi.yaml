@@ -113,6 +113,13 @@ paths:
         that has no id here may return to its former one with a version above 1, if nobody else has it: so a registry that
         lost its data gets its twins back. The response is 401 if the operator has reserved that id (`--admit`, `--id-recovery`).
         A new account takes the id over if `roots` leads to it from the one before.
+      parameters:
+        - name: returned
+          in: query
+          description: >
+            The registry has accepted this record before. A network's relay that cannot reach its primary then stores it,
+            unless the account changes or the site is excluded.
+          schema: {type: integer, enum: [1]}
       requestBody:
         required: true
         content:

@@ -15,6 +15,7 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.hosts import Hosts
+from rmb_peer.registry.http import Reply
 from rmb_peer.registry.pins import PINS_MAX, Pin
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
@@ -56,6 +57,11 @@ class NewerRecords:
             if store is not None:
                 await store.save_record(record)
 
+    async def upload(self, record: SignedTwin) -> Reply:
+        """Send a record that the registry has accepted before, and return the response."""
+        body = record.with_prekey(b"").to_json()
+        return await self._hosts.request("PUT", f"/twins/{record.twin.id}", query={"returned": "1"}, body=body)
+
     async def send_back(self, served: Twin, pin: Pin, store: "KnownTwins | None") -> SignedTwin | None:
         """Upload a twin's newer signed record to a registry server that returned an outdated one.
 
@@ -77,7 +83,7 @@ class NewerRecords:
         self._retry_at.put(served.id, self._clock() + RETRY_S)
         facts = {"twin": served.id, "served": served.version, "sent": pin.version, "registry": self._hosts.base}
         try:
-            reply = await self._hosts.request("PUT", f"/twins/{served.id}", body=record.with_prekey(b"").to_json())
+            reply = await self.upload(record)
         except RegistryUnavailable as error:
             reason = error.detail
         else:

@@ -74,7 +74,9 @@ class PeerRecords(CopyingStore):
         twin = record.twin
         kept = await self.signed(record.twin.id)
         if kept is None or kept.twin != twin:
-            if kept is not None and (twin.version, from_primary) <= (kept.twin.version, False):
+            # A replaced root may have signed any version while this relay lagged.
+            has_later_root = from_primary and kept is not None and len(twin.roots) > len(kept.twin.roots)
+            if kept is not None and not has_later_root and (twin.version, from_primary) <= (kept.twin.version, False):
                 return
             part = Directory(await self._directory.get([site_place(twin.id), removal_place(twin.id)]))
             if twin.id in part.removed:
@@ -92,6 +94,12 @@ class PeerRecords(CopyingStore):
             except (VersionNotGreater, TwinDeleted):  # another writer was faster
                 return
         await self._copy_prekey(twin, kept)
+
+    async def take_returned(self, record: SignedTwin) -> bool:
+        """Store a missed record that a site has sent; return whether it is stored. A new root needs the primary."""
+        if (kept := await self.get(record.twin.id)) and kept.account == record.twin.account:
+            await self.copy_record(record, from_primary=False)
+        return await self.get(record.twin.id) == record.twin
 
     async def copy_name(self, signed: SignedName) -> None:
         """Store a twin's signed name if it is newer, and the one that the directory gives the twin.

@@ -35,6 +35,7 @@ from relay.store.lease import Lease
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import Relay
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
+from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.credentials import proven_account
 from rmb_peer.registry.read_limits import PageBudget
@@ -229,6 +230,13 @@ class Peers:
             try:
                 reply = await peer.request(request.method, path, body=body, headers=headers)
             except RegistryUnavailable as error:
+                record = SignedTwin.from_json(body) if "returned" in request.query else None
+                if (
+                    record
+                    and not live.directory.is_excluded(record.twin.id)
+                    and await self._records.take_returned(record)
+                ):
+                    return json_response(HTTPStatus.OK, body)
                 raise RegistryUnavailable(
                     f"changes need the primary relay, {primary.name}, which cannot be reached. If it is lost for good, "
                     f"its operator runs `rmb-relay promote` at another relay ({error.detail})"
