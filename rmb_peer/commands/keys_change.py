@@ -96,7 +96,7 @@ async def _change(
     from rmb_peer.registry.base import EntryToEdit, RegistryRefused
 
     root = read_identity(arguments)
-    registry = open_named(arguments, arguments.relay or default_relays(), root)
+    registry = open_named(arguments, arguments.relay or default_relays(), root, writes=True)
     try:
         twin = await registry.get_by_account(root.account)
         if twin is None:

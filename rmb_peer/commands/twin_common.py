@@ -17,7 +17,7 @@ from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.runtime.relay_values import relay_url
 from rmb_peer.runtime.setting_values import plain, several, variable
 from rmb_peer.runtime.settings import Several, list_type, path_type
-from rmb_peer.runtime.site_files import relay_file
+from rmb_peer.runtime.site_files import own_file, relay_file
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.identity import Identity
@@ -96,11 +96,14 @@ def default_relays() -> list[str]:
     return [relay_url(one) for one in several(variable(RELAY_VARIABLE) or "") or (RELAY_DEFAULT,)]
 
 
-def open_named(arguments: argparse.Namespace, relays: list[str], identity: "Identity | None" = None) -> "Registry":
+def open_named(
+    arguments: argparse.Namespace, relays: list[str], identity: "Identity | None" = None, *, writes: bool = False
+) -> "Registry":
     """Open and return the twin registry that the command-line flags or the environment select.
 
     By default that is the registry of the `relays`. If the registry restricts access, requests are authenticated with
     `identity` and a relay ticket. The current task uses the pinned TLS keys and CAs of the flags from now on.
+    A command that `writes` the site's record builds on the saved one, if the relay has lost that.
 
     Raises:
         BadRequest: the registry URL is invalid.
@@ -123,6 +126,7 @@ def open_named(arguments: argparse.Namespace, relays: list[str], identity: "Iden
 
         with suppress(ValueError):
             view.relay_file = relay_file(config)
+            view.own_file = own_file(config) if writes else None
             view.gateway_store = site_redis(None, config)
     return registry
 

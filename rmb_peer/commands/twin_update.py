@@ -28,7 +28,7 @@ async def _update(arguments: argparse.Namespace) -> int:
     from rmb_peer.registry.base import RegistryRefused
 
     identity = read_identity(arguments)
-    registry = open_named(arguments, arguments.relay or default_relays(), identity)
+    registry = open_named(arguments, arguments.relay or default_relays(), identity, writes=True)
     try:
         known = await registry.get_by_account(identity.account)
         if known is None:

@@ -73,8 +73,8 @@ class NetworkView:
         gateway_store: for a program beside a gateway, the Redis URL or folder with that one's copy. It is read if none
             of the relays that this program knows responds.
         relay_file: the site's saved list of relays, which is read in the same case.
-        writes_relay_file: whether this program keeps that file up to date.
-        own_file: where this program reads and saves the site's own entries.
+        writes_relay_file: whether this program keeps that file, and the entries in `own_file`, up to date.
+        own_file: the site's own entries and record, which are returned to a relay that lacks them.
     """
 
     def __init__(self, key: bytes) -> None:

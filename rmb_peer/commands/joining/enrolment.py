@@ -191,13 +191,23 @@ async def _check_same_registry(site: SiteDirectory, invitation: Invitation, own:
 
 
 def notes_for(
-    site: SiteDirectory, name: str | None, known: Twin | None, twin: Twin, *, follows_relays: bool = False
+    site: SiteDirectory,
+    name: str | None,
+    known: Twin | None,
+    twin: Twin,
+    *,
+    follows_relays: bool = False,
+    added: Sequence[str] = (),
 ) -> list[str]:
-    """Return advice that follows from the site's registry record before (`known`) and after joining (`twin`)."""
+    """Return advice that follows from the site's registry record before (`known`) and after joining (`twin`).
+
+    `added` has the URLs of the relays that the record should keep besides the configured ones.
+    """
     is_working_key = twin.account != site.identity.account
+    flags = " ".join(f"--relay {shlex.quote(url)}" for url in (*site.config.relay, *added))
     unlisted = [
         f"the twin's record does not list {relay}, and a working key cannot add it: run `rmb-peer twin update --config "
-        f"{shlex.quote(str(site.file))} --mnemonic-file FILE` with the root key"
+        f"{shlex.quote(str(site.file))} {flags} --mnemonic-file FILE` with the root key"
         for relay in sorted(site.config.relay_names - twin.relays if is_working_key else ())
     ]
     if site.before is not None:

@@ -14,7 +14,7 @@ from rmb_peer.protocol.name_patterns import check_match, is_match
 from rmb_peer.protocol.names import RELAYS_MAX, relay_of_url
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import NotAdmitted, Registry, RegistryRefused, RegistryUnavailable
-from rmb_peer.registry.network.own_file import read_own_file, saved_site, write_own_file
+from rmb_peer.registry.network.own_file import saved_site, write_own_file
 from rmb_peer.registry.network.relays import addresses_of
 from rmb_peer.registry.network_view import name_mismatch
 from rmb_peer.registry.urls import network_key_of
@@ -56,8 +56,7 @@ async def enrol_in_network(site: SiteDirectory, invitation: Invitation, wanted_n
         view = registry.network()
         assert view is not None and site.network_keys is not None
         view.keys = site.network_keys
-        with as_owner(file.parent):
-            view.recall_own(read_own_file(file), site.identity.account)
+        view.own_file = file
         known = await _own_twin(registry, site, invitation)
         if known is not None:
             await registry.excluded()  # loads the directory
@@ -91,7 +90,8 @@ async def enrol_in_network(site: SiteDirectory, invitation: Invitation, wanted_n
             notes.append(name_mismatch(twin.id, name, wanted or ""))
         if known is not None and invitation.ticket is not None and not lost and (chosen or invitation.name) != name:
             notes.append(_ALREADY_MEMBER)
-        notes += notes_for(site, site.config.name, known, twin, follows_relays=True)
+        added = [one.url for one in view.directory.relays.values() if one.name in wish.relays - site.config.relay_names]
+        notes += notes_for(site, site.config.name, known, twin, follows_relays=True, added=added)
         site.network_keys = view.keys
         with as_owner(file.parent):
             if not write_own_file(file, view.own_entries()):

@@ -306,7 +306,8 @@ class DirectoryCopy:
 
     def _save_own(self) -> None:
         view = self.view
-        if self._is_prepared and view.own_file and view.own_site and set(view.own_entries()) != set(self._in_own_file):
+        may_write = self._is_prepared and view.writes_relay_file
+        if may_write and view.own_file and view.own_site and set(view.own_entries()) != set(self._in_own_file):
             self._in_own_file = view.own_entries()
             write_own_file(view.own_file, self._in_own_file)
 

@@ -23,6 +23,7 @@ from rmb_peer.registry.network.copy import DirectoryCopy
 from rmb_peer.registry.network.exchange import Exchange
 from rmb_peer.registry.network.feed import NetworkFeed
 from rmb_peer.registry.network.key_changes import KeyChanges
+from rmb_peer.registry.network.own_file import save_record, saved_record
 from rmb_peer.registry.network.relays import NetworkHosts
 from rmb_peer.registry.network.stored import StoredDirectory
 from rmb_peer.registry.network.tls_changes import TlsChanges
@@ -149,6 +150,10 @@ class NetworkRegistry(RelayHostedRegistry):
             await self._read_own_site(twin)
         return twin
 
+    async def put_keys(self, record: SignedTwin) -> None:
+        await super().put_keys(record)
+        self._save(record)
+
     async def put_name(self, signer: Signer, name: str) -> None:
         """Sign the name that the directory gives this site, for gateways of earlier releases. Reject any other."""
         twin = self._own_records.get(signer.account) or await self.get_by_account(signer.account)
@@ -203,7 +208,8 @@ class NetworkRegistry(RelayHostedRegistry):
 
     async def _fetch_by_account(self, account: bytes) -> SignedTwin | None:
         try:
-            return await super()._fetch_by_account(account)
+            fetch = self._fetch_own if account == self._account else super()._fetch_by_account
+            return await fetch(account)
         except AccountDeleted:
             if not self._is_removed(account):
                 with suppress(RegistryUnavailable):  # a removed site is rejected, and gets its removal as the reason
@@ -211,6 +217,26 @@ class NetworkRegistry(RelayHostedRegistry):
             if self._is_removed(account):
                 raise
             raise RegistryUnavailable("a relay says that this key was removed, but sent no signed removal") from None
+
+    async def _fetch_own(self, account: bytes) -> SignedTwin | None:
+        """Fetch this site's record. A relay that has lost a change of its keys is first given the saved record."""
+        if self._view.own_file and (saved := saved_record(self._view.own_file)):
+            served = None
+            with suppress(NotAdmitted, RegistryRefused):
+                served = await super()._fetch_by_account(account)
+            if served and (served.twin.id != saved.twin.id or served.twin.version >= saved.twin.version):
+                return served
+            if served or account in saved.twin.signers(int(time.time())):
+                self._view.twin_id = saved.twin.id
+                with suppress(RegistryUnavailable):
+                    await self._by_id(saved.twin.id)  # the relay needs the site's entry first
+                with suppress(NotAdmitted, RegistryRefused):  # it has a later record, or has excluded the site
+                    self._accepted(await self._newer.upload(saved))
+        return await super()._fetch_by_account(account)
+
+    def _save(self, record: SignedTwin) -> None:
+        if self._view.own_file and self._view.twin_id in (None, record.twin.id):
+            save_record(self._view.own_file, record)
 
     def _is_removed(self, account: bytes) -> bool:
         removed = self._view.signed.removed
@@ -315,6 +341,7 @@ class NetworkRegistry(RelayHostedRegistry):
                 raise self._ambiguous(twin_id)
             self._check_descent(record.twin, _Found(guest, None, None))
         twin = await super()._checked(record, asked_knowing=asked_knowing, remember=remember)
+        self._save(record)
         if guests.is_outdated(twin_id, twin.version):
             label = self._view.directory.partners.label(twin_id)
             raise RegistryUnavailable(f"the relay has only an outdated record of {label}: try again")

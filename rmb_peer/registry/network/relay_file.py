@@ -5,6 +5,7 @@ import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.fields import read_key
@@ -19,9 +20,14 @@ UNUSABLE = (OSError, ValueError, TypeError, KeyError, RecursionError, BadRequest
 _LOG = get_logger("registry")
 
 
+def read_field(path: Path, name: str) -> Any:
+    """Return a field of a JSON file. Raises one of `UNUSABLE`."""
+    return json.loads(read_text_file(path, _BYTES_MAX))[name]
+
+
 def read_entries(path: Path) -> list[Entry]:
     """Return a file's entries, unverified; none if it is missing. Raises one of `UNUSABLE`."""
-    values = json.loads(read_text_file(path, _BYTES_MAX))["entries"] if path.exists() else []
+    values = read_field(path, "entries") if path.exists() else []
     return list(map(Entry.from_json, values))
 
 
@@ -40,7 +46,7 @@ def read_relay_file(path: Path, keys: NetworkKeys) -> list[Entry]:
 def read_saved_keys(path: Path, keys: NetworkKeys) -> NetworkKeys:
     """Return the keys that the file has without their entry, as from an invitation; `keys` if those are no older."""
     with suppress(*UNUSABLE):  # the field is optional, and `read_relay_file` reports a damaged file
-        fields = json.loads(read_text_file(path, _BYTES_MAX))["keys"]
+        fields = read_field(path, "keys")
         network, recovery, signing = (read_key(fields[name]) for name in ("network", "recovery", "signing"))
         saved = NetworkKeys(network, recovery, fields["generation"], None if signing == network else signing)
         if network == keys.network and keys.recovery in (None, recovery) and not keys.is_later_than(saved):
