@@ -560,6 +560,8 @@ class BucketFollower:
             return False
         if await asyncio.to_thread(self.notes.may_be_hidden, one.key) and await self.local.head(one.key):
             raise StoreError("a source object with the name of its folder may hide it: rename that, or delete the copy")
+        if not await asyncio.to_thread(self.notes.is_newest, one):
+            raise Superseded
         return True
 
     async def _remove(self, one: PendingObject) -> None:

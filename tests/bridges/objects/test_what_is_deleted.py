@@ -12,7 +12,7 @@ from rmb_peer.bridges.objects import publisher as publisher_module
 from rmb_peer.bridges.objects import server as server_module
 from tests.bridges.objects import test_verifying
 from tests.bridges.objects.test_verifying import OBJECTS
-from tests.support.objects import NETWORK
+from tests.support.objects import NETWORK, becomes
 from tests.support.s3 import contents
 from tests.support.waiting import until
 
@@ -136,3 +136,19 @@ async def test_a_kept_copy_with_a_new_etag_stays_kept(pair):
     await sync(a, b, deletes=False)
     shutil.rmtree(b.folder)
     assert await sync(a, b) == OBJECTS
+
+
+async def test_a_deletion_is_dropped_if_the_object_returns_while_it_is_checked(pair):
+    a, b = pair
+    async with a.publishing("out"), b.following(a, "out", "into") as follower:
+        await until(lambda: follower.is_complete)
+
+        async def is_foreign(one):
+            await a.store.put("out", "a", b"back")
+            await until(lambda: not follower.notes.is_newest(one))
+            return False
+
+        follower._ownership.is_foreign = is_foreign
+        await a.store.delete("out", "a")
+        await becomes(b.store, "into", OBJECTS | {"a": b"back"})
+        assert not follower.counts["removed"]
