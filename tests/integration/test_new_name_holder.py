@@ -132,6 +132,9 @@ class GrownBackoff:
     def next_s(self):
         return self.pause_s
 
+    def lower_to(self, pause_s):
+        self.pause_s = min(self.pause_s, pause_s)
+
     def reset(self):
         self.pause_s = 0.1
 
