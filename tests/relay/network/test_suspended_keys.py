@@ -16,7 +16,7 @@ from tests.support.named_network import named_relay
 pytestmark = pytest.mark.slow
 
 
-async def test_the_root_key_of_a_suspended_site_changes_its_keys_and_nothing_else(tmp_path):
+async def test_the_root_key_of_a_suspended_site_changes_its_working_keys_and_nothing_else(tmp_path):
     async with named_relay(tmp_path) as relay:
         hq = await relay.join("hq")
         shop, root = await relay.join("shop")
@@ -37,5 +37,5 @@ async def test_the_root_key_of_a_suspended_site_changes_its_keys_and_nothing_els
             moved = sign_twin(replace(twin, relays=frozenset({"other.test"})), root)
             assert (await relay.request("PUT", f"/twins/{shop}", moved.to_json()))[0] == 401
             await registry.put_keys(sign_twin(twin, root))
-            await registry.put_keys(sign_twin(with_new_root(twin, root, new_root.account, None, now_s), new_root))
-        assert (await relay.request("GET", f"/network/sites/{shop}", key=root))[0] == 401
+        taken = sign_twin(with_new_root(twin, root, new_root.account, None, now_s), new_root)
+        assert (await relay.request("PUT", f"/twins/{shop}", taken.to_json()))[0] == 401
