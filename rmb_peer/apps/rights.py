@@ -37,15 +37,24 @@ READ = (
 )
 """The `rmb:` keys that applications only read."""
 
+OF_A_RELAY = ("relay.", "{relay.", *(f"stream:{digit}" for digit in range(10)))
+"""How a relay's keys begin, besides `rmb:`. On a shared server a login could reach them, as it starts in database 0."""
+
 _COMMANDS = (
     "+@read +@write +@connection +@transaction -@dangerous -@scripting -move -copy -select "
     "+eval +evalsha +script|load +script|exists +info +role +time +wait"
 )
 
 
-def acl_rules(digest: str, database: int = 0) -> list[str]:
-    """Return the arguments of `ACL SETUSER` after the name, for Redis 7 or Valkey. `digest` is the password's."""
-    own = keys.OWN_PREFIX  # an ACL cannot exclude a prefix, so these patterns match all that differs from it
-    others = [f"{own[:at]}[^{own[at]}]*" for at in range(len(own))] + [own[:at] for at in range(1, len(own))]
+def acl_rules(digest: str, database: int = 0, denied: tuple[str, ...] = ()) -> list[str]:
+    """Return the arguments of `ACL SETUSER` after the name, for Redis 7 or Valkey.
+
+    `digest` is the password's. `denied` has the prefixes of further keys that the login must not use.
+    """
+    following: dict[str, set[str]] = {}  # an ACL cannot exclude a prefix, so the patterns match all that differs
+    for prefix in (keys.OWN_PREFIX, *denied):
+        for at, character in enumerate(prefix):
+            following.setdefault(prefix[:at], set()).add(character)
+    others = [*(f"{start}[^{''.join(sorted(rest))}]*" for start, rest in following.items()), *filter(None, following)]
     patterns = [*(f"~{key}" for key in (*others, *WRITTEN)), *(f"%R~{key}" for key in READ)]
     return ["reset", "resetchannels", "on", f"#{digest}", *patterns, *_COMMANDS.split(), f"+select|{database}"]

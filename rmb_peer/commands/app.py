@@ -19,7 +19,7 @@ from redis.connection import parse_url
 from rmb_peer.apps.listening import listen, remove_unused
 from rmb_peer.apps.logins import APPLIED, CHANGED, LOGINS, USER_PREFIX, Login, read_logins
 from rmb_peer.apps.passwords import digest_of
-from rmb_peer.apps.rights import acl_rules
+from rmb_peer.apps.rights import OF_A_RELAY, acl_rules
 from rmb_peer.commands.backup import add_place_flags, place_of
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, add_action, complain, make_parser, print_table
 from rmb_peer.commands.shared.store import print_json
@@ -219,7 +219,7 @@ def _external(url: str, arguments: argparse.Namespace) -> None:
         raise ValueError(f"{there}. Run this on it and on each replica: ACL DELUSER {user}")
     if arguments.listen or arguments.socket:
         raise ValueError(f"{there}, so its own settings decide where it listens")
-    line = " ".join(("ACL SETUSER", user, *acl_rules(digest_of(password.encode()), parts.get("db", 0))))
+    line = " ".join(("ACL SETUSER", user, *acl_rules(digest_of(password.encode()), parts.get("db", 0), OF_A_RELAY)))
     complain(PROG, f"{printable(there)}. Run this on it and on each replica, then ACL SAVE or CONFIG REWRITE:\n{line}")
     kept = [pair for pair in parse_qsl(normal_url(url).partition("?")[2]) if pair[0] == "db"]
     print(_with_login(public_url(url), user, password) + (f"?{urlencode(kept)}" if kept else ""))

@@ -15,6 +15,7 @@ from hiredis import pack_command
 from redis.asyncio import Redis
 from redis.exceptions import AuthenticationError, NoPermissionError, ResponseError
 
+from relay.store.keys import OURS
 from rmb_peer.apps import entrance
 from rmb_peer.apps.logins import LOGINS
 from rmb_peer.cli import main
@@ -220,8 +221,10 @@ async def test_an_external_redis_gets_an_acl_line(site):
     await site.admin.execute_command(*ended.err.splitlines()[-1].split())
     async with Redis.from_url(ended.out.decode().strip()) as redis:
         assert (await redis.client_info())["db"] == 3
-        with pytest.raises(NoPermissionError):
-            await redis.get(keys.PREKEYS)
+        for key in (keys.PREKEYS, *(prefix + b"7" for prefix in OURS)):
+            with pytest.raises(NoPermissionError):
+                await redis.get(key)
+        assert not await redis.exists("relay", "reply", "r", "stream:events", "{shop}", "msgbus.order")
 
 
 async def test_logins_outlive_a_flush_unless_they_are_removed(site):
