@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
@@ -23,6 +23,7 @@ from relay.store.disk import sync_to_disk
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.errors import reason_of
+from rmb_peer.store.replica_setting import split_replicas
 
 if TYPE_CHECKING:
     from relay.directory.live import LiveDirectory
@@ -38,7 +39,7 @@ _LOG = get_logger("relay")
 
 
 class OwnKeys:
-    """Holds what identifies this relay, and stores all of it again if Redis is emptied.
+    """Holds what identifies this relay, and stores all of it again if Redis loses any of it.
 
     Attributes:
         certificates: set with `--tls own`; `about` then has their pin.
@@ -52,14 +53,18 @@ class OwnKeys:
         about: RelayDescription,
         store: Store,
         secrets: dict[str, bytes | str],
+        replaced: Sequence[bytes] = (),
+        replicas: int = 0,
     ) -> None:
-        """`secrets` has the private keys that `store` holds, by Redis key."""
+        """`secrets` has the private keys that `store` holds, by Redis key, and `replaced` the retired public ones."""
         self.identity = identity
         self.certificates = certificates
         self.about = about
         self.live: LiveDirectory | None = None
         self._redis: Any = store
         self._secrets = secrets
+        self._replaced = replaced
+        self._replicas = replicas
 
     async def store_description(self, invitations: Invitations) -> None:
         """Store what commands need to know about this relay, and put its keys on disk. A failure is only logged."""
@@ -85,8 +90,11 @@ class OwnKeys:
                 await self.restore(invitations)
 
     async def restore(self, invitations: Invitations) -> None:
-        """Store everything again if Redis has lost it, or raise `RegistryUnavailable`."""
-        if not await answer_of(self._redis.exists(keys.ABOUT)):
+        """Store everything again if Redis has lost a part, as one shard can. Raise `RegistryUnavailable` on failure."""
+        optional = {keys.REPLACED_KEYS: self._replaced, keys.REPLICAS: self._replicas}
+        of_network = () if self.live is None else (keys.NETWORK, keys.FORMAT)
+        expected = [keys.ABOUT, *self._secrets, *of_network, *filter(optional.get, optional)]
+        if not all([await answer_of(self._redis.exists(key)) for key in expected]):
             await self._store(invitations)
             event(_LOG, logging.WARNING, "Redis had lost this relay's keys: they are stored again")
 
@@ -100,9 +108,14 @@ class OwnKeys:
                     await self.live.look()
 
     async def _store(self, invitations: Invitations) -> None:
-        """Write the keys first, because a network without them cannot start. The description marks the end."""
+        """Write the keys first, because a network without them cannot start."""
         for key, value in self._secrets.items():
             await answer_of(self._redis.set(key, value, nx=True))
+        if self._replaced:
+            await answer_of(self._redis.hset(keys.REPLACED_KEYS, mapping=dict.fromkeys(self._replaced, 1)))
+        await answer_of(
+            self._redis.set(keys.REPLICAS, self._replicas) if self._replicas else self._redis.unlink(keys.REPLICAS)
+        )
         if self.live is not None:
             await keep_network(self._redis, self.live.network)
         await answer_of(invitations.tell(self.about))
@@ -110,14 +123,14 @@ class OwnKeys:
 
 
 async def _replaced_keys(redis: Any) -> list[bytes]:
-    """Finish an interrupted `rmb-relay replace-key`, and return the fields of `keys.REPLACED_KEYS`."""
+    """Finish an interrupted `rmb-relay replace-key`, and return the keys and pins in `keys.REPLACED_KEYS`."""
     try:
         if not await redis.exists(keys.REPLACED_KEYS):
             return []
-        from relay.signin.new_secrets import finish_replacement
+        from relay.signin.new_secrets import PENDING, finish_replacement
 
         await finish_replacement(redis)
-        return list(await redis.hkeys(keys.REPLACED_KEYS))
+        return [field for field in await redis.hkeys(keys.REPLACED_KEYS) if field != PENDING.encode()]
     except (*STORE_ERRORS, RegistryUnavailable) as error:
         raise StartFailed(f"cannot read the relay's keys: {reason_of(error)}") from error
 
@@ -153,4 +166,7 @@ async def open_own_keys(
         secrets = {key: value for key in (keys.IDENTITY, keys.TLS_KEY) if (value := await store.get(key))}
     except STORE_ERRORS as error:
         raise StartFailed(f"cannot read the relay's keys: {reason_of(error)}") from error
-    return OwnKeys(identity, certificates, about_relay(config, port, identity.public_key, tls_pin), store, secrets)
+    about = about_relay(config, port, identity.public_key, tls_pin)
+    url = next(iter(config.redis_cluster), config.redis_url)
+    replaced = await _replaced_keys(store)  # a new TLS key may have retired the former one
+    return OwnKeys(identity, certificates, about, store, secrets, replaced, split_replicas(url)[1] if url else 0)

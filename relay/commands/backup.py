@@ -19,6 +19,7 @@ from relay.store.keys import (
     PARTNER_LINKS,
     PROCESSES,
     REGISTRY_FEED,
+    REPLICAS,
 )
 from rmb_peer.embedded.backup_commands import add_backup_flags, back_up_command
 from rmb_peer.store.backup import BackupScope, ClusterKeys
@@ -44,7 +45,7 @@ RELAY = BackupScope(
     (REGISTRY_FEED, COPY_STATE + COPY, NETWORK_PEERS, PARTNER_LINKS, PROCESSES),
     _CLUSTER,
     newest=NEW_KEY_FORMAT,
-    spared=(DIRECTORY_REPLACED,),
+    spared=(DIRECTORY_REPLACED, REPLICAS),
     other_identity=other_relay,
 )
 

@@ -89,7 +89,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 async def _run(flags: argparse.Namespace) -> int:
-    async with opened_store(flags) as client:
+    async with opened_store(flags, writes=flags.command != "list") as client:
         outboxes = Outboxes(client, process="command", entries_max=0, bytes_max=0)
         try:
             return await (_list(flags, outboxes) if flags.command == "list" else _set_flags(flags, outboxes))

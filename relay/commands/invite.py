@@ -192,7 +192,7 @@ def main(argv: list[str]) -> int:
 
 
 async def _run(flags: argparse.Namespace) -> int:
-    async with opened_store(flags) as store:
+    async with opened_store(flags, writes=not (flags.list or flags.address)) as store:
         network = await network_in(store)
         invitations = Invitations(store, time.time) if network is None else NetworkInvitations(store, network.writer)
         if flags.list:

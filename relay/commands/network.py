@@ -104,17 +104,23 @@ def run_in_network(
     run: Callable[[argparse.Namespace, OpenNetwork], Awaitable[int]],
     *,
     if_stopped: bool = False,
+    writes: bool = True,
 ) -> int:
     """Parse the arguments of `rmb-relay NAME`, open the relay's network, and return the exit code of `run`.
 
     A `RegistryRefused`, a failure of Redis and the lack of a network are printed, and give the exit code 1.
     With `if_stopped`, the command also works on the embedded Redis of a relay that does not run.
+    `writes` is for `opened_store`; the subcommand `list` and `--dry-run` never write.
     """
     flags = parser.parse_args(argv)
     find_relay(parser, flags)
+    writes = writes and getattr(flags, "command", None) != "list" and not getattr(flags, "dry_run", False)
 
     async def opened() -> int:
-        async with started_store(name, flags) if if_stopped else nullcontext(), opened_store(flags) as store:
+        async with (
+            started_store(name, flags) if if_stopped else nullcontext(),
+            opened_store(flags, writes=writes) as store,
+        ):
             return await run(flags, await open_network(store))
 
     try:

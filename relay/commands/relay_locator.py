@@ -16,6 +16,7 @@ from rmb_peer.runtime.ownership import is_trusted, planted
 from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.setting_values import plain
 from rmb_peer.runtime.settings import path_type
+from rmb_peer.store.library import responds
 
 LOCATOR_HELP = f"""\
 If no flag names a relay, the command uses RMB_RELAY_CONFIG and RMB_RELAY_REDIS, else ./{DATA_FOLDER}. If that
@@ -47,7 +48,9 @@ def find_relay(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> Re
         config = _read_config(parser, flags)
     config = replace(config, data_folder=_folder_in_use(config.data_folder, flags))
     flags.data = config.data_folder
-    flags.redis = redis or next(iter(config.redis_cluster), config.redis_url)
+    flags.redis = redis or config.redis_url
+    if not redis and config.redis_cluster:
+        flags.redis = next(filter(responds, config.redis_cluster), config.redis_cluster[0])
     return config
 
 

@@ -38,7 +38,7 @@ other relay, and then asks if it runs on a terminal. After a theft, add --no-han
 
 def main(argv: Sequence[str]) -> int:
     """Run `rmb-relay relays` with the arguments after its name, and return the exit code."""
-    return run_in_network("relays", build_parser(), argv, _run, if_stopped="remove" in argv)
+    return run_in_network("relays", build_parser(), argv, _run, if_stopped="remove" in argv, writes="remove" in argv)
 
 
 def build_parser() -> argparse.ArgumentParser:

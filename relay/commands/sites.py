@@ -33,7 +33,7 @@ relays to ask. `clones at` means that two gateways run with that site's key.
 
 def main(argv: Sequence[str]) -> int:
     """Run `rmb-relay sites` with the arguments after its name, and return the exit code."""
-    return run_in_network("sites", build_parser(), argv, _run)
+    return run_in_network("sites", build_parser(), argv, _run, writes=False)
 
 
 def build_parser() -> argparse.ArgumentParser:

@@ -3,7 +3,8 @@
 import argparse
 import shutil
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager, suppress
+from functools import partial
 
 from redis.exceptions import ResponseError
 
@@ -12,7 +13,9 @@ from relay.commands.relay_locator import add_locator_flags
 from relay.directory.store import KEY_REPLACED
 from relay.registry.errors import NoAgreement
 from relay.store.client import STORE_ERRORS, Store, connect, detect_cluster
+from relay.store.keys import REPLICAS
 from rmb_peer.embedded.valkey import STORE_FOLDER, EmbeddedServerFailed, EmbeddedValkey, checked_url_in
+from rmb_peer.store.replica_setting import has_replicas, with_replicas
 
 ANSWER_S_MAX = 30.0
 """Timeout in seconds for one Redis command; generous, to allow for a slow disk."""
@@ -25,18 +28,22 @@ def add_store_flags(parser: argparse.ArgumentParser) -> None:
 
 
 @asynccontextmanager
-async def opened_store(flags: argparse.Namespace) -> AsyncIterator[Store]:
+async def opened_store(flags: argparse.Namespace, *, writes: bool = False) -> AsyncIterator[Store]:
     """Yield a client for the Redis given by `--redis` or `--data`.
+
+    With `writes`, it waits for as many replicas as the relay does, unless the URL has its own number.
 
     Raises:
         ValueError: the Redis URL is invalid, or the socket is another user's.
     """
     url = flags.redis or checked_url_in(flags.data)
-    client = connect([url], cluster=await detect_cluster(url, ANSWER_S_MAX), timeout_s=ANSWER_S_MAX, once=True)
-    try:
+    client_of = partial(connect, cluster=await detect_cluster(url, ANSWER_S_MAX), timeout_s=ANSWER_S_MAX, once=True)
+    if writes and flags.redis and not has_replicas(url):
+        async with aclosing(client_of([url])) as client:
+            if replicas := await client.get(REPLICAS):
+                url = with_replicas(url, int(replicas))
+    async with aclosing(client_of([url])) as client:
         yield client
-    finally:
-        await client.aclose()
 
 
 @asynccontextmanager

@@ -108,7 +108,7 @@ def _site_or_account(text: str) -> int | str | bytes:
 
 
 async def _run(flags: argparse.Namespace) -> int:
-    async with opened_store(flags) as store:
+    async with opened_store(flags, writes=flags.command != "list") as store:
         if flags.command != "detach" and await answer_of(store.exists(keys.NETWORK)):
             from relay.commands.network import open_network
             from relay.commands.network_twins import run_twins

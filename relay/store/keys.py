@@ -203,6 +203,9 @@ ABOUT = "relay.about"
 `rmb-relay invite` read.
 """
 
+REPLICAS = "relay.replicas"
+"""Key of a Redis string with the relay's `--redis-replicas`, if that is above 0, for commands that lack the setting."""
+
 INVITATIONS = "relay.invitations"
 """Key of a Redis hash of invitations: the hex SHA-256 of each ticket maps to the invitation's name and expiry as JSON.
 """

@@ -23,7 +23,7 @@ from rmb_peer.runtime.quantities import read_duration
 from rmb_peer.runtime.settings import flag_type, path_type
 from rmb_peer.store.backup import PAUSE_S_DEFAULT, BackupScope, CopyResult, NotEmpty, back_up, restore
 from rmb_peer.store.errors import reason_of
-from rmb_peer.store.library import AWAY, open_synchronous_redis
+from rmb_peer.store.library import AWAY, open_synchronous_redis, responds
 from rmb_peer.store.replica_setting import split_replicas
 from rmb_peer.store.replicas import UNCONFIRMED
 from rmb_peer.store.url import public_url
@@ -210,7 +210,7 @@ async def with_embedded(folder: Path, work: "Callable[[Redis, bool], T]") -> T:
 
     If that server is not running, it is started just for the call, and `work` gets true as its second argument.
     """
-    if await asyncio.to_thread(_is_running, url := checked_url_in(folder)):
+    if await asyncio.to_thread(responds, url := checked_url_in(folder), ANSWER_S_MAX):
         return await asyncio.to_thread(_with_client, url, lambda redis: work(redis, False))
     has_store = (folder / STORE_FOLDER).exists()
     with nullcontext() if has_store else _removed_on_failure(folder):
@@ -241,13 +241,6 @@ def _removed_on_failure(folder: Path) -> Iterator[None]:
             for path in directories:
                 path.rmdir()
         raise
-
-
-def _is_running(url: str) -> bool:
-    try:
-        return _with_client(url, lambda redis: bool(redis.ping()))
-    except AWAY:
-        return False
 
 
 def _with_client(url: str, work: "Callable[[Redis], T]") -> T:

@@ -263,6 +263,15 @@ def open_synchronous_redis(url: str, *, answer_s_max: float) -> "synchronous.Red
     return redis
 
 
+def responds(url: str, answer_s_max: float = SILENT_S) -> bool:
+    """Return whether the server at `url` responds to PING. This blocks."""
+    try:
+        with open_synchronous_redis(url, answer_s_max=answer_s_max) as redis:
+            return bool(redis.ping())
+    except (*AWAY, ValueError):
+        return False
+
+
 def _connect_s_max(primary: Primary | None) -> float:
     """Return the connect timeout. With Sentinels it is shorter, because the next attempt may reach a new primary."""
     return SILENT_S if primary is not None and primary.name else CONNECT_S_MAX

@@ -16,6 +16,7 @@ from tests.support.cluster import cluster, tolerate_stalls
 from tests.support.hosted_registry import signer
 from tests.support.mailboxes import redis_mailboxes
 from tests.support.named_network import relay_on
+from tests.support.ports import CLOSED
 from tests.support.processes import run_here
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
@@ -129,3 +130,11 @@ async def test_a_network_on_a_cluster_keeps_its_removals(shards, tmp_path):
     await succeeds("restore", tmp_path / "one", "--replace", *where)
     listed = (await run_here(main, "sites", *where)).out
     assert b"lisbon" in listed and b"porto" not in listed
+
+
+async def test_commands_work_while_the_first_listed_server_is_down(shards, tmp_path):
+    nodes, store = shards
+    await RegistryStore(store).put(signer("a"), frozenset(), None)
+    (config := tmp_path / "relay.toml").write_text(f'redis-cluster = ["redis://127.0.0.1:{CLOSED}", "{nodes[1].url}"]')
+    await succeeds("backup", tmp_path / "one", "--config", config)
+    await succeeds("invite", "--list", "--config", config)
