@@ -86,6 +86,7 @@ from relay.start_failed import StartFailed
 from relay.store.client import STORE_ERRORS
 from relay.store.keys import ABOUT
 from relay.store.lease import Lease
+from rmb_peer.embedded.left_behind import left_behind
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.names import normalize_relay
 from rmb_peer.registry.cached import CachedRegistry
@@ -202,6 +203,7 @@ class RelayApp:
         self.url = f"ws://{local_address_of(listener)}"
         with suppress(*STORE_ERRORS):  # the steps that need Redis report its failure
             self._is_restart = bool(await up.client.exists(ABOUT))
+        self._left_behind = await left_behind(config.data_folder, is_new=not self._is_restart)
         keys = await open_own_keys(config, up.client, up.domains, port, up.run, self._now_s)
         self.identity = keys.identity
         self.tls_pin = keys.about.tls_pin
@@ -421,7 +423,8 @@ class RelayApp:
     def _problem_notices(self, total: Total) -> list[Notice]:
         failing = failing_relays(self.federation.relays.statuses()) if self.federation else []
         of_network = self.network.monitor.notices if self.network else []
-        return relay_notices(self.readiness.latest(), total, failing) + of_network
+        unused = [Notice(problem, problem.cause) for problem in self._left_behind()]
+        return unused + relay_notices(self.readiness.latest(), total, failing) + of_network
 
     async def _give_notice(self, readiness: Readiness) -> None:
         """Begin the shutdown by failing `/readyz`, and keep serving for `drain_notice_s` seconds.

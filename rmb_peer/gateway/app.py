@@ -58,9 +58,9 @@ from rmb_peer.queues.keys import twin_key
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.cached import STALE_S, CachedRegistry
 from rmb_peer.registry.credentials import Credentials
-from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.opening import open_registry
 from rmb_peer.registry.persistent_cache import PersistentTwinCache
+from rmb_peer.registry.pin_copy import PinCopy
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.reloads import Reloads
@@ -242,7 +242,10 @@ class Gateway:
             else:
                 stack.enter_context(self._standby_status.showing(collector))
             registry = await stack.enter_async_context(self._registry(self._config.relay))
-            registry.remember(KnownTwins.in_redis(queues.call))
+            pin_copy = PinCopy() if self._standby is None else self._standby.pins
+            registry.remember(await pin_copy.open(queues.call))
+            queues.rollbacks.copies.append(pin_copy.commands)
+            collector.problem_sources.append(store.problems)
             self._rules.groups.attach(registry.network())
             collector.problem_sources.extend((self._rules.problems, registry.problems))
             collector.access = self._rules.exposure

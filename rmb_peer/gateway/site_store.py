@@ -13,6 +13,7 @@ from redis.exceptions import RedisError
 
 from rmb_peer.apps.entrance import Entrance
 from rmb_peer.connections.listener import expire_former_advert
+from rmb_peer.embedded.left_behind import left_behind
 from rmb_peer.embedded.valkey import FSYNC_NOT_APPLIED, EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.monitoring.status import StatusCollector
@@ -22,7 +23,7 @@ from rmb_peer.queues.connection import connect
 from rmb_peer.queues.instance_guard import TIMEOUT_S, AnotherGateway, InstanceGuard, describe, gateway_client_name
 from rmb_peer.queues.instance_key import InstanceKey
 from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.keys import FORMAT
+from rmb_peer.queues.keys import FORMAT, OWN_RECORD
 from rmb_peer.queues.lease_events import LeaseEvent, listen
 from rmb_peer.queues.lease_upkeep import GatewayJanitor, await_workers, let_workers_finish
 from rmb_peer.queues.overdue_search import OverdueSearch
@@ -30,6 +31,7 @@ from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.queues.stranded import StrandedRequests
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.problems import ProblemSource
 from rmb_peer.runtime.tasks import TaskGroup, end_tasks, unless_stopped
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.data_format import COMPACT_FORMAT, check_format
@@ -68,6 +70,7 @@ class SiteStore:
         stranded: what the janitor knows of the requests that live workers hold.
         searching: the task, if any, that removes expired requests until the gateway runs.
         is_embedded: whether the gateway has started this server.
+        problems: reports embedded data that the gateway has left behind.
     """
 
     url: str
@@ -79,6 +82,7 @@ class SiteStore:
     stranded: StrandedRequests = field(default_factory=StrandedRequests)
     searching: list[asyncio.Task[None]] = field(default_factory=list)
     is_embedded: bool = False
+    problems: ProblemSource = tuple
 
     def address(self) -> StoreAddress:
         """Return the address for further `StoreClient`s."""
@@ -199,7 +203,8 @@ async def open_store(
         )
         instance = InstanceKey(queues.call)
 
-        async def check() -> None:
+        async def check() -> bool:
+            """Take the database, and return whether it is new."""
             await guard.wait_until_gone(TIMEOUT_S if fence is None else 0.0)
             await instance.wait_until_free(guard.is_listed)
             if check_owner is not None:
@@ -209,13 +214,15 @@ async def open_store(
             await await_workers(redis, is_embedded=is_embedded(config.redis))
             if is_embedded(config.redis):
                 await expire_former_advert(redis)
+            return not await redis.exists(OWN_RECORD)
 
-        async def prepare() -> None:
+        async def prepare() -> ProblemSource:
             try:
-                await when_confirmed(check)
+                is_new = await when_confirmed(check)
             except RedisError as error:
                 raise RedisUnavailable(f"Redis at {public_url(url)} failed: {error}") from None
             await queues.dead_letters.note_earlier()
+            return await left_behind(config.data, is_new=is_new)
 
         search = None
         searching = list[asyncio.Task[None]]()
@@ -223,7 +230,7 @@ async def open_store(
             waiting = WaitingRequests(queues.store, queues.service_lists, journal, keep_overdue=config.keep_overdue)
             search = waiting.search
         try:
-            await unless_stopped(prepare(), stop)
+            unused = await unless_stopped(prepare(), stop)
             if entrance is not None:
                 if search is not None and not config.keep_overdue:
                     await unless_stopped(_remove_expired(search), stop)
@@ -239,6 +246,7 @@ async def open_store(
                 instance,
                 app_problems=problems,
                 searching=searching,
+                problems=unused,
                 is_embedded=is_embedded(config.redis),
             )
             await end_tasks(searching)

@@ -8,7 +8,8 @@ restarts with that status has therefore lost nothing but heartbeats.
 """
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from itertools import chain, islice
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.retrying_store import RetryingStore
@@ -27,6 +28,7 @@ local found, is_saved = redis.call('MGET', KEYS[1])[1], file_end() ~= ARGV[2]
 write(is_saved, 'SET', KEYS[1], ARGV[1])
 return {{found, is_saved, is_saved and may_have_restarted(ARGV[2])}}
 """
+_BATCH = 500
 _LOG = get_logger("queues")
 
 
@@ -37,11 +39,13 @@ class Rollbacks:
     Attributes:
         count: rollbacks detected since startup.
         listeners: called after each rollback, to rewrite their own keys.
+        copies: each returns the commands that write back data which is also held in memory.
     """
 
     def __init__(self, store: RetryingStore) -> None:
         self.count = 0
         self.listeners: list[Callable[[], None]] = []
+        self.copies: list[Callable[[], Iterable[Command]]] = []
         self._store = store
         self._lasting: dict[str, Command] = {}
         self._published: bytes | None = None
@@ -94,6 +98,8 @@ class Rollbacks:
             effect="messages that it held may be lost or repeated; new messages are not affected",
             advice="if it crashed, set `appendonly yes`",
         )
-        await self._store.call_many([*_FORMAT, *self._lasting.values()])
+        commands = chain([*_FORMAT, *self._lasting.values()], *(copy() for copy in self.copies))
+        while batch := list(islice(commands, _BATCH)):
+            await self._store.call_many(batch)
         for listener in self.listeners:
             listener()

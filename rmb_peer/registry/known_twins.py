@@ -13,7 +13,7 @@ import asyncio
 import json
 import logging
 import shlex
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -140,11 +140,11 @@ class KnownTwins:
         self._warned = False
 
     @classmethod
-    def in_redis(cls, call: "Call") -> "KnownTwins":
+    def in_redis(cls, call: "Call", table: Callable[["Call", str], PinTable] = RedisPinTable) -> "KnownTwins":
         """Return a store of trusted twin keys that is kept in a gateway's Redis; `call` sends one Redis command."""
-        pins, changed, records = (RedisPinTable(call, KNOWN_TWINS + end) for end in ("", ":changed", ":records"))
-        sites = [RedisPinTable(call, KNOWN_TWINS + end) for end in (":names", ":names:changed")]
-        more = MoreTables(*(RedisPinTable(call, f"{KNOWN_TWINS}:{kind}") for kind in MoreTables._fields))
+        pins, changed, records = (table(call, KNOWN_TWINS + end) for end in ("", ":changed", ":records"))
+        sites = [table(call, KNOWN_TWINS + end) for end in (":names", ":names:changed")]
+        more = MoreTables(*(table(call, f"{KNOWN_TWINS}:{kind}") for kind in MoreTables._fields))
         return cls(pins, changed, records=records, sites=sites, more=more)
 
     @classmethod

@@ -111,13 +111,13 @@ class RedisPinTable(PinTable):
         return list(await self._call("HMGET", self._key, *fields))
 
     async def put(self, field: str, value: str) -> None:
-        await self._call("HSET", self._key, field, value)
+        await self.put_many({field: value})
 
     async def put_many(self, values: Mapping[str, str]) -> None:
         await self._call("HSET", self._key, *(text for pair in values.items() for text in pair))
 
     async def delete(self, field: str) -> None:
-        await self._call("HDEL", self._key, field)
+        await self.delete_many([field])
 
     async def delete_many(self, fields: Sequence[str]) -> None:
         await self._call("HDEL", self._key, *fields)

@@ -8,9 +8,11 @@ from redis.asyncio import Redis
 from relay.store.keys import REGISTRY_RECORDS
 from rmb_peer.embedded.valkey import url_in
 from rmb_peer.queues import keys
-from tests.support.programs import RelayProgram, payload, running, site
-from tests.support.services import put_back, snapshot
-from tests.support.waiting import PATIENCE_S
+from rmb_peer.registry.known_twins import KNOWN_TWINS
+from tests.support.programs import GatewayProgram, RelayProgram, new_secret, payload, running, site
+from tests.support.services import put_back, snapshot, valkey
+from tests.support.standby_site import STANDBY, site_on
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.slow
 LOST = "Redis has lost data: it was flushed, or went back to an earlier state"
@@ -49,3 +51,44 @@ async def test_requests_work_after_each_store_has_lost_data(tmp_path):
         async with asyncio.timeout(PATIENCE_S):
             while await relay_store.hlen(REGISTRY_RECORDS) < 2:
                 await asyncio.sleep(0.02)
+
+
+async def test_a_gateway_writes_its_pins_back_even_those_that_it_has_not_used(tmp_path):
+    async with running(relay := RelayProgram(tmp_path / "relay")), valkey(tmp_path / "store") as (store, redis):
+        await redis.hset(KNOWN_TWINS, "7 other", "00" * 32 + " 1")
+        await redis.hset(f"{KNOWN_TWINS}:names", "shop other", "7 " + "00" * 32)
+
+        async def tables():
+            return {key: await redis.hgetall(key) for key in await redis.keys(f"{KNOWN_TWINS}*")}
+
+        async with running(gateway := GatewayProgram([relay.url], store.url, new_secret())):
+            await gateway.connected()
+            await until(lambda: redis.exists(keys.STATUS_LIVE))
+            before = await tables()
+            await redis.flushall()
+        after = await tables()
+        assert all(before[key].keys() <= after.get(key, {}).keys() for key in before)
+
+
+async def test_a_gateway_reports_the_embedded_data_that_it_has_left_behind(tmp_path):
+    (tmp_path / "former/appendonlydir").mkdir(parents=True)
+    secret = new_secret()
+    async with running(relay := RelayProgram(tmp_path / "relay")), valkey(tmp_path / "store") as (store, redis):
+        for severity in ("error", "warning"):
+            async with running(GatewayProgram([relay.url], store.url, secret, f"--data={tmp_path}/former")) as gateway:
+                await gateway.connected()
+            assert f'"embedded_data_unused","severity":"{severity}"'.encode() in await redis.get(keys.STATUS_LIVE)
+
+
+async def test_a_gateway_that_lost_its_lease_in_a_flush_writes_its_pins_back(tmp_path):
+    async with valkey(tmp_path / "store") as (store, redis), site_on(tmp_path, store.url, redis) as gateways:
+        await redis.hset(KNOWN_TWINS, "7 other", "00" * 32 + " 1")
+        await gateways.start("gateway runs", *STANDBY)
+        await redis.pipeline().flushall().set(keys.STANDBY, "successor-1").execute()
+        await redis.client_kill_filter(_type="normal")
+
+        async def is_back():
+            await redis.set(keys.STANDBY, "successor-1")
+            return await redis.hexists(KNOWN_TWINS, "7 other")
+
+        await until(is_back)

@@ -183,7 +183,7 @@ async def assert_everywhere(relay, code, tmp_path, capsys):
 async def test_each_code_has_a_cause_and_a_row_in_the_docs():
     source = "".join(path.read_text() for path in ROOT.glob("relay/**/*.py"))
     codes = set(re.findall(r'\bnotice\(\s*"(\w+)"', source))
-    assert codes == CAUSES.keys() == documented().keys() - {"network_problem"}
+    assert codes == CAUSES.keys() == documented().keys() - {"network_problem", "embedded_data_unused"}
     of_network = "".join(path.read_text() for path in ROOT.glob("relay/network/**/*.py"))
     assert not re.findall(r'\bnotice\(\s*"(?!network_|partner_)\w+', of_network), "strangers would see this code"
 

@@ -19,6 +19,7 @@ from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.queues import keys
 from rmb_peer.queues.instance_guard import DEAD_IDLE_S, AnotherGateway, describe
+from rmb_peer.registry.pin_copy import PinCopy
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.service_manager import READY, tell
@@ -57,6 +58,7 @@ class Standby:
         losses: terms that ended because the lease was lost.
         waits_for: what keeps this gateway from becoming active; `None` until Redis has responded.
         obstacle: why this gateway cannot compete for the lease yet.
+        pins: this gateway's copy from its last term, until a successor is seen.
     """
 
     def __init__(
@@ -70,6 +72,7 @@ class Standby:
         self.losses = 0
         self.waits_for: str | None = None
         self.obstacle: str | None = None
+        self.pins = PinCopy()
         self._url = url
         self._key_check = key_check
         self._is_redis_checked = False
@@ -163,7 +166,7 @@ class Standby:
                 if self.obstacle is not None:
                     self._report(self.obstacle, logging.WARNING)
                     pause_s = LEASE_S / 5
-                elif not self.candidate.may_take(is_free := await self.lease.watch()):
+                elif not self.candidate.may_take(is_free := await self._watch()):
                     self._note_holder(is_free)
                 elif await self._plain_gateway_runs():
                     pause_s = LEASE_S / 5  # CLIENT LIST is costly on a busy server
@@ -175,6 +178,22 @@ class Standby:
                 self.obstacle = f"the standby cannot use Redis: {reason_of(error)}"
                 self._report(f"Redis: {reason_of(error)}", logging.WARNING)
             await asyncio.sleep(pause_s)
+
+    async def _watch(self) -> bool:
+        """Return whether the lease is free. If it was lost together with the data, first put back the missing pins.
+
+        That needs no fence, because nothing is overwritten.
+        """
+        is_free = await self.lease.watch()
+        if self.lease.rolled_back:
+            async with open_redis(self._url, socket_timeout=LEASE_S) as redis:
+                pipeline = redis.pipeline(transaction=False)
+                for _, key, field, value in self.pins.commands():
+                    pipeline.hsetnx(key, field, value)
+                await pipeline.execute(raise_on_error=False)  # a full Redis must not prevent a takeover
+        if self.lease.rolled_back or not is_free:
+            self.pins = PinCopy()
+        return is_free
 
     async def _check_redis(self) -> str | None:
         """Return why Redis is unavailable, until it has been found suitable once. Raise `OtherError` if it is not."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -131,3 +132,27 @@ async def test_a_new_network_is_a_warning_and_the_expected_key_prevents_it(host,
             await one.start(*flags, "--network-key", key)
     assert not await one.redis.exists(*OWN)
     assert [line.levelname for line in caplog.records if "network is new" in line.message] == ["WARNING"]
+
+
+async def test_each_key_returns_by_itself_as_after_the_loss_of_one_shard(host, monkeypatch):
+    monkeypatch.setattr(own_keys, "LOOK_S", 0.01)
+    one = await host("a")
+    await one.redis.hset(keys.REPLACED_KEYS, "stolen", 1)
+    await one.found(tls="own")
+    for key in (*OWN, keys.REPLACED_KEYS, keys.FORMAT):
+        read = partial(one.redis.get if key in OWN else one.redis.hgetall, key)
+        before = await read()
+        await one.redis.delete(key)
+        await until(read, equals=before)
+
+
+async def test_embedded_data_that_is_left_behind_is_reported_until_it_is_renamed(host, tmp_path):
+    one = await host("a")
+    one.folder = tmp_path / "former"
+    (left := one.folder / "appendonlydir").mkdir(parents=True)
+    for severity in ("error", "warning"):
+        await one.stop()
+        metrics = (await one.found()).app.metrics
+        assert f'code="embedded_data_unused",severity="{severity}"'.encode() in metrics.text()
+    left.rename(tmp_path / "old")
+    assert b"embedded_data_unused" not in metrics.text()

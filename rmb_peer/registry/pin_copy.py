@@ -1,0 +1,67 @@
+"""A gateway's copy in memory of its pins and its directory, which it writes back if Redis loses data."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.registry.known_twins import KNOWN_TWINS, KnownTwins
+from rmb_peer.registry.pin_tables import PinTable, RedisPinTable, storage
+
+if TYPE_CHECKING:
+    from rmb_peer.registry.persistent_cache import Call
+
+
+class PinCopy:
+    """All entries that this process has read or written. Reads still go to Redis, which other programs change too."""
+
+    def __init__(self) -> None:
+        self._tables: dict[str, dict[str, bytes]] = {}
+
+    async def open(self, call: "Call") -> KnownTwins:
+        """Return the pins in Redis. All pinned keys are read now; a gateway loads its other tables as it starts."""
+        with suppress(RegistryUnavailable):  # the next step that needs the pins reports it
+            async with storage("the pinned keys"):
+                await self._table(call, KNOWN_TWINS).matching("*")
+        return KnownTwins.in_redis(call, self._table)
+
+    def commands(self) -> Iterator[tuple[str, str, str, bytes]]:
+        """Yield the Redis commands that write the copy back.
+
+        A pin in Redis stays, because the operator may have accepted it. The directory is overwritten, because older
+        entries would not fit the position that is stored next.
+        """
+        for key, seen in self._tables.items():
+            name = "HSET" if key.endswith(":directory") else "HSETNX"
+            yield from ((name, key, field, seen[field]) for field in list(seen) if field in seen)
+
+    def _table(self, call: "Call", key: str) -> PinTable:
+        if key.endswith(":changed"):  # `twin accept` ends conflicts, and the next lookup finds a lost one again
+            return RedisPinTable(call, key)
+        return _CopiedTable(call, key, self._tables.setdefault(key, {}))
+
+
+class _CopiedTable(RedisPinTable):
+    def __init__(self, call: "Call", key: str, seen: dict[str, bytes]) -> None:
+        super().__init__(call, key)
+        self._seen = seen
+
+    async def get(self, fields: Sequence[str]) -> list[bytes | None]:
+        found = await super().get(fields)
+        self._seen.update((field, value) for field, value in zip(fields, found, strict=True) if value is not None)
+        return found
+
+    async def matching(self, pattern: str) -> dict[str, bytes]:
+        self._seen.update(found := await super().matching(pattern))
+        return found
+
+    async def put_many(self, values: Mapping[str, str]) -> None:
+        for field, value in values.items():
+            self._seen.pop(field, None)  # keeps the order of writing: a position follows its entries
+            self._seen[field] = value.encode()
+        await super().put_many(values)
+
+    async def delete_many(self, fields: Sequence[str]) -> None:
+        for field in fields:
+            self._seen.pop(field, None)
+        await super().delete_many(fields)
