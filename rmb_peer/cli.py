@@ -5,7 +5,7 @@ import sys
 from importlib import import_module
 
 from rmb_peer.commands import COMMANDS
-from rmb_peer.runtime.command import defer_package_metadata, exit_quickly, run_command, start_quickly
+from rmb_peer.runtime.command import exit_quickly, run_command, start_quickly
 from rmb_peer.runtime.core_dumps import write_no_core_dumps
 from rmb_peer.runtime.init_process import leave_process_1
 
@@ -31,8 +31,6 @@ def main(argv: list[str] | None = None) -> int:
         leave_process_1()
         write_no_core_dumps()
         exit_quickly()
-        if name == "status":
-            defer_package_metadata()
         if name in _COLLECT_NEVER:
             gc.disable()
         elif name not in _COLLECT_OFTEN:

@@ -32,20 +32,6 @@ def start_quickly() -> None:
     gc.set_threshold(GARBAGE_OBJECTS, 20, 50)
 
 
-def defer_package_metadata() -> None:
-    """Load `importlib.metadata` at its first use. redis-py imports it, and with it `email` and `zipfile`.
-
-    This is only for programs with one thread: `LazyLoader` is not thread-safe in every supported Python.
-    """
-    import importlib.util
-
-    name = "importlib.metadata"
-    if name not in sys.modules and (spec := importlib.util.find_spec(name)) and spec.loader:
-        spec.loader = importlib.util.LazyLoader(spec.loader)
-        module = sys.modules[name] = vars(importlib)["metadata"] = importlib.util.module_from_spec(spec)
-        spec.loader.exec_module(module)
-
-
 def exit_quickly() -> None:
     """Spare the garbage collections at the end of the process, each of which scans every loaded module."""
     atexit.register(gc.freeze)

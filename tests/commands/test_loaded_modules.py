@@ -46,13 +46,7 @@ async def test_a_failed_call_loads_it_for_the_error():
 async def test_status(redis_url):
     output, modules = await command("status", "-r", redis_url)
     assert "not running" in output
-    assert modules & {"rmb_peer.store.client", "email", *HEAVY} == set()
-
-
-@pytest.mark.slow
-async def test_deferred_package_metadata_still_works():
-    defer = "from rmb_peer.runtime.command import defer_package_metadata as defer; defer()"
-    await run(f"{defer}; import redis; from importlib import metadata; assert metadata.version('redis')")
+    assert modules & {"rmb_peer.store.client", *HEAVY} == set()
 
 
 @pytest.mark.slow
