@@ -130,6 +130,9 @@ class Sending(ABC):
 
     __slots__ = ("accounts", "any_format", "compress", "large", "message", "shared", "signed")
 
+    is_patient = False
+    """Whether a request waits for an offline receiver's prekey. Otherwise it fails, and its owner may retry."""
+
     message: PlainMessage
     large: LargePayload | None
     shared: SharedPayload | None

@@ -17,6 +17,7 @@ from rmb_peer.endpoint.drafts import SharedPayload as SharedPayload
 from rmb_peer.endpoint.large import DecodedPayload, LargePayload, LargeQueue
 from rmb_peer.endpoint.sealing.keyring import Contact, Keyring
 from rmb_peer.endpoint.sealing.negotiation import QUESTION_UID_PREFIX, Negotiation
+from rmb_peer.endpoint.sealing.offline_receivers import OfflineReceivers
 from rmb_peer.endpoint.workers.jobs import Result
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.compression import compress
@@ -35,7 +36,7 @@ from rmb_peer.protocol.forgery import continues_twin_id, is_safe_to_repeat, make
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.large_envelope import LARGE_BYTES
 from rmb_peer.protocol.lifetime import stamp, ttl_s
-from rmb_peer.protocol.names import DURABLE_COMMAND, STREAM_UID_PREFIX, TOPIC_COMMAND
+from rmb_peer.protocol.names import DURABLE_COMMAND, OFFLINE, STREAM_UID_PREFIX, TOPIC_COMMAND
 from rmb_peer.protocol.sealed.messages import BOXED_BYTES_MAX, Body, seal_body, seal_message
 from rmb_peer.protocol.sealed.prekeys import KEY_BYTES
 from rmb_peer.protocol.sealed.proofs import payload_digest, proof_text
@@ -167,6 +168,7 @@ class Sender:
         self._lookups: LookupQueue[Sending] = LookupQueue(
             registry, self._looked_up, tasks.create_task, items_max=LOOKUP_ITEMS_MAX, bytes_max=LOOKUP_BYTES_MAX
         )
+        self._offline = OfflineReceivers(self._retry, tasks)
         self._queue: LargeQueue[_Ready] = LargeQueue(
             tasks.create_task, self._seal_large, lambda ready: self._seal(*ready)
         )
@@ -183,6 +185,9 @@ class Sender:
         else:
             self._lookups.submit(twin, item, item.payload_bytes)
 
+    def _retry(self, item: Sending, contact: Contact) -> None:
+        self._looked_up(item, self._lookups.known(contact.address.twin) or contact.twin)
+
     def _looked_up(self, item: Sending, receiver: LookupResult) -> None:
         negotiation = self._negotiation
         message = item.message
@@ -197,6 +202,10 @@ class Sender:
             return
         now_s = int(time.time())
         contact = negotiation.keyring.contact(message.destination, receiver, now_s)
+        if contact.address in self._offline.paused:
+            if contact.prekey is None and _needs_format_2(item, contact) and self._offline.hold(item, contact):
+                return
+            self._offline.resume(contact)  # so that this message does not overtake them
         is_held = contact.address in negotiation.held
         if item.compress and self._who.compression and contact.decompresses is None and contact.prekey is not None:
             # ask once; the response to `rmb.prekey` announces support
@@ -222,11 +231,15 @@ class Sender:
             self._enqueue(item, contact.twin, contact)
         elif _needs_format_2(item, contact):
             reason = f"this message needs sealed format 2, and twin {contact.address} gives no prekey: {trouble}"
-            self._enqueue(item, CannotEncrypt(reason))
+            is_offline = OFFLINE in trouble or (item in self._offline.sizes and trouble.startswith("no answer"))
+            if not (is_offline and self._offline.hold(item, contact)):
+                self._enqueue(item, CannotEncrypt(reason))
         else:
             self._enqueue(item, contact.twin, self._negotiation.keyring.offer_for(contact, int(time.time())))
 
     def _enqueue(self, item: Sending, receiver: Twin | RmbError, keys: Contact | bytes = b"") -> None:
+        if item in self._offline.sizes:
+            self._offline.forget(item)
         if item.compress:
             _set_compression(item, self._who.compression and isinstance(keys, Contact) and bool(keys.decompresses))
         twin = item.message.destination.twin

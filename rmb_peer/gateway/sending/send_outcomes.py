@@ -43,6 +43,8 @@ class Copy(Sending):
 
     __slots__ = ("_outcomes", "index", "plan", "tracker")
 
+    is_patient = True
+
     def __init__(
         self,
         outcomes: "SendOutcomes",

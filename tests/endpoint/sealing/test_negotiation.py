@@ -17,6 +17,7 @@ from tests.support.gateways import new_identity, running_node
 from tests.support.programs import now_s, payload
 from tests.support.scripted_relay import scripted_relay
 from tests.support.steady_clock import steady_clock
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -96,6 +97,23 @@ async def test_a_silent_make_holds_up_nobody_else(node, relay, monkeypatch):
         await round_trip(a, b)
         await relay.deliver(a.twin.id, relay_error(relay.received[0].uid, "gone", now_s(), None))
         assert "gives no prekey: gone" in (await a.popped("my-ret"))["err"]["message"]
+
+
+async def test_requests_wait_for_the_prekey_of_an_offline_site(node, relay, monkeypatch):
+    monkeypatch.setattr(negotiation, "ANSWER_S_MAX", 600)
+    async with node(least_format=2) as a:
+        async with node() as gone:
+            pass
+        await relay.until(lambda: gone.twin.id not in relay.connections)
+        for tag in ("0", "1", "fail-fast"):
+            a.request(gone.twin.id, tag=tag, ref=tag)
+        await until(lambda: a.outbound.in_flight, equals=3)
+        await relay.until(lambda: relay.received)
+        await relay.deliver(a.twin.id, relay_error(relay.received[0].uid, "destination offline", now_s(), None))
+        assert (await a.popped("my-ret"))["ref"] == "fail-fast"
+        async with node(identity=gone.identity) as b:
+            a.request(b.twin.id, tag="2")
+            assert [(await b.popped(ECHO))["tag"] for _ in range(3)] == ["0", "1", "2"]
 
 
 async def test_a_question_without_answer_ends_with_an_error(node, relay, monkeypatch):
