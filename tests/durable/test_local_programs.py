@@ -21,6 +21,7 @@ from rmb_peer.durable.queue import DurableQueue
 from rmb_peer.durable.quota import Quota
 from rmb_peer.durable.receiver import Receiver, Rules
 from rmb_peer.durable.reports import Reply
+from rmb_peer.gateway.sending import durable_items
 from rmb_peer.gateway.sending.durable_items import DurableItems
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.ids import request_uid
@@ -627,3 +628,23 @@ async def test_a_slow_group_frees_the_outbound_path_and_is_not_overtaken(site: S
         assert (len(acknowledged), await site.redis.xlen(OUTBOX)) == (1, 2)
         loaded.set()
     assert ([one.payload for one in await site.queued()], len(acknowledged)) == ([b"0", b"1", b"2"], 3)
+
+
+@pytest.mark.parametrize(("wait_s", "queued"), [(PATIENCE_S, 1), (0, 0)])
+async def test_a_new_group_outlasts_a_short_outage(site: Site, monkeypatch, wait_s: float, queued: int) -> None:
+    monkeypatch.setattr(durable_items, "OUTAGE_S_MAX", wait_s)
+    monkeypatch.setattr(durable_items, "RETRY_S", 0)
+    failures = [RegistryUnavailable("no relay")] * 3
+
+    async def members(group: str, *, wait: bool) -> dict[int, str]:
+        if failures:
+            raise failures.pop()
+        return {7: "lisbon"}
+
+    items = DurableItems(site.local, SimpleNamespace(acknowledge=list), site.journal)
+    async with asyncio.TaskGroup() as tasks:
+        items.use_groups(SimpleNamespace(of=members), tasks)
+        taken = await site.take(json.dumps({"cmd": "x", "dst": "@shops", "json": 0, "keep": DAY_S}).encode())
+        items.add_request(taken, request_uid(b"key", taken.entry), parse_request(taken.raw), None)
+        await items.hand_over()
+    assert (len(await site.queued()), await site.redis.xlen(OUTBOX)) == (queued, 0)

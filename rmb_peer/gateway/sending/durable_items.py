@@ -1,6 +1,7 @@
 """The outbound path's branch for durable messages and the responses to them."""
 
 import asyncio
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 
@@ -17,8 +18,17 @@ from rmb_peer.protocol.errors import BadRequest, OtherError, RmbError
 from rmb_peer.queues.base import TakenItem
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.messages import OutgoingRequest, OutgoingResponse
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.group_members import GroupMembers
 from rmb_peer.registry.live_groups import MustWait
+
+OUTAGE_S_MAX = 45.0
+"""Seconds for which a message waits for a relay to list its group: longer than a failover of Sentinel.
+
+Later durable messages get no receipt meanwhile, so this is less than the default timeout of `send`.
+"""
+
+RETRY_S = 0.5
 
 
 class DurableItems:
@@ -27,7 +37,7 @@ class DurableItems:
     def __init__(self, local: LocalPrograms, writer: OutboxWriter, journal: Journal) -> None:
         self._collected: list[tuple[TakenItem, str, OutgoingRequest | OutgoingResponse, LargeDat | None]] = []
         self._groups: GroupMembers | None = None
-        self._lane: GroupLane[Offer] | None = None
+        self._lane: GroupLane[tuple[Offer, float]] | None = None
         self._local = local
         self._writer = writer
         self._journal = journal
@@ -82,17 +92,26 @@ class DurableItems:
         """Hold all offers behind one that waits for its group, because a later one may be for a member."""
         ready = []
         if self._lane is None or not self._lane.busy():
-            with suppress(MustWait):
+            with suppress(MustWait, RegistryUnavailable):
                 for offer in offers:
                     ready.append(await self._with_members(offer, wait=False))  # noqa: PERF401 - kept on `MustWait`
         if ready:
             await self._accept(ready)
         for offer in offers[len(ready) :]:
             assert self._lane is not None
-            await self._lane.put(offer, len(offer.taken.raw) + len(offer.payload))
+            await self._lane.put((offer, time.monotonic() + OUTAGE_S_MAX), len(offer.taken.raw) + len(offer.payload))
 
-    async def _accept_held(self, offers: Sequence[Offer]) -> None:
-        await self._accept([await self._with_members(offer, wait=True) for offer in offers])
+    async def _accept_held(self, held: Sequence[tuple[Offer, float]]) -> None:
+        await self._accept([await self._once_listed(offer, until_s) for offer, until_s in held])
+
+    async def _once_listed(self, offer: Offer, until_s: float) -> Offer:
+        while True:
+            try:
+                return await self._with_members(offer, wait=True)
+            except RegistryUnavailable as error:
+                if time.monotonic() >= until_s:
+                    return offer._replace(problem=error)
+            await asyncio.sleep(RETRY_S)
 
     async def _accept(self, offers: Sequence[Offer]) -> None:
         await self._local.intake.accept(offers)
@@ -104,5 +123,7 @@ class DurableItems:
             return offer
         try:
             return offer._replace(members=await self._groups.of(group, wait=wait))
+        except RegistryUnavailable:
+            raise
         except RmbError as error:
             return offer._replace(problem=error)
