@@ -207,6 +207,7 @@ class RelayApp:
         keys = await open_own_keys(config, up.client, up.domains, port, up.run, self._now_s)
         self.identity = keys.identity
         self.tls_pin = keys.about.tls_pin
+        self.metrics.tls_key_replaced = lambda: keys.is_tls_key_replaced
         certificates = keys.certificates or certificates
         invitations = Invitations(up.client, self._now_s)
         connect = partial(self._redis.connect, stack, up.store_url)

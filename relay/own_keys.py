@@ -44,6 +44,7 @@ class OwnKeys:
     Attributes:
         certificates: set with `--tls own`; `about` then has their pin.
         live: set once the relay's network has opened.
+        is_tls_key_replaced: whether Redis has another TLS key than the one that this process has started with.
     """
 
     def __init__(
@@ -61,6 +62,7 @@ class OwnKeys:
         self.certificates = certificates
         self.about = about
         self.live: LiveDirectory | None = None
+        self.is_tls_key_replaced = False
         self._redis: Any = store
         self._secrets = secrets
         self._replaced = replaced
@@ -88,6 +90,8 @@ class OwnKeys:
             await asyncio.sleep(LOOK_S)
             with suppress(RegistryUnavailable):  # the outage is logged elsewhere
                 await self.restore(invitations)
+                if self.certificates and (stored := await answer_of(self._redis.get(keys.TLS_KEY))):
+                    self.is_tls_key_replaced = stored != self._secrets.get(keys.TLS_KEY)
 
     async def restore(self, invitations: Invitations) -> None:
         """Store everything again if Redis has lost a part, as one shard can. Raise `RegistryUnavailable` on failure."""

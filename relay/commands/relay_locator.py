@@ -85,6 +85,7 @@ def _folder_here(parser: argparse.ArgumentParser) -> Path:
     found: list[Path] = []
     with suppress(OSError):
         found = sorted(filter(_is_own_relay, Path().iterdir()))
+    found = [folder for folder in found if os.path.lexists(folder / STORE_FOLDER)] or found
     if len(found) > 1:
         names = printable(", ".join(map(str, found[:10])))
         parser.error(f"several relays have their data here ({names}): choose one with --data")

@@ -20,7 +20,7 @@ from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.logs import event, get_logger, setup_logging
 from rmb_peer.runtime.malloc_tuning import reuse_memory
 from rmb_peer.runtime.reload_socket import serving_reloads
-from rmb_peer.runtime.reloads import ReloadResult
+from rmb_peer.runtime.reloads import ReloadResult, with_changes
 from rmb_peer.runtime.server import collect_seldom, event_loop_factory, release_memory_later
 from rmb_peer.runtime.service_manager import READY, kept_alive, tell
 from rmb_peer.runtime.signals import stop_or_give_up, watch_signals
@@ -38,7 +38,7 @@ def main(words: list[str]) -> int:
     """
     worker = WorkerInfo.from_environment()
     SuggestingParser(prog="rmb-relay", usage=flags.USAGE).suggest_command(words, COMMANDS)
-    config = parse_arguments(words)
+    config = (_in_effect(words, worker) if worker else None) or parse_arguments(words)
     setup_logging(config.debug, config.log_format)
     if worker is None:
         for warning in _warnings(config):
@@ -67,6 +67,21 @@ def build_parser() -> SettingsParser:
 def parse_arguments(argv: Sequence[str] | None, *, raises: bool = False) -> RelayConfig:
     """Parse the flags and configuration file into a `RelayConfig`; see `flags.parse_arguments`."""
     return flags.parse_arguments(argv, raises=raises, more_help=_subcommands())
+
+
+def _in_effect(words: Sequence[str], worker: WorkerInfo) -> RelayConfig | None:
+    """Return the settings with which the other workers run, since the file may have been edited."""
+    config = None
+    for name, entries in worker.read_files().items():
+        parser = build_parser()
+        parser.raises = True
+        parser.file_entries = entries
+        try:
+            then = flags.config_of(parser, flags.settings_of(parser, words).values)
+        except LocalError:  # they name a file that is gone, such as a used invitation
+            return None
+        config = with_changes(config or then, then, (name,))
+    return config
 
 
 def _warnings(config: RelayConfig) -> Iterator[str]:
@@ -122,6 +137,7 @@ async def _run_worker(config: RelayConfig, words: Sequence[str], worker: WorkerI
         started.set()
         control = await Control.open(worker, relay.metrics.text, stop.set)
         control.reload = reload
+        relay.metrics.processes_down = lambda: control.processes_down
         relay.scrape_with(control.scrape)
         control.ready(relay.address)
         collect_seldom()
@@ -148,11 +164,15 @@ def _watch(relay: "RelayApp", stop: Callable[[], None], read: Callable[[], Relay
 
 def _paths(config: RelayConfig, words: Sequence[str]) -> list[Path]:
     """Return the paths by which `rmb-relay reload` finds this relay."""
-    file = build_parser().parse_args(words).config or named_config()
-    return [config.data_folder, *filter(None, [file])]
+    return [config.data_folder, *filter(None, [_file(words)])]
+
+
+def _file(words: Sequence[str]) -> Path | None:
+    return build_parser().parse_args(words).config or named_config()
 
 
 async def _supervise(config: RelayConfig, words: Sequence[str]) -> None:
     from relay.processes.supervisor import Supervisor
 
-    await Supervisor(config, words, lambda: parse_arguments(words, raises=True)).run(_paths(config, words))
+    supervisor = Supervisor(config, words, lambda: parse_arguments(words, raises=True), file=_file(words))
+    await supervisor.run(_paths(config, words))

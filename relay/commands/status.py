@@ -163,7 +163,7 @@ def _locate(parser: argparse.ArgumentParser, arguments: argparse.Namespace) -> L
     if url:
         return Location(url, url, found.certificate if found else None)
     if found is None and named:
-        raise Unreachable(f"no relay of this release has run its Redis in {named}: start it, or give --config or --url")
+        raise Unreachable(f"no relay of this release has run in {named}: start it, or give --config or --url")
     return found or Location(URL, URL)
 
 

@@ -128,10 +128,15 @@ async def open_own_certificate(
 
 
 async def _replace_key(folder: Path, store: Any) -> None:
-    """Make the key in `NEW_KEY_FILE`, if there is one, the relay's key."""
+    """Make the key in `NEW_KEY_FILE`, if there is one, the relay's key. Other hosts take it at their next start."""
     new = folder / NEW_KEY_FILE
     with suppress(FileNotFoundError):  # also if another process of this relay was faster
-        await store.set(TLS_KEY, _pem_of(parse_key(_read(new), str(new))))
+        key = parse_key(_read(new), str(new))
+        with suppress(CertificateBad):  # Redis has no key
+            former = parse_key(await store.get(TLS_KEY) or b"", TLS_KEY)
+            await store.hset(REPLACED_KEYS, pin_of_key(former.public_key()), 1)
+        await store.hdel(REPLACED_KEYS, pin_of_key(key.public_key()))
+        await store.set(TLS_KEY, _pem_of(key))
         with as_owner(folder):
             new.replace(folder / KEY_FILE)
         event(_LOG, logging.WARNING, "the TLS key was replaced: every gateway needs the new pin")
@@ -153,7 +158,7 @@ async def _agreed_key(file: Path, store: Any) -> ec.EllipticCurvePrivateKey:
     elif in_file.public_key() != key.public_key():
         raise CertificateBad(
             f"{file} is not the key in Redis, which invitations have pinned. Delete the file to keep that key. "
-            f"To use the file's key, which needs a new pin at every gateway, rename it to {NEW_KEY_FILE}"
+            f"Only if the file's key is the newer one, rename it to {NEW_KEY_FILE}"
         )
     return key
 

@@ -143,6 +143,8 @@ class Metrics:
     registry_copy_rejected: int = 0
     untrusted_proxies: UntrustedProxies = field(default_factory=UntrustedProxies, init=False, compare=False)
     registry_member: Callable[[], int] = field(default=int, kw_only=True)
+    processes_down: Callable[[], int] = field(default=_none, kw_only=True)
+    tls_key_replaced: Callable[[], bool] = field(default=bool, kw_only=True)
     chain_unavailable: Callable[[], bool] = field(default=bool, kw_only=True)
     directory_forged: int | None = field(default=None, kw_only=True)
     directory_foreign: int = field(default=0, kw_only=True)
@@ -188,6 +190,8 @@ class Metrics:
         evicts = "1 if Redis may evict mailboxes when its memory is full."
         yield _gauge("relay_store_may_evict", evicts, int(self.store_may_evict))
         yield _gauge("relay_store_shards_unavailable", "Unavailable shards of a cluster.", self.shards_unavailable())
+        yield _gauge("relay_processes_down", "Processes that died and do not serve yet.", self.processes_down())
+        yield _gauge("relay_tls_key_replaced", "1 if another host has replaced the TLS key.", self.tls_key_replaced())
         proxy = "1 if requests come through an untrusted proxy, 2 if its clients are rejected."
         yield _gauge("relay_untrusted_proxy", proxy, self.untrusted_proxies.state().value)
         yield _counter("relay_posts_repeated_total", "Duplicate posts from other relays.", self.repeats)

@@ -98,6 +98,10 @@ def _metric_notices(total: Total) -> Iterator[Notice]:
     if total("relay_store_may_evict"):
         cause = "Redis may evict messages when its memory is full"
         yield notice("store_may_evict", cause, "set its maxmemory-policy to noeviction", joint=": ")
+    if total("relay_processes_down"):
+        yield notice("process_down", "A process of the relay has died and is not back", "The log has the reason")
+    if total("relay_tls_key_replaced"):
+        yield notice("tls_key_replaced", "Another host has replaced the relay's TLS key", "Restart the relay here")
     if proxy := total("relay_untrusted_proxy"):
         remedy = "The relay's log has the proxy's address. If the proxy is yours, list it in --trusted-proxy"
         if proxy == ProxyState.REJECTED:

@@ -9,7 +9,8 @@
 
 | To the worker | Meaning |
 |---|---|
-| `sample` | requests the worker's metrics |
+| `settings` | the first line: the configuration file at the relay's start, and as each setting was last applied |
+| `sample` | requests the worker's metrics, and says how many workers are down |
 | `scraped` | the metrics of all workers, in response to `scrape` |
 | `reload` | makes the worker read its settings again |
 
@@ -43,6 +44,9 @@ Prometheus waits 10 s.
 
 VARIABLE = "RMB_RELAY_PROCESS"
 """Environment variable that marks a process as a worker: `<number>:<port>:<admin port>:<file descriptor>`."""
+
+SETTINGS_VARIABLE = "RMB_RELAY_PROCESS_SETTINGS"
+"""Announces the line `settings`. A supervisor that runs since before an upgrade may send none."""
 
 SEED_BYTES = 32
 
@@ -83,6 +87,13 @@ class WorkerInfo:
             probe_seed = line.recv(SEED_BYTES, socket.MSG_WAITALL)
         return cls(number, port, descriptor, admin_port, probe_seed)
 
+    def read_files(self) -> dict[str, dict[str, Any]]:
+        """Return the entries of the configuration file: first those of the relay's start, then by reloaded setting."""
+        if not os.environ.pop(SETTINGS_VARIABLE, None):
+            return {}
+        with open(self.descriptor, "rb", buffering=0, closefd=False) as line:
+            return dict(json.loads(line.readline())["files"])
+
     def configure(self, config: RelayConfig) -> RelayConfig:
         """Return `config` adjusted to listen on the ports that all workers share."""
         operating = config.operating
@@ -105,6 +116,7 @@ class Control:
 
     Attributes:
         reload: reloads the worker's settings.
+        processes_down: the number of workers that have died and do not serve yet.
     """
 
     def __init__(
@@ -115,6 +127,7 @@ class Control:
         stop: Callable[[], None],
     ) -> None:
         self.reload: Callable[[], ReloadResult] = ReloadResult
+        self.processes_down = 0
         self._reader = reader
         self._writer = writer
         self._own_metrics = own_metrics
@@ -143,6 +156,7 @@ class Control:
         """Handle the supervisor's messages until the channel closes, then stop the worker."""
         while (message := await read_line(self._reader)) is not None:
             if message.get("say") == "sample":
+                self.processes_down = message.get("down", 0)
                 write_line(self._writer, {"say": "sample", "text": self._own_metrics().decode()})
             elif message.get("say") == "reload":
                 write_line(self._writer, {"say": "reloaded", **asdict(self.reload())})

@@ -20,16 +20,18 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from operator import attrgetter
 from pathlib import Path
+from typing import Any
 
 from relay.app import STORE_TIMEOUT_S, StartFailed
 from relay.network_start import settled
-from relay.processes.control import LINE_BYTES_MAX, SEED_BYTES, WorkerInfo, read_line, write_line
+from relay.processes.control import LINE_BYTES_MAX, SEED_BYTES, SETTINGS_VARIABLE, WorkerInfo, read_line, write_line
 from relay.processes.metrics_sum import MetricsSum
 from relay.redis_setup import RedisSetup
 from relay.settings.config import RelayConfig
 from relay.settings.location import write_location
 from relay.settings.sockets import reserve
 from relay.store.client import STORE_ERRORS, server_of
+from rmb_peer.embedded.folder import make_folder
 from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import LocalError
@@ -39,6 +41,7 @@ from rmb_peer.runtime.program import end_with_parent
 from rmb_peer.runtime.reload_socket import serving_reloads
 from rmb_peer.runtime.reloads import ReloadResult
 from rmb_peer.runtime.service_manager import READY, kept_alive, tell
+from rmb_peer.runtime.settings import read_toml
 from rmb_peer.runtime.signals import stop_or_give_up, watch_signals
 from rmb_peer.runtime.tasks import Stopped, TaskSet, end_tasks, is_set_within, unless_stopped
 
@@ -86,6 +89,7 @@ class _Child:
         self.writer: asyncio.StreamWriter | None = None
         self.ready = asyncio.Event()
         self.sampled = asyncio.Event()
+        self.is_down = False
         self.heard_s = 0.0
         self.reloads: list[asyncio.Future[ReloadResult]] = []
 
@@ -94,25 +98,37 @@ class _Child:
             with suppress(ProcessLookupError):
                 self.process.send_signal(number)
 
-    def ask(self) -> None:
+    def ask(self, children: Sequence["_Child"]) -> None:
         if self.writer is not None:
-            write_line(self.writer, {"say": "sample"})
+            write_line(self.writer, {"say": "sample", "down": sum(child.is_down for child in children)})
+
+    def reload(self) -> asyncio.Future[ReloadResult]:
+        assert self.writer is not None
+        self.reloads.append(asyncio.Future())
+        write_line(self.writer, {"say": "reload"})
+        return self.reloads[-1]
 
 
 class Supervisor:
     """Runs several relay processes as one relay. Call `run` once."""
 
-    def __init__(self, config: RelayConfig, argv: Sequence[str], read: Callable[[], RelayConfig]) -> None:
+    def __init__(
+        self, config: RelayConfig, argv: Sequence[str], read: Callable[[], RelayConfig], *, file: Path | None = None
+    ) -> None:
         """Create the supervisor without starting any worker.
 
         Args:
             config: the relay's configuration.
             argv: the command-line arguments of `config`, which are passed to the workers.
             read: rereads the configuration, or raises `LocalError`.
+            file: the configuration file.
         """
         self._config = config
         self._first_config = config
         self._read = read
+        self._file = file
+        self._files = {"": self._read_file()}
+        """What a new worker starts with; see `WorkerInfo.read_files`."""
         self._argv = list(argv)  # a worker ignores --processes
         self._children = [_Child(number) for number in range(config.processes)]
         self._sum = MetricsSum()
@@ -147,6 +163,9 @@ class Supervisor:
             if not self._port or self._config.listen_port != asked.listen_port:
                 await first.aclose()
                 self._port = self._reserve(stack, asked.listen_host, self._config.listen_port)
+            if self._config.limits.tls_own:
+                with suppress(EmbeddedServerFailed, OSError):  # the child processes report it
+                    make_folder(self._config.data_folder)
             write_location(self._config, self._port, self._admin_port)
             started.set()
             supervising = [asyncio.create_task(self._supervise(child)) for child in self._children]
@@ -207,17 +226,18 @@ class Supervisor:
                 await unless_stopped(child.ready.wait(), self._stopping)
             event(_LOG, logging.INFO, "all processes serve", processes=len(self._children), port=self._port)
 
+    def _read_file(self) -> dict[str, Any] | None:
+        with suppress(OSError, ValueError):  # the workers report the error
+            return None if self._file is None else read_toml(self._file)
+        return None
+
     async def _reload(self) -> ReloadResult:
-        """Make the workers reload their settings, and combine their results. A dead one reads them when it starts.
+        """Make the workers reload their settings, and combine their results. A dead one gets them when it starts.
 
         The supervisor also rereads the shutdown delays, which tell it how long the workers may take to stop.
         """
-        pending: list[asyncio.Future[ReloadResult]] = []
-        for child in self._children:
-            if child.writer is not None:
-                pending.append(asyncio.Future())
-                child.reloads.append(pending[-1])
-                write_line(child.writer, {"say": "reload"})
+        entries = self._read_file()
+        pending = [child.reload() for child in self._children if child.writer is not None]
         result = ReloadResult(unconfirmed=not pending)
         with suppress(LocalError):  # the workers report the error
             new = self._read()
@@ -228,6 +248,7 @@ class Supervisor:
             event(_LOG, logging.WARNING, "settings changed that need a restart", settings=result.restart)
         for future in pending:
             result.add(await asyncio.shield(future))
+            self._files |= dict.fromkeys(result.applied, entries)
         return result
 
     def _signal_workers(self, number: signal.Signals) -> None:
@@ -260,6 +281,7 @@ class Supervisor:
                 return
             if self._now_s() - began_s > STEADY_S:
                 backoff.reset()
+            child.is_down = True
             pause_s = backoff.next_s()
             event(
                 _LOG,
@@ -280,7 +302,7 @@ class Supervisor:
         try:
             process = await asyncio.create_subprocess_exec(
                 *(*PYTHON, "-m", "relay", *self._argv),
-                env=with_own_packages(os.environ) | place.variable(),
+                env=with_own_packages(os.environ) | place.variable() | {SETTINGS_VARIABLE: "1"},
                 stdin=asyncio.subprocess.DEVNULL,
                 pass_fds=(theirs.fileno(),),
                 start_new_session=True,  # only the supervisor receives Ctrl-C, and forwards it
@@ -291,6 +313,9 @@ class Supervisor:
         reader, writer = await asyncio.open_connection(sock=ours, limit=LINE_BYTES_MAX)
         child.process = process
         child.writer = writer
+        write_line(writer, {"say": "settings", "files": self._files})
+        if any(other.reloads for other in self._children):
+            child.reload()
         child.heard_s = self._now_s()
         if self._stopping.is_set():  # it was being started when the signal came
             child.send_signal(signal.SIGTERM)
@@ -311,6 +336,7 @@ class Supervisor:
         child.heard_s = self._now_s()
         if message.get("say") == "ready":
             child.ready.set()
+            child.is_down = False
         elif message.get("say") == "sample":
             self._sum.update(child.number, str(message["text"]))
             child.sampled.set()
@@ -331,13 +357,13 @@ class Supervisor:
                     event(_LOG, logging.ERROR, "process hangs, killing it", number=child.number)
                     child.send_signal(signal.SIGKILL)
                 else:
-                    child.ask()
+                    child.ask(self._children)
 
     async def _scrape(self, requester: _Child) -> None:
-        living = [child for child in self._children if child.writer is not None and child.ready.is_set()]
+        living = [child for child in self._children if child.writer and child.ready.is_set() and not child.is_down]
         for child in living:
             child.sampled.clear()
-            child.ask()
+            child.ask(self._children)
         with suppress(TimeoutError):
             async with asyncio.timeout(SAMPLE_S_MAX):
                 for child in living:

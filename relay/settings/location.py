@@ -1,16 +1,18 @@
 """The addresses at which commands on the same machine reach a relay.
 
-A relay with an embedded Redis records them in its data directory. The file also marks the directory as a relay's.
+A relay records them in its data directory. The file also marks the directory as a relay's.
 """
 
 import json
 import logging
+import os
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from relay.entrance.certificates import OWN_CERTIFICATE
 from relay.settings.config import RelayConfig
 from relay.settings.sockets import local_address
+from rmb_peer.embedded.valkey import STORE_FOLDER
 from rmb_peer.runtime.directory_owner import as_owner
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.output_files import replacing
@@ -44,11 +46,14 @@ def location_of(config: RelayConfig, port: int, admin_port: int) -> Location:
 
 
 def write_location(config: RelayConfig, port: int, admin_port: int) -> None:
-    """Record a relay's location in its data directory, if its Redis is embedded there. A failure is only logged."""
-    if config.redis_url or config.redis_cluster:
+    """Record a relay's location in its data directory, if it has one. A failure is only logged."""
+    folder = config.data_folder
+    # With an external Redis, a directory that holds an embedded one may be another relay's.
+    is_ours = config.limits.tls_own or (os.path.lexists(folder) and not os.path.lexists(folder / STORE_FOLDER))
+    if config.shared_port or ((config.redis_url or config.redis_cluster) and not is_ours):
         return
     try:
-        with as_owner(config.data_folder), replacing(config.data_folder / LOCATION_FILE) as part:
+        with as_owner(folder), replacing(folder / LOCATION_FILE) as part:
             part.write_text(json.dumps(asdict(location_of(config, port, admin_port))), encoding="utf-8")
     except OSError as error:
         event(get_logger("relay"), logging.WARNING, "`rmb-relay status` will need --url", reason=str(error))

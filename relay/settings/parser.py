@@ -36,9 +36,11 @@ class SettingsParser(SuggestingParser):
 
     Attributes:
         raises: whether an error raises `WrongSetting`; by default it exits the program, as argparse does.
+        file_entries: if set, what is used instead of the content of the configuration file.
     """
 
     raises = False
+    file_entries: Mapping[str, Any] | None = None
 
     def error(self, message: str) -> NoReturn:
         """Report a usage error.
@@ -102,7 +104,8 @@ def _read_file(parser: SettingsParser, path: Path) -> dict[str, Any]:
     problem = ""
     given = dict[str, Any]()
     try:
-        given = read_flags(parser, _words(parser, read_toml(path)))
+        entries = read_toml(path) if parser.file_entries is None else parser.file_entries
+        given = read_flags(parser, _words(parser, entries))
     except OSError as error:
         problem = f"{path}: cannot be read: {error.strerror}"
     except (ValueError, WrongSetting) as error:

@@ -180,6 +180,14 @@ class Reloads(Generic[Config]):
         return False
 
 
+def with_changes(config: Config, new: Config, names: Collection[str]) -> Config:
+    """Return `config` with the values of `new` for `names`, which are as in `ReloadResult.applied`."""
+    for name, value in _changes(config, new, names):
+        if name in names:
+            config = _with(config, name.split("."), value)
+    return config
+
+
 def _changes(old: Any, new: Any, taken_whole: Collection[str], prefix: str = "") -> Iterator[tuple[str, Any]]:
     for item in fields(old):
         name = prefix + item.name

@@ -107,6 +107,8 @@ CAUSES = {
     "not_ready": state("readiness", "is_displaced", lambda: True),
     "shard_unavailable": state("readiness", "_shard_facts", lambda: {"reason": "0-9", "unavailable_shards": ["0-9"]}),
     "store_may_evict": state("metrics", "store_may_evict", True),
+    "process_down": state("metrics", "processes_down", lambda: 1),
+    "tls_key_replaced": state("metrics", "tls_key_replaced", lambda: True),
     "proxy_untrusted": proxy(ProxyState.SEEN),
     "proxy_clients_rejected": proxy(ProxyState.REJECTED),
     "chain_unavailable": state("metrics", "chain_unavailable", lambda: True),

@@ -8,9 +8,10 @@ from pathlib import Path
 import pytest
 from redis.asyncio import Redis
 
+from relay import own_keys
 from relay.app import RelayApp
 from relay.cli import main
-from relay.entrance.own_certificate import open_own_certificate
+from relay.entrance.own_certificate import NEW_KEY_FILE, new_key, open_own_certificate
 from relay.settings.config import RelayConfig
 from relay.settings.flags import parse_arguments
 from relay.settings.location import write_location
@@ -18,6 +19,7 @@ from rmb_peer.embedded.valkey import url_in
 from rmb_peer.protocol.invitation import read_invitation
 from tests.support.processes import run_here
 from tests.support.services import emptied
+from tests.support.waiting import until
 
 SETTINGS = """\
 listen = "127.0.0.1:0"
@@ -53,6 +55,24 @@ async def test_a_relay_with_its_own_certificate(
     assert (await run_here(main, "restore", "saved", "--config", "relay.toml", "--data", "new")).code == 0
     async with RelayApp(parse_arguments(["--config", "relay.toml", "--data", "new"])) as restored:
         assert restored.tls_pin == relay.tls_pin
+
+
+@pytest.mark.slow
+async def test_status_of_a_host_with_its_own_redis(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, store_of_worker: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(own_keys, "LOOK_S", 0.03)
+    config = parse_arguments(["--listen", "127.0.0.1:0", "--data", "r", "--tls", "own", "--redis", store_of_worker])
+    check = ("status", "--check", "--interval-s", "0")
+    async with emptied(store_of_worker) as store, RelayApp(config) as relay:
+        for flags in (("--data", "r", "--url", f"https://{relay.address}"), ("--data", "r"), ()):
+            assert (await run_here(main, *check, *flags)).code == 0
+        (other := tmp_path / "other").mkdir()
+        (other / NEW_KEY_FILE).write_bytes(new_key())
+        await open_own_certificate(other, store, ["localhost"], time.time)
+        await until(relay.metrics.tls_key_replaced)
+        assert (await run_here(main, *check, "--data", "r")).code == 1
 
 
 async def test_no_guessing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

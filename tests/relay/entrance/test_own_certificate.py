@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from relay.entrance.certificates import CertificateBad, Certificates, pin_of_file
-from relay.entrance.own_certificate import KEY_FILE, NEW_KEY_FILE, open_own_certificate
+from relay.entrance.own_certificate import KEY_FILE, NEW_KEY_FILE, new_key, open_own_certificate
 from relay.settings.flags import parse_arguments
 from relay.settings.parser import WrongSetting
 from relay.store.keys import TLS_KEY
@@ -50,6 +50,20 @@ async def test_another_key_is_used_only_on_request(tmp_path: Path, store_of_work
         (tmp_path / "b" / KEY_FILE).write_text("damaged")
         with pytest.raises(CertificateBad, match="not an unencrypted EC key"):
             await open_own_certificate(tmp_path / "b", store, NAMES, time.time)
+
+
+async def test_other_hosts_follow_a_replaced_key(tmp_path: Path, store_of_worker: str) -> None:
+    async with emptied(store_of_worker) as store:
+
+        async def start(host: str) -> str:
+            return pin_of_file((await open_own_certificate(tmp_path / host, store, NAMES, time.time)).file)
+
+        assert (first := await start("a")) == await start("b")
+        for key in (new_key(), await store.get(TLS_KEY)):
+            (tmp_path / "a" / NEW_KEY_FILE).write_bytes(key)
+            assert await start("a") == await start("b")
+        await store.delete(TLS_KEY)
+        assert await start("b") == first
 
 
 def test_flags() -> None:

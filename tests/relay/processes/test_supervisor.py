@@ -13,9 +13,11 @@ import pytest
 from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import ConnectionClosed
 
+from relay.cli import main
 from rmb_peer.protocol.address import Address
+from rmb_peer.runtime.reload_socket import find_sockets
 from tests.support.hosted_registry import signer
-from tests.support.processes import background, environment
+from tests.support.processes import background, environment, run_here
 from tests.support.programs import RelayProgram, running
 from tests.support.relay import metric, receive, request, send, token
 from tests.support.waiting import PATIENCE_S, until
@@ -93,6 +95,35 @@ async def test_two_processes_are_one_relay(tmp_path: Path, registry: str) -> Non
                     assert uid == f"to {name}"  # it had been read, and the process died before it was confirmed
         assert metric(await scrape(relay), "relay_signins_total") >= SESSIONS + 2
         assert await relay.stop() == 0
+
+
+@pytest.mark.slow
+async def test_a_dead_process_is_reported_and_returns_with_the_settings_in_effect(tmp_path: Path) -> None:
+    (admitted := tmp_path / "admitted").write_text("7")
+    (file := tmp_path / "relay.toml").write_text("")
+    flags = ("--processes", "2", "--admin-listen", "127.0.0.1:0", "--admission", "list", "--admit-file", str(admitted))
+    relay = RelayProgram(tmp_path / "data", "--config", str(file), *flags)
+
+    async def reload() -> list[str]:
+        file.write_text('drain-s = 0\ndomain = "later.test"')
+        ended = await run_here(main, "reload", "--json", "--config", str(file))
+        return json.loads(ended.out)["processes"][0]["applied"]
+
+    async def down() -> float:
+        return metric(await scrape(relay), "relay_processes_down")
+
+    async with running(relay):
+        await until(lambda: find_sockets("relay", [], relay.pid))
+        assert "operating.drain_s" in await reload()
+        file.write_text("typo = 1")
+        admitted.unlink()
+        os.kill((await relay.event("process started"))["pid"], signal.SIGKILL)
+        await relay.event("process died, starting it again")
+        assert await down() == 1
+        admitted.write_text("7")
+        await until(down, equals=0)
+        assert "operating.drain_s" not in await reload()
+        assert not any("later.test" in line.get("domains", ()) for line in relay.events)
 
 
 def started(relay: RelayProgram, count: int) -> bool:
