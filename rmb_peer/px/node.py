@@ -189,7 +189,10 @@ class Node:
             for job in jobs:
                 job.cancel()
             await asyncio.gather(*jobs, return_exceptions=True)
+            is_saved = self._pipes.save_uncommitted()
             self._journal.close()
+        if not is_saved:
+            raise NodeError("the last input lines may be lost; compare them with `px tail`, and send the rest again")
 
     async def _leave(self) -> None:
         self._handle(ev.Stopping())

@@ -1,4 +1,4 @@
-"""Warnings about clock skew between px members, and about a write-ahead log that was replaced by an older copy."""
+"""Warnings about stalls, clock skew between px members, and a write-ahead log that was replaced by an older copy."""
 
 import logging
 from pathlib import Path
@@ -10,11 +10,13 @@ from rmb_peer.px.storage import origin
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.problems import Problem, Severity
 
+STALLED_S = 15
+
 _log = get_logger("px")
 
 
 class Safeguards:
-    """Warns of clock skew between members, and of a write-ahead log that was replaced by an older copy (rollback).
+    """Warns of stalls, clock skew, and a write-ahead log that was replaced by an older copy (rollback).
 
     A suspected rollback is recorded on disk until the log has been checked against the other voters (DESIGN.md, R11).
 
@@ -76,7 +78,7 @@ class Safeguards:
             event(_log, logging.WARNING, "cannot record the state of the data directory", reason=str(error))
 
     def problems(self) -> list[Problem]:
-        """Return the problems with clock skew and a suspected journal rollback."""
+        """Return the problems with stalls, clock skew and a suspected journal rollback."""
         return list(self._by_subject().values())
 
     def warnings(self) -> list[str]:
@@ -97,6 +99,13 @@ class Safeguards:
             direction = "ahead of" if skew_ms > 0 else "behind"
             cause = f"the clock of {name_of(other)} is {abs(skew_ms) // 1000} s {direction} this member's"
             problems[other] = Problem("clock_skew", Severity.WARNING, cause, "check NTP on both")
+        if member.commits_are_stalled(STALLED_S):
+            cause = f"messages wait, but nothing was committed for {STALLED_S} s"
+            remedy = "check the disks and links of the voters: run `px status` at each"
+            problems["commits"] = Problem("commits_stalled", Severity.CRITICAL, cause, remedy)
+        if member.disk_is_stalled(STALLED_S):
+            cause = f"the disk of {name_of(member.me)} has completed no write for {STALLED_S} s"
+            problems["disk"] = Problem("disk_stalled", Severity.ERROR, cause, "repair it, or replace the member")
         if member.rejoin.strict:
             cause = "this member does not vote, because its journal may be an earlier copy"
             remedy = "it is fetching what it lacks"

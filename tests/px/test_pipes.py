@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shutil
 import sys
 from contextlib import ExitStack, closing
 from dataclasses import replace
@@ -9,9 +10,11 @@ from dataclasses import replace
 import pytest
 
 from rmb_peer.px.api import pipes
+from rmb_peer.px.api.clients import Window
 from rmb_peer.px.api.pipe_ends import Output
+from rmb_peer.px.commands.backup import back_up, restore
 from rmb_peer.px.commands.control import describe
-from rmb_peer.px.node import Node
+from rmb_peer.px.node import Node, NodeError
 from tests.support.waiting import until
 
 
@@ -140,6 +143,82 @@ async def test_an_input_pipe_is_reopened_when_it_is_replaced(members) -> None:
     await until(lambda: path.is_fifo() and not warned(members, "is not a FIFO"))
     path.write_text("two\n")
     await until(lambda: members.words["a"].words == ["one", "two"])
+
+
+async def without_majority(members, monkeypatch):
+    monkeypatch.setattr("rmb_peer.px.node.DRAIN_S", 0.5)
+    members.make("ab")
+    members.edit("a", lambda config: config["log"].update({"in": ["fifo:lines"]}))
+    members.start("ab")
+    await members.vote("ab")
+    await members.stop("b")
+    (path := members.folder / "lines").write_text("one\n")
+    await until(lambda: members["a"]._clients._waiting)
+    return path
+
+
+@pytest.mark.slow
+async def test_read_and_unread_input_lines_survive_stops_without_a_majority(members, monkeypatch) -> None:
+    monkeypatch.setattr(Window, "MESSAGES", 1)
+    path = await without_majority(members, monkeypatch)
+    for line in ("twö\n", "three\n"):
+        path.write_text(line)
+        await members.stop("a")
+        members.start("a")
+    file = members.settings("a").data / "uncommitted.json"
+    saved = file.read_bytes()
+    members.start("b")
+    await until(lambda: not file.exists())
+    await members.stop("a")
+    file.write_bytes(saved)  # as after a crash just before its deletion
+    members.start("a")
+    await until(lambda: not file.exists())
+    assert members.words["a"].words == ["one", "twö", "three"]
+
+
+@pytest.mark.slow
+async def test_a_stop_fails_if_input_lines_cannot_be_saved(members, monkeypatch) -> None:
+    await without_majority(members, monkeypatch)
+    (members.settings("a").data / "uncommitted.json").mkdir()
+    with pytest.raises(NodeError, match="may be lost"):
+        await members.stop("a")
+
+
+async def print_and_stop(members, word: str) -> list[str]:
+    members.start("a")
+    await members["a"].submit(word.encode())
+    path = members.folder / "agreed"
+    await until(lambda: word in path.read_text())
+    await members.stop("a")
+    return path.read_text().split()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("output_is_deleted", [False, True])
+async def test_an_emptied_member_prints_what_its_output_file_lacks(members, output_is_deleted) -> None:
+    members.make("abc")
+    members.edit("a", lambda config: config["log"].update(out="file:agreed"))
+    members.start("bc")
+    await print_and_stop(members, "one")
+    shutil.rmtree(members.settings("a").data)
+    if output_is_deleted:
+        (members.folder / "agreed").unlink()
+    assert await print_and_stop(members, "two") == ["one", "two"]
+
+
+@pytest.mark.slow
+async def test_restores_and_a_new_cluster_neither_repeat_nor_skip_output(members) -> None:
+    members.make("a", out="file:agreed")
+    settings = members.settings("a")
+    await print_and_stop(members, "one")
+    back_up(settings.data, backup := members.folder / "backup", 1)
+    await print_and_stop(members, "two")
+    for word in ("three", "four"):
+        shutil.rmtree(settings.data)
+        restore(settings, backup)
+        await print_and_stop(members, word)
+    shutil.rmtree(settings.data)
+    assert await print_and_stop(members, "five") == ["one", "two", "three", "four", "five"]
 
 
 def test_a_reader_that_returns_at_once_gets_no_line_twice(tmp_path, monkeypatch) -> None:

@@ -36,6 +36,22 @@ async def disk_full(members, patch):
     patch.setattr(shutil, "disk_usage", lambda path: usage._replace(free=0))
 
 
+async def hang_disk(members, patch, name):
+    await start(members, "ab")
+    await members["a"].submit(b"one")
+    patch.setattr("rmb_peer.px.safeguards.STALLED_S", 0.1)
+    patch.setattr(members[name]._disk, "write", lambda write: None)
+    members["a"]._own.add([b"two"])
+
+
+async def commits_stalled(members, patch):
+    await hang_disk(members, patch, "b")
+
+
+async def disk_stalled(members, patch):
+    await hang_disk(members, patch, "a")
+
+
 async def disk_lost(members, patch):
     await no_majority(members, patch)
     shutil.rmtree(members.settings("b").data)
@@ -123,6 +139,8 @@ ROWS = [
     (no_majority, "critical", 1),
     (disk_full, "critical", 1),
     (member_removed, "critical", 1),
+    (commits_stalled, "critical", 1),
+    (disk_stalled, "error", 1),
     (output_failed, "error", 1),
     (reload_rejected, "error", 1),
     (disk_lost, "warning", 1),  # it lasts only without a majority

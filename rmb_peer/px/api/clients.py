@@ -7,6 +7,7 @@ import asyncio
 import secrets
 import time
 from collections.abc import Callable, Sequence
+from typing import Any, Self
 
 from rmb_peer.px.core.entries import Submission
 from rmb_peer.px.core.events import Agreed, Busy, Gap
@@ -92,6 +93,12 @@ class Window:
         self._unqueued_s = 0.0
         self._messages = self._bytes = 0
         self._moved = asyncio.Event()
+        self._is_released = False
+
+    def release(self) -> None:
+        """Stop enforcing the window's own limit, so that a stopping member can empty its input."""
+        self._is_released = True
+        self._moved.set()
 
     def open(self, data: Sequence[bytes]) -> Callable[[], None]:
         """Count these messages and their bytes as submitted but not yet acknowledged, for flow control.
@@ -140,6 +147,8 @@ class Window:
         The default is the window's own limit. `messages=1` waits until all are acknowledged.
         """
         while self._messages >= (messages or self._messages_max()) or self._bytes >= self.bytes_max:
+            if self._is_released and messages is None:
+                return
             self._moved.clear()
             await self._moved.wait()
 
@@ -168,6 +177,21 @@ class Lines:
             self._open[self._next] = (data, numbered, self.window.open(data))
             self._clients.submit(self._id, self._next, data, self._on_outcome)
             self._next += len(data)
+
+    def uncommitted(self) -> dict[str, Any]:
+        """Return the client id and the uncommitted batches as JSON, for `resubmitting`."""
+        batches = {seq: [line.decode("latin-1") for line in data] for seq, (data, _, _) in self._open.items()}
+        return {"id": self._id.hex(), "batches": batches}
+
+    @classmethod
+    def resubmitting(cls, clients: Clients, uncommitted: dict[str, Any]) -> Self:
+        """Submit an earlier client's batches under its id and numbers, so that none is committed twice."""
+        lines = cls(clients)
+        lines._id = bytes.fromhex(uncommitted["id"])
+        for seq, batch in uncommitted["batches"].items():
+            lines._next = int(seq)
+            lines.add([line.encode("latin-1") for line in batch])
+        return lines
 
     async def number_of(self, data: bytes) -> int:
         """Submit one line, wait until it is committed, and return its message number."""

@@ -1,6 +1,7 @@
 """The pipe interface of a member: submits lines from stdin or FIFOs, and writes committed messages to the output."""
 
 import asyncio
+import json
 import logging
 import os
 import queue
@@ -14,6 +15,7 @@ from pathlib import Path
 from struct import Struct
 from typing import Any
 
+from rmb_peer.px.api.bookmark import Bookmark
 from rmb_peer.px.api.clients import Clients, Lines
 from rmb_peer.px.api.formats import FORMS, LineSplitter
 from rmb_peer.px.api.pipe_ends import Input, Output
@@ -22,10 +24,12 @@ from rmb_peer.px.core.state import CLUSTER_ID_BYTES, Era
 from rmb_peer.px.settings import Settings
 from rmb_peer.px.storage.history import History, News
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.output_files import replacing
 from rmb_peer.runtime.problems import Problem, Severity
 from rmb_peer.runtime.tasks import TaskGroup
 
 READ_BYTES = 1 << 16
+PIPE_BYTES_MAX = 1 << 20
 AGAIN_S = 1.0
 RETRY_WRITE_S = 0.05
 GATHER_S = 0.01
@@ -70,6 +74,10 @@ class Pipes:
         self._journal_problem = ""
         self._within_line: set[Input] = set()
         self._moved = asyncio.Event()
+        self._fifos_to_empty = {source for source, _ in self._inputs if source.path}
+        self._clients = clients
+        self._uncommitted_file = settings.data / "uncommitted.json"
+        self._submitters: list[Lines] = []
 
     def printed(self) -> int:
         """Return the log sequence number of the last message written to the member's output.
@@ -102,17 +110,48 @@ class Pipes:
         Run until cancelled or, with the setting `until_eof`, until the inputs have ended and all their lines are
         printed.
         """
+        earlier = self._resubmit()
+        self._submitters = [*earlier, *(lines for _, lines in self._inputs)]
         async with TaskGroup() as tasks:
+            tasks.create_task(self._forget_when_committed(earlier))
             printing = tasks.create_task(self._print())
             await asyncio.gather(*(self._read(source, lines) for source, lines in self._inputs))
             await (self.drain() if self._settings.until_eof else asyncio.Event().wait())
             printing.cancel()
 
+    def save_uncommitted(self) -> bool:
+        """Store the uncommitted input lines for the next start. Return False if that fails."""
+        clients = [client for lines in self._submitters if (client := lines.uncommitted())["batches"]]
+        if count := sum(len(batch) for client in clients for batch in client["batches"].values()):
+            try:
+                with replacing(self._uncommitted_file) as new:
+                    new.write_text(json.dumps(clients))
+            except (OSError, ValueError) as error:
+                event(_log, logging.ERROR, "cannot store uncommitted input lines", lines=count, reason=str(error))
+                return False
+            event(_log, logging.WARNING, "uncommitted input lines are stored for the next start", lines=count)
+        return True
+
+    def _resubmit(self) -> list[Lines]:
+        try:
+            return [Lines.resubmitting(self._clients, one) for one in json.loads(self._uncommitted_file.read_bytes())]
+        except FileNotFoundError:
+            return []
+        except (ValueError, KeyError, TypeError):
+            raise ValueError(f"{self._uncommitted_file} is damaged; move it away, and send its lines again") from None
+
+    async def _forget_when_committed(self, earlier: list[Lines]) -> None:
+        for lines in earlier:
+            await lines.window.wait_below(1)
+        self._uncommitted_file.unlink(missing_ok=True)
+
     async def drain(self) -> None:
-        """Stop reading input, and wait until the lines already read are committed and printed."""
+        """Empty the named pipes, stop reading input, and wait until the lines read are committed and printed."""
         self._draining = True
-        await self._until(lambda: not self._within_line)
-        for _, lines in self._inputs:
+        for lines in self._submitters:
+            lines.window.release()
+        await self._until(lambda: not (any(fifo.wait(0) for fifo in self._fifos_to_empty) or self._within_line))
+        for lines in self._submitters:
             await lines.window.wait_below(1)
         last = self._history.last
         await self._until(lambda: self.printed() >= last or self._is_output_lost())
@@ -132,9 +171,12 @@ class Pipes:
         chunk = b"begin"
         with _thread("input", source.close) as call:
             while chunk:
+                is_last = self._draining
                 if (read := await call(partial(self._read_some, source, splitter))) is None:
                     continue
                 chunk = read
+                if is_last or not chunk:
+                    self._fifos_to_empty.discard(source)
                 whole = splitter.feed(chunk)
                 fitting = [line for line in whole if len(line) <= bytes_max]
                 if len(fitting) < len(whole):
@@ -148,17 +190,21 @@ class Pipes:
                 if not splitter.is_within_line():
                     self._within_line.discard(source)
                     self._moved.set()
+                    if is_last:
+                        return
                 await lines.window.wait_below()
 
     def _read_some(self, source: Input, splitter: LineSplitter) -> bytes | None:
         """Return the next bytes of an input, or None if there are none yet.
 
         During shutdown, read only to the end of the current line, so that the next reader of this input does not get a
-        partial line.
+        partial line. A named pipe is emptied first, because closing it may discard its content.
         """
         if not source.wait(AGAIN_S):
             return b"\n" if source.reopen() and splitter.is_within_line() else None
         self._within_line.add(source)
+        if self._draining and source in self._fifos_to_empty:
+            return source.read(PIPE_BYTES_MAX)
         return source.read(int(splitter.is_within_line()) if self._draining else READ_BYTES)
 
     async def _print(self) -> None:
@@ -180,6 +226,13 @@ class Pipes:
                 watching.cancel()
 
     async def _follow(self, call: Call, output: Output) -> None:
+        bookmark = None
+        if output.path and await call(output.path.is_file):
+            bookmark = Bookmark(output.path, self._settings.name, await self._history.eras())
+            if not (self._printed or self._settings.first):
+                printed, self._reported_cluster = await call(bookmark.load)
+                self._save_position(printed)
+            await call(partial(bookmark.save, self._printed, self._reported_cluster))
         async for portion in self._history.follow(self._printed + 1, portion_bytes=PORTION_BYTES):
             last = portion[-1]
             self._journal_problem = ""
@@ -190,6 +243,8 @@ class Pipes:
             if isinstance(last, Era):
                 self._reported_cluster = bytes.fromhex(last.cluster)
             self._save_position(self._printed if isinstance(last, Era) else last.last)
+            if bookmark:
+                await asyncio.shield(call(partial(bookmark.save, self._printed, self._reported_cluster)))
             if is_level:
                 await asyncio.sleep(GATHER_S)
 

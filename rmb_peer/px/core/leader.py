@@ -17,6 +17,9 @@ from rmb_peer.px.core.submissions import Queue
 OPEN_MAX = 8
 """Maximum number of batches that are proposed but not yet committed (the pipeline depth)."""
 
+DISK_BACKOFF = 4
+"""Factor by which a leader's disk may be slower than a commit, and by which its timeout grows after a stall."""
+
 
 class Leader:
     """The leader role of a member, active while the member leads or campaigns.
@@ -35,9 +38,22 @@ class Leader:
         self._highest_seen = NO_BALLOT
         self._membership = Membership(replica)
         self._announced_index = 0
+        self._disk_timeout_s = self._next_disk_timeout_s = 0.0
         replica.applied.append(self._applied)
 
     # --- first phase --------------------------------------------------------------------------------------------------
+
+    def check_disk(self, timeout_s_min: float) -> bool:
+        """Return whether this member's disk is fast enough to lead.
+
+        If it stalls during a ballot, the next ballot gets a longer timeout: an election needs writes too, so none would
+        finish while all disks are slow. A fast commit shows that there are better disks, and shortens it again.
+        """
+        timeout_s = max(timeout_s_min, self._disk_timeout_s)
+        is_stuck = self._out.disk_is_stuck(self._replica.now_s, timeout_s)
+        if is_stuck and self.proposer is not None:
+            self._next_disk_timeout_s = DISK_BACKOFF * timeout_s
+        return not is_stuck
 
     def stand(self) -> None:
         """Try to become the leader. This is safe at any time.
@@ -51,6 +67,7 @@ class Leader:
             election.rise(highest)
         election.leader = election.candidate
         self.resign()
+        self._disk_timeout_s = self._next_disk_timeout_s
         self.proposer = Proposer(election.candidate, self._replica.acceptor.mark)
         self._announced_index = self._replica.acceptor.mark
         self._prepare(self.proposer)
@@ -227,6 +244,8 @@ class Leader:
             if not is_majority(voters, proposal.votes.members):
                 return
             del proposer.open[acceptor.mark + 1]
+            enough_s = DISK_BACKOFF * (self._replica.now_s - proposal.sent_s)
+            self._disk_timeout_s = self._next_disk_timeout_s = min(self._next_disk_timeout_s, enough_s)
             if acceptor.is_chosen(acceptor.mark + 1, proposer.ballot):
                 self._replica.advance()
             else:

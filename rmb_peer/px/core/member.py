@@ -26,7 +26,7 @@ from rmb_peer.px.core.service import Service
 from rmb_peer.px.core.state import Snapshot
 
 STUCK_BEATS = 10
-"""Number of heartbeat intervals after which an unfinished disk write counts as stalled.
+"""Minimum number of heartbeat intervals after which an unfinished disk write counts as stalled.
 
 A member with a stalled disk is not eligible to lead.
 """
@@ -70,6 +70,7 @@ class Member:
         self._stopping = False
         self._rhythm = HeartbeatTimer(beat_s)
         self._mark_at_beat = 0
+        self._progress_s = float("inf")
         leader = self._leader
         service = self._service
         follower = Follower(self.replica, leader, service, self._out)
@@ -192,6 +193,14 @@ class Member:
         """Whether this member believes that it is the leader: a quorum of voters has promised to follow its ballot."""
         return self._leader.leads()
 
+    def commits_are_stalled(self, timeout_s: float) -> bool:
+        """Return whether local messages have waited for `timeout_s` without any commit, despite a majority."""
+        return self.replica.now_s > self._progress_s + timeout_s
+
+    def disk_is_stalled(self, timeout_s: float) -> bool:
+        """Return whether a disk write has been pending for `timeout_s`."""
+        return self._out.disk_is_stuck(self.replica.now_s, timeout_s)
+
     # --- routing ------------------------------------------------------------------------------------------------------
 
     def _received(self, sender: str, message: msg.Message) -> None:
@@ -226,7 +235,7 @@ class Member:
         be at most `AHEAD_MAX` entries behind that of any other member.
         """
         replica = self.replica
-        stuck = replica.disk_is_full or self._out.disk_is_stuck(replica.now_s, STUCK_BEATS * self._beat_s)
+        stuck = replica.disk_is_full or not self._leader.check_disk(STUCK_BEATS * self._beat_s)
         behind = max(replica.marks.values(), default=0) - replica.acceptor.mark
         unable = self._stopping or stuck or self.rejoin.token
         return not (unable or behind > (AHEAD_MAX if replica.state.configuration else 0))
@@ -249,6 +258,8 @@ class Member:
         elif election.leader == election.candidate and willing:
             self._leader.stand_higher()
         self._service.repeat(election.leader != followed)
+        if self._mark_at_beat < self.replica.acceptor.mark or not (election.reaches and self._service.has_pending()):
+            self._progress_s = self.replica.now_s
         self._mark_at_beat = self.replica.acceptor.mark
         self._out.note(self._mark_at_beat)
         if not self._out.is_idle() or election.leader != followed:

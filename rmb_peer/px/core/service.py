@@ -52,6 +52,10 @@ class Service:
                 self._out.act(Busy(submission))
         self._forward(taken)
 
+    def has_pending(self) -> bool:
+        """Return whether a local client waits for a commit."""
+        return bool(self._waiting.clients())
+
     def turn_to(self, leader: str) -> None:
         """Forward clients' messages to `leader` from now on, and resend all uncommitted messages to that member."""
         self._target = leader

@@ -78,6 +78,12 @@ class History:
         self._news.set()
         self._news.clear()
 
+    async def eras(self) -> tuple[Era, ...]:
+        """Return the sections of the log, once this member has applied the start of its own cluster's section."""
+        while self._journal.identity.cluster not in dict(self._state.eras):
+            await self._news.wait()
+        return self._state.eras
+
     async def follow(
         self, number: int, cluster: str = "", portion_bytes: int = PORTION_BYTES
     ) -> AsyncIterator[list[News]]:
@@ -92,9 +98,7 @@ class History:
                 that cluster at an earlier message, reading resumes at the first message after the recovery.
             portion_bytes: a batch ends with the log entry that reaches this size.
         """
-        while cluster and self._journal.identity.cluster not in dict(self._state.eras):
-            await self._news.wait()
-        ids = [era.cluster for era in self._state.eras]
+        ids = [era.cluster for era in await self.eras()] if cluster else []
         known = ids.index(cluster) + 1 if cluster in ids else 0 if cluster else 1
         older: Iterator[Deliver | Missing] = iter(())
         first = number

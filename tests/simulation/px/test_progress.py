@@ -59,6 +59,22 @@ def test_a_leader_whose_disk_fails_is_replaced(trouble: str) -> None:
         assert cluster.seconds_to_agree(other, data, ENOUGH_S) < ENOUGH_S
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("disk_s", [1.5, 5])
+def test_slow_disks_everywhere_commit_and_a_single_one_does_not_lead(disk_s: float, seed: int = 6) -> None:
+    cluster = Timed("abc", seed)
+    cluster.run(1)
+    cluster.slow_disks_s = dict.fromkeys("abc", disk_s)
+    for number in range(6):
+        assert cluster.seconds_to_agree("a", str(number), 40 * disk_s) < 40 * disk_s
+    [leader] = cluster.leaders()
+    cluster.slow_disks_s = {leader: disk_s}
+    for number in range(3):
+        cluster.submit("a", f"later {number}")
+        cluster.run(4 * disk_s)
+    assert cluster.leaders() not in ([], [leader])
+
+
 def test_a_new_leader_gets_everything_that_waits_at_once() -> None:
     """Not one batch for each time-out."""
     cluster = Timed("abc", 7)

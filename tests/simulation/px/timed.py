@@ -24,6 +24,8 @@ class Timed(Cluster):
         self.down: set[str] = set()
         self._queue: list[tuple[float, int, object]] = []
         self._order = count()
+        self.slow_disks_s: dict[str, float] = {}
+        self._syncing: set[str] = set()
         super().__init__(names)
         for node in self.nodes:
             self._tick(node)
@@ -48,8 +50,20 @@ class Timed(Cluster):
         self._later(BEAT_S * self.random.uniform(0.95, 1.05), lambda: self._tick(node))
 
     def _write(self, node: Node) -> None:
-        if node.unsynced():
+        if not node.unsynced() or node.name in self._syncing:
+            return
+        if node.name in self.slow_disks_s:
+            self._syncing.add(node.name)
+            blocks = node.unsynced()
+            delay_s = self.slow_disks_s[node.name] * self.random.uniform(1, 2)
+            self._later(delay_s, lambda: self._written_slowly(node, blocks))
+        else:
             self._later(self.random.uniform(*DISK_S), lambda: self._written(node))
+
+    def _written_slowly(self, node: Node, blocks: int) -> None:
+        self._syncing.remove(node.name)
+        node.sync(min(blocks, node.unsynced()))
+        self._write(node)
 
     def _written(self, node: Node) -> None:
         if node.name not in self.down and node.unsynced():
