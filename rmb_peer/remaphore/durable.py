@@ -6,9 +6,12 @@ ended.
 """
 
 import asyncio
+import json
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import datetime
 from typing import TypeVar
 
 import nats.errors
@@ -21,7 +24,7 @@ from rmb_peer.remaphore.core import durations, subjects
 from rmb_peer.remaphore.core.durations import NS_PER_S
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.core.wire import Message
-from rmb_peer.remaphore.links import Connection, LinkError
+from rmb_peer.remaphore.links import Connection, Denied, LinkError
 
 DEFAULT_RETENTION_NS = 24 * 3600 * NS_PER_S
 """Default time for which NATS stores a `--durable` message for receivers that start later: 24 hours.
@@ -50,15 +53,19 @@ async def ask(connection: Connection, call: Awaitable[T]) -> T:
     """
     try:
         return await connection.or_lost(call)
-    except (nats.js.errors.KeyWrongLastSequenceError, nats.js.errors.KeyNotFoundError):
-        raise
-    except nats.js.errors.BucketNotFoundError:
+    except (
+        nats.js.errors.KeyWrongLastSequenceError,
+        nats.js.errors.KeyNotFoundError,
+        nats.js.errors.BucketNotFoundError,
+    ):
         raise
     except (
         nats.errors.NoRespondersError,
         nats.js.errors.ServiceUnavailableError,
         nats.js.errors.NoStreamResponseError,
-    ):
+    ) as error:
+        if "maximum bytes exceeded" in str(error):  # has the code of an outage
+            raise Denied("JetStream: maximum bytes exceeded: raise the limit of the bucket") from None
         raise LinkError("JetStream is not available on this server: --durable, wait and lock need it") from None
     except nats.js.errors.APIError as error:
         raise LinkError(f"JetStream: {error.description or error}") from None
@@ -239,20 +246,48 @@ class DurableMessages:
             await ask(self._connection, self._bucket.create(key, encoded, msg_ttl=ttl_s))
         return lasts_ns
 
-    async def claim(self, scope: bytes, encoded: bytes) -> bool:
-        """Claim the stored message `encoded` for one receiver, so that the receiver does not process it twice.
+    async def server_behind_ns(self) -> int:
+        """Return the least by which the server's clock is behind this machine's; negative if it is ahead.
 
-        `scope` identifies the receiver. The claim is recorded atomically in the JetStream bucket. Return false if this
-        receiver has already claimed the message.
+        Before NATS 2.10 the server does not report its time, and the result is 0.
 
         Raises:
             LinkError, Lost: see `ask`.
         """
+        asked_ns = time.time_ns()
+        asking = self._connection.client.request(f"$JS.API.STREAM.INFO.KV_{self._has.name}", timeout=JETSTREAM_S)
+        stamp = json.loads((await ask(self._connection, asking)).data).get("ts")
+        server_ns = int(datetime.fromisoformat(stamp).timestamp() * NS_PER_S) if stamp else asked_ns
+        return min(max(asked_ns, server_ns), time.time_ns()) - server_ns
+
+    async def claim(self, scope: bytes, encoded: bytes, mark: bytes = b"") -> bool:
+        """Claim the stored message `encoded` for one receiver, so that the receiver does not process it twice.
+
+        `scope` identifies the receiver. The claim is recorded atomically in the JetStream bucket. Return false if this
+        receiver has already claimed the message, unless with the same unique `mark`: then this call repeats one that
+        the server did not confirm.
+
+        Raises:
+            LinkError, Lost: see `ask`.
+        """
+        key = subjects.claim_key(scope, encoded)
         try:
-            await ask(self._connection, self._bucket.create(subjects.claim_key(scope, encoded), b""))
+            await ask(self._connection, self._bucket.create(key, mark))
         except nats.js.errors.KeyWrongLastSequenceError:
-            return False
+            return bool(mark and await self._revision_with(key, mark))
         return True
+
+    async def release(self, scope: bytes, encoded: bytes, mark: bytes) -> None:
+        """Undo the `claim` with these arguments, if it succeeded. Raises the same errors."""
+        key = subjects.claim_key(scope, encoded)
+        if revision := await self._revision_with(key, mark):
+            await ask(self._connection, self._bucket.delete(key, last=revision))
+
+    async def _revision_with(self, key: str, mark: bytes) -> int | None:
+        with suppress(nats.js.errors.KeyNotFoundError):
+            entry = await ask(self._connection, self._bucket.get(key))
+            return entry.revision if entry.value == mark else None
+        return None
 
     async def follow(
         self, on_subject: str, uuid: bytes, handle: Callable[[bytes, int], None], caught_up: asyncio.Event

@@ -1,11 +1,12 @@
 """Runs the program that remaphore starts when it receives a message, and captures its output (spec remaphore 12)."""
 
 import asyncio
+import errno
 import os
 import shutil
 import signal
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from rmb_peer.runtime import program as programs
 from rmb_peer.runtime.executable import obstacle
@@ -26,12 +27,14 @@ class ProgramResult:
         output: stdout and stderr, interleaved, up to the size limit.
         left_out: the number of output bytes dropped beyond that limit.
         failure: the error text, worded as a Go program would report it; empty for exit code 0.
+        may_start_later: the program could not be started, and the message is not the reason.
     """
 
     exit_code: int
     output: bytes = b""
     left_out: int = 0
     failure: str = ""
+    may_start_later: bool = field(default=False, kw_only=True, compare=False)
 
 
 async def run(
@@ -53,7 +56,9 @@ async def run(
     executable = argv[0] if b"/" in argv[0] else os.fsencode(shutil.which(os.fsdecode(argv[0])) or b"")
     name = os.fsdecode(argv[0])
     if not executable:
-        return ProgramResult(NOT_RUN, failure=f'exec: "{name}": executable file not found in $PATH')
+        return ProgramResult(
+            NOT_RUN, failure=f'exec: "{name}": executable file not found in $PATH', may_start_later=True
+        )
     kept = bytearray()
     left_out = 0
 
@@ -70,7 +75,7 @@ async def run(
     except OSError as error:
         reason = obstacle(os.fsdecode(executable))
         text = (error.strerror or str(error)).lower() + (f" ({reason})" if reason else "")
-        return ProgramResult(NOT_RUN, failure=f"fork/exec {name}: {text}")
+        return ProgramResult(NOT_RUN, failure=f"fork/exec {name}: {text}", may_start_later=error.errno != errno.E2BIG)
     return ProgramResult(code if code >= 0 else NOT_RUN, bytes(kept), left_out, _failure(code))
 
 

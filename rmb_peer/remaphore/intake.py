@@ -82,7 +82,7 @@ class Intake:
         except Refused as error:
             self._notes.log(f"Message error: {error}")
 
-    def kept(self, encoded: bytes, stored_ns: int, retention_ns: int) -> None:
+    def kept(self, encoded: bytes, stored_ns: int, retention_ns: int, server_behind_ns: int = 0) -> None:
         """Verify a message that its sender stored in NATS with `--durable`, and pass it to the `accept` callback.
 
         Duplicates are skipped silently.
@@ -91,10 +91,14 @@ class Intake:
             encoded: the wire bytes.
             stored_ns: when the server stored them; the timestamp is checked against this.
             retention_ns: the maximum age of the message.
+            server_behind_ns: the error of the server's clock. The timestamp may match with or without it.
         """
         now_ns = time.time_ns()
         try:
-            message = open_message(self._settings, encoded, stored_ns)
+            try:
+                message = open_message(self._settings, encoded, stored_ns)
+            except Refused:
+                message = open_message(self._settings, encoded, stored_ns + server_behind_ns)
             if message.verb == wire.REPLY_VERB:
                 raise Refused("a reply is not a message")
             until_ns = message.time_ns + retention_ns + self._settings.allow_skew_ns

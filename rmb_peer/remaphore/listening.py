@@ -11,7 +11,10 @@ from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.diagnostics import StderrWriter
 from rmb_peer.remaphore.durable import DurableMessages
 from rmb_peer.remaphore.intake import Intake
-from rmb_peer.remaphore.links import Connection, Dialer, LinkError, Lost
+from rmb_peer.remaphore.links import Connection, Denied, Dialer, LinkError, Lost
+
+AGAIN_S = 2.0
+"""Seconds before a receiver retries JetStream, or a command that could not start. Each attempt is logged."""
 
 
 class Listener:
@@ -56,7 +59,7 @@ class Listener:
         """Connect, subscribe, and reconnect after each lost connection, until cancelled.
 
         Raises:
-            LinkError: a fatal error: login or permission denied, no JetStream, or an invalid subject.
+            LinkError: login or permission denied; at the start also no JetStream, or an invalid subject.
         """
         while True:
             connection = await self._dialer.dial()
@@ -64,6 +67,11 @@ class Listener:
                 await self._serve(connection)
             except Lost as error:
                 self._notes.log(f"Connection lost: {error}")
+            except LinkError as error:
+                if isinstance(error, Denied) or not self.ready.is_set():
+                    raise
+                self._notes.log(f"Waiting for NATS: {error}")
+                await asyncio.sleep(AGAIN_S)  # before closing, so that live messages still arrive
             finally:
                 self._up.clear()
                 self._connection = None
@@ -92,12 +100,13 @@ class Listener:
 
     async def _follow(self, connection: Connection, wanted_ns: int) -> asyncio.Future[None]:
         kept = self.kept = await DurableMessages.open(connection, self._settings, wanted_ns)
+        behind_ns = await kept.server_behind_ns()
         caught_up = asyncio.Event()
         following = asyncio.ensure_future(
             kept.follow(
                 self._subject,
                 self._passing.uuid,
-                lambda encoded, stored_ns: self._intake.kept(encoded, stored_ns, kept.retention_ns),
+                lambda encoded, stored_ns: self._intake.kept(encoded, stored_ns, kept.retention_ns, behind_ns),
                 caught_up,
             )
         )
@@ -117,6 +126,11 @@ class Listener:
     def max_payload(self) -> int | None:
         """The maximum message size that the server accepts; `None` while disconnected."""
         return None if self._connection is None else self._connection.max_payload
+
+    async def reconnect(self) -> None:
+        """Close the current connection, so that `run` opens the bucket again, perhaps on another server."""
+        if self._connection is not None:
+            await self._connection.close()
 
     async def connection(self) -> Connection:
         """Return this subscription's current NATS connection, waiting for a reconnect if it is down."""

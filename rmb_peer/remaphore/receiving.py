@@ -6,8 +6,13 @@ See spec remaphore 11 and 12.
 import asyncio
 import hashlib
 import os
+import secrets
+import shutil
+import signal
+import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 
 from rmb_peer.remaphore import execute
@@ -17,12 +22,14 @@ from rmb_peer.remaphore.core.filters import Filter
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.core.wire import Message
 from rmb_peer.remaphore.diagnostics import StderrWriter
+from rmb_peer.remaphore.durable import DurableMessages, T
 from rmb_peer.remaphore.intake import Intake
-from rmb_peer.remaphore.links import FLUSH_S, Dialer, LinkError, Lost
-from rmb_peer.remaphore.listening import Listener, until_ready
+from rmb_peer.remaphore.links import FLUSH_S, Denied, Dialer, LinkError, Lost
+from rmb_peer.remaphore.listening import AGAIN_S, Listener, until_ready
 from rmb_peer.remaphore.timeouts import RunDeadlines
 from rmb_peer.runtime.former_names import keep_former_names
-from rmb_peer.runtime.tasks import TaskSet
+from rmb_peer.runtime.hangups import end_at_once
+from rmb_peer.runtime.tasks import TaskSet, is_set_within
 
 keep_former_names(__name__)
 
@@ -77,6 +84,9 @@ class Receiver:
         self._waiting: asyncio.Queue[tuple[Message, bytes]] = asyncio.Queue(WAITING_MAX)
         self._waiting_bytes = 0
         self._reply_tasks: TaskSet[asyncio.Task[None]] = TaskSet()
+        is_latch = what.once and (what.passing.uuid or not what.command)  # every receiver finds it, every time
+        self._claims = what.retention_ns is not None and not is_latch
+        self._is_terminating = False
         self.handled = 0
         self.stop = asyncio.Event()
         intake = Intake(what.settings, what.passing, notes, self._accept, self._reply_with_time)
@@ -98,15 +108,11 @@ class Receiver:
 
         Return when `stop` is set, or after the first message if the option `once` is set.
         """
-        while not self.stop.is_set():
+        while not (self.stop.is_set() or (self._what.once and self.handled)):
             taken = await self._next()
             if taken is None:
                 return
-            message, encoded = taken
-            if await self._claim(encoded):
-                await self._handle(message, encoded)
-                if self._what.once:
-                    return
+            await (self._handle_once(*taken) if self._claims else self._handle(*taken))
 
     async def _next(self) -> tuple[Message, bytes] | None:
         getting = asyncio.ensure_future(self._waiting.get())
@@ -122,37 +128,87 @@ class Receiver:
         self._waiting_bytes -= len(taken[1])
         return taken
 
-    async def _claim(self, encoded: bytes) -> bool:
-        """Claim a message so that this receiver processes it only once. Return false if it was claimed before.
+    async def _handle_once(self, message: Message, encoded: bytes) -> None:
+        """Handle a message unless this receiver has claimed it in JetStream before.
 
-        Claims are recorded in JetStream. Without `--durable`, or if the receiver exits after its first message, nothing
-        is recorded and the result is always true.
+        While the command cannot be started, the message stays unclaimed, and later ones wait behind it.
         """
-        if self._what.retention_ns is None or self._what.once:
-            return True  # a rendezvous value is a latch: every receiver sees it
-        while True:
-            connection = await self.listener.connection()
-            kept = self.listener.kept
-            assert kept is not None  # the listener opens the bucket before it is ready
-            try:
-                return await kept.claim(self._scope(), encoded)
-            except Lost:
-                await asyncio.wait({connection.lost})
-                await asyncio.sleep(0)  # let the listener notice
+        await self.listener.ready.wait()
+        while not self.stop.is_set():
+            mark = secrets.token_hex(8).encode()
+            scopes = self._scopes(message)
+            with self._sigterm_postponed():
+                for scope in scopes:
+                    if not await self._record(DurableMessages.claim, scope, encoded, mark):
+                        return
+                if not self.stop.is_set() and await self._handle(message, encoded):
+                    return
+                for scope in reversed(scopes):
+                    await self._record(DurableMessages.release, scope, encoded, mark)
+            await is_set_within(self.stop, AGAIN_S)
 
-    def _scope(self) -> bytes:
+    def _scopes(self, message: Message) -> list[bytes]:
+        """Return this receiver's identities, in the order in which it claims a message under each.
+
+        The first outlasts an edit of `-v`, or of how the program's path is written. The second outlasts a change of
+        directory or `PATH`, and is the only one up to version 0.5.
+        """
         what = self._what
-        words = [what.settings.destination, what.passing.other_name, what.subject.encode(), *what.passing.verbs]
-        return hashlib.sha256(b"\0".join([*words, b"", *self._command])).digest()
+        path = [os.path.abspath(shutil.which(name) or name) for name in self._command[:1]]  # noqa: PTH100 - keeps links
+        place = [what.settings.destination, what.passing.other_name, what.subject.encode()]
+        resolved = b"\0".join([*place, message.verb, b"", *path, *self._command[1:]])
+        typed = b"\0".join([*place, *what.passing.verbs, b"", *self._command])
+        return [hashlib.sha256(words).digest() for words in dict.fromkeys([resolved, typed])]
 
-    async def _handle(self, message: Message, encoded: bytes) -> None:
+    async def _record(self, change: Callable[..., Awaitable[T]], *arguments: bytes) -> T:
+        """Call a method of `DurableMessages` until the server confirms it. Raise `LinkError` if stopped before."""
+        while True:
+            try:
+                return await change(self.listener.kept, *arguments)
+            except Denied:
+                raise
+            except Lost:
+                pass  # the listener reports it
+            except LinkError as error:
+                self._notes.log(f"Waiting for NATS: {error}")
+                await self.listener.reconnect()
+            if self._is_terminating or await is_set_within(self.stop, AGAIN_S):
+                raise LinkError(
+                    "stopped before NATS confirmed a claim: if the next start skips a message, send it again"
+                )
+
+    @contextmanager
+    def _sigterm_postponed(self) -> Iterator[None]:
+        """Let a first SIGTERM end the process only after the block, unless the caller handles that signal."""
+        if threading.current_thread() is not threading.main_thread() or signal.getsignal(signal.SIGTERM):
+            yield
+            return
+
+        def postpone(*_: object) -> None:
+            self._is_terminating = True
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            asyncio.get_running_loop().call_soon_threadsafe(self._notes.log, "Stopping after this message")
+
+        signal.signal(signal.SIGTERM, postpone)
+        try:
+            yield
+        finally:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        if self._is_terminating:
+            end_at_once(signal.SIGTERM)
+
+    async def _handle(self, message: Message, encoded: bytes) -> bool:
+        """Run the command and reply. Return false if the message must wait until the command can be started."""
         self._notes.log("Incoming message")
-        self.handled += 1
         payload = await self._run(message) if self._command else replies.NO_DATA
+        if payload is None:
+            return False
+        self.handled += 1
         if message.wants_reply:
             await self._reply(encoded, payload)
+        return True
 
-    async def _run(self, message: Message) -> bytes:
+    async def _run(self, message: Message) -> bytes | None:
         argv = program.arguments(self._command, message)
         matched = self._what.passing.matched_name(message.destination)
         limit = self._reply_bytes_max() if message.wants_reply else 0
@@ -160,6 +216,8 @@ class Receiver:
         self._notes.log(program.log_line(outcome.exit_code, argv))
         if outcome.failure:
             self._notes.log(f"ERROR: {outcome.failure}")
+        if outcome.may_start_later and self._claims:
+            return None
         payload = replies.answer(outcome.exit_code, outcome.output)
         if outcome.left_out or len(payload) > limit > 0:
             head = payload[: limit - replies.CUT_MARK_BYTES_MAX]

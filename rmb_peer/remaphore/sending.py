@@ -75,6 +75,11 @@ class PendingPublish:
         encoded = self.sign()
         if out.retention_ns is not None:
             kept = await DurableMessages.open(connection, out.settings, out.retention_ns, sends=True)
+            if (apart_ns := abs(await kept.server_behind_ns())) > out.settings.allow_skew_ns:
+                self._notes.say(
+                    f"this clock and the NATS server's are {durations.seconds(apart_ns):.0f}s apart, "
+                    "so receivers may reject the message: synchronize them"
+                )
             lasts_ns = await kept.keep(out.subject, wire.parse(encoded), encoded)
             if lasts_ns < (out.retention_ns or DEFAULT_RETENTION_NS):
                 self._notes.say(f"the message is kept for {durations.show(lasts_ns)} only: its bucket is made for that")

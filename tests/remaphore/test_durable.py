@@ -1,0 +1,151 @@
+"""A `--durable` receiver runs each message once, through edits, stops, outages and a server's wrong clock."""
+
+import hashlib
+import signal
+import time
+from types import SimpleNamespace
+
+import nats as nats_library
+import pytest
+from nats.js.client import JetStreamContext
+from nats.js.kv import KeyValue
+
+from rmb_peer.remaphore import listening, receiving, sending
+from rmb_peer.remaphore.core import subjects
+from rmb_peer.remaphore.core.envelopes import MessageDraft
+from rmb_peer.remaphore.core.filters import Filter
+from rmb_peer.remaphore.links import Dialer, LinkError
+from tests.support.remaphore import Nodes, nats
+from tests.support.waiting import PATIENCE_S, until
+
+pytestmark = pytest.mark.slow
+
+BUCKET = "remaphore-remaphore-kept"
+PATIENCE_NS = int(PATIENCE_S * 1e9)
+
+
+class Site:
+    def __init__(self, folder, url):
+        self.url = url
+        self.nodes = Nodes(folder, url, ["a", "b"])
+        self.log = []
+        self.notes = SimpleNamespace(log=self.log.append, say=self.log.append)
+        self.script = folder / "deploy"
+        self.script.write_text(f'#!/bin/sh\necho "$2" >> {folder}/ran\n')
+        self.script.chmod(0o755)
+        (folder / "ran").touch()
+
+    def ran(self):
+        return (self.nodes.folder / "ran").read_text().split()
+
+    async def send(self, *payloads):
+        for payload in payloads:
+            draft = MessageDraft(b"b", b"deploy", payload.encode(), False, b"id")
+            outgoing = sending.Outgoing(self.nodes.settings("a"), self.nodes.identities["a"], draft, "remaphore.all", 0)
+            await sending.send(outgoing, Dialer([self.url], ""), PATIENCE_NS, self.notes)
+
+    async def receive_one(self, command=("./deploy",), verbs=(b"deploy",)):
+        passing = Filter(b"b", verbs=verbs)
+        what = receiving.ReceiveOptions(
+            self.nodes.settings("b"), passing, "remaphore.all", True, command, PATIENCE_NS, 0
+        )
+        assert await receiving.receive(what, Dialer([self.url], ""), self.notes) == 0
+
+
+@pytest.fixture
+async def site(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(listening, "AGAIN_S", 0.01)
+    monkeypatch.setattr(receiving, "AGAIN_S", 0.01)
+    async with nats(tmp_path) as server:
+        yield Site(tmp_path, server.url)
+
+
+async def test_other_verbs_or_another_spelling_repeat_nothing(site):
+    await site.send("1", "2", "3")
+    await site.receive_one()
+    await site.receive_one(verbs=(b"deploy", b"undo"))
+    await site.receive_one([str(site.script)])
+    await site.receive_one(["sh", "deploy"])  # another command is another receiver
+    assert site.ran() == ["1", "2", "3", "1"]
+
+
+async def test_waiting_without_a_command_uses_nothing_up(site):
+    await site.send("1")
+    await site.receive_one(())
+    await site.receive_one(())
+
+
+async def test_claims_are_shared_with_version_0_5(site):
+    scope = hashlib.sha256(b"b\0\0remaphore.all\0deploy\0\0./deploy").digest()
+    await site.send("1", "2", "3")
+    async with await nats_library.connect(site.url) as client:
+        bucket = await client.jetstream().key_value(BUCKET)
+        keys = [subjects.claim_key(scope, entry.value) for entry in await bucket.history("m.>")]
+        await bucket.create(keys[0], b"")
+        await site.receive_one()
+        assert await bucket.get(keys[1])
+    await site.receive_one(verbs=())
+    assert site.ran() == ["2", "3"]
+
+
+async def test_messages_wait_for_a_command_that_cannot_start(site):
+    await site.send("1", "no\0argument", "2")
+    site.script.chmod(0o644)
+    for is_repaired in (False, True):
+        receiver = await site.nodes.start("b", "--durable", "-v", "deploy", str(site.script))
+        try:
+            await receiver.says("chmod +x")
+            if is_repaired:
+                site.script.chmod(0o755)
+                await until(lambda: site.ran() == ["1", "2"])
+        finally:
+            await receiver.kill(signal.SIGTERM)
+
+
+async def test_sigterm_lets_the_command_finish(site):
+    await site.send("1", "2")
+    site.script.write_text(site.script.read_text().replace("echo", "kill $PPID; seq 100000 && echo"))
+    for expected in (["1"], ["1", "2"]):
+        ended = await site.nodes.run("b", "--durable", "-v", "deploy", str(site.script))
+        assert (ended.code, site.ran()) == (-signal.SIGTERM, expected)
+
+
+async def test_an_unconfirmed_claim_and_an_offline_bucket_lose_nothing(site, monkeypatch):
+    await site.send("1", "2")
+    create = KeyValue.create
+    key_value = JetStreamContext.key_value
+
+    async def offline(*_):
+        monkeypatch.setattr(JetStreamContext, "key_value", key_value)
+        raise nats_library.js.errors.ServerError(description="stream is offline")
+
+    async def unconfirmed(*arguments):
+        monkeypatch.setattr(KeyValue, "create", create)
+        monkeypatch.setattr(JetStreamContext, "key_value", offline)
+        await create(*arguments)
+        raise nats_library.errors.TimeoutError
+
+    monkeypatch.setattr(KeyValue, "create", unconfirmed)
+    await site.receive_one()
+    assert site.ran() == ["1"]
+    assert "stream is offline" in str(site.log)
+
+
+async def test_a_full_bucket_is_no_outage(site):
+    await site.send("1")
+    async with await nats_library.connect(site.url) as client:
+        info = await client.jetstream().stream_info(f"KV_{BUCKET}")
+        await client.jetstream().update_stream(info.config.evolve(max_bytes=info.state.bytes + 1))
+    with pytest.raises(LinkError, match=r"^JetStream: maximum bytes exceeded"):
+        await site.receive_one()
+
+
+@pytest.mark.parametrize("ahead_s", [-600, 600])
+async def test_the_clock_of_the_server_may_be_wrong(site, monkeypatch, ahead_s):
+    time_ns = time.time_ns
+    monkeypatch.setattr(time, "time_ns", lambda: time_ns() + ahead_s * 10**9)
+    await site.send("1")
+    assert "synchronize" in str(site.log)
+    await site.receive_one()
+    assert site.ran() == ["1"]
