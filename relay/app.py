@@ -74,7 +74,7 @@ from relay.monitoring.readiness import Readiness
 from relay.network_start import settled
 from relay.own_keys import open_own_keys
 from relay.redis_setup import STORE_TIMEOUT_S, RedisSetup, read_earlier_ms
-from relay.registry.opening import hosts_registry
+from relay.registry.opening import chain_nodes, hosts_registry
 from relay.routing.exchange import Exchange
 from relay.routing.queue_loads import QueueLoads
 from relay.settings.config import RelayConfig, default_domains
@@ -394,6 +394,10 @@ class RelayApp:
         if isinstance(lookup, CachedRegistry):
             lookup.listeners.append(server.revocations.changed)
             lookup.on_record = server.revocations.check_account
+            if chain_nodes(self._config):
+                from relay.registry.chain_feed import reread_connected  # imports the chain's library
+
+                up.run(reread_connected(lookup, server.revocations.twin_ids))
         reload_limits(
             self.reloads, rates=rates, sessions=sessions, occupancy=occupancy, server=server, certificates=certificates
         )

@@ -1,8 +1,28 @@
 """Updates the relay's cache of twin records and its metrics when twins change on the tfchain blockchain."""
 
+import asyncio
+from collections.abc import Callable
+
 from relay.monitoring.metrics import ListenerStage, Metrics
-from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.cached import NOT_CACHED, CachedRegistry
 from rmb_peer.registry.tfchain.block_events import TwinEvent
+from rmb_peer.registry.tfchain.reading import READ_KEYS_MAX
+
+REREAD_PAUSE_S = 2.0
+"""Seconds between queries for the expired records of connected twins."""
+
+
+async def reread_connected(cached: CachedRegistry, connected: Callable[[], list[int]]) -> None:
+    """Read the records of connected twins again when they expire, until cancelled.
+
+    Routing does not look them up, so a transfer whose event was missed would otherwise leave its sessions open.
+    """
+    due: list[int] = []
+    while True:
+        await asyncio.sleep(REREAD_PAUSE_S)
+        due = due or [twin_id for twin_id in connected() if cached.peek(twin_id) is NOT_CACHED]
+        await asyncio.gather(*map(cached.get, due[:READ_KEYS_MAX]), return_exceptions=True)  # failed ones stay expired
+        del due[:READ_KEYS_MAX]
 
 
 class ChainFeed:

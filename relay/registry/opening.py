@@ -22,14 +22,16 @@ from relay.registry.store import RegistryStore, answer_of
 from relay.settings.config import REGISTRY_HOSTED, REGISTRY_NONE, REGISTRY_PX, RelayConfig
 from relay.signin.membership import AdmissionControl
 from relay.store.client import STORE_ERRORS, Store
-from relay.store.keys import AGREED_POSITION, twin_key
+from relay.store.keys import AGREED_POSITION, CHAIN, twin_key
 from relay.store.lease import Lease
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.cached import STALE_S, CachedRegistry
+from rmb_peer.registry.chain_memory import ChainMemory
 from rmb_peer.registry.http import JsonClient
 from rmb_peer.registry.lookup import RefreshingLookup
 from rmb_peer.registry.persistent_cache import PersistentTwinCache
+from rmb_peer.registry.pin_tables import RedisPinTable
 from rmb_peer.registry.urls import REGISTRY_PATH, parse_registry_url
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.open_files import OPEN_FILES
@@ -45,7 +47,7 @@ def offered_registry(config: RelayConfig) -> str | None:
     The location is a URL path on this relay, or a remote registry's URL. tfchain is never advertised: a relay must not
     cause its clients to pay fees.
     """
-    if _chain_nodes(config):
+    if chain_nodes(config):
         return None
     if config.registry == REGISTRY_HOSTED or config.registry.startswith(REGISTRY_PX):
         return REGISTRY_PATH
@@ -80,8 +82,8 @@ async def open_lookup(
     Returns:
         a cache of the registry, or an empty lookup if there is no registry.
     """
-    if nodes := _chain_nodes(config):
-        cached = _open_chain(stack, nodes, config.catchup_blocks_max, metrics, _persistent_cache(connect(), nodes))
+    if nodes := chain_nodes(config):
+        cached = await _open_chain(stack, nodes, config.catchup_blocks_max, metrics, connect())
         stack.push_async_callback(end_tasks, [tasks.create_task(cached.follow())])
         return cached
     if config.registry == REGISTRY_NONE:
@@ -232,20 +234,20 @@ def _long_polls_max() -> int:
     return max(WAITING_MAX, (OPEN_FILES if files == resource.RLIM_INFINITY else files) // 2)
 
 
-def _chain_nodes(config: RelayConfig) -> tuple[str, ...]:
+def chain_nodes(config: RelayConfig) -> tuple[str, ...]:
     """Return the tfchain node URLs if the registry is a chain, otherwise an empty tuple."""
     return config.substrate or ((config.registry,) if config.registry.startswith(("ws://", "wss://")) else ())
 
 
-def _persistent_cache(store: Store, urls: Sequence[str]) -> PersistentTwinCache:
+def _persistent_cache(store: Store, urls: Sequence[str], keep_s: float = STALE_S) -> PersistentTwinCache:
     """Return a Redis cache of a remote registry's records, so that the relay can start during a registry outage."""
     return PersistentTwinCache(
-        store.execute_command, twin_key, " ".join(sorted(urls)), keep_s=STALE_S, failures=STORE_ERRORS
+        store.execute_command, twin_key, " ".join(sorted(urls)), keep_s=keep_s, failures=STORE_ERRORS
     )
 
 
-def _open_chain(
-    stack: AsyncExitStack, nodes: tuple[str, ...], catchup_blocks_max: int, metrics: Metrics, kept: PersistentTwinCache
+async def _open_chain(
+    stack: AsyncExitStack, nodes: tuple[str, ...], catchup_blocks_max: int, metrics: Metrics, store: Store
 ) -> CachedRegistry:
     from relay.registry.chain_feed import ChainFeed
     from rmb_peer.registry.opening import open_tfchain
@@ -254,7 +256,9 @@ def _open_chain(
 
     registry = open_tfchain(*nodes)
     metrics.chain_unavailable = lambda: any(registry.problems())
-    cached = _open_cache(stack, registry, metrics, kept)
+    cached = _open_cache(stack, registry, metrics, _persistent_cache(store, nodes, registry.stale_s))
+    registry.memory = ChainMemory(RedisPinTable(store.execute_command, CHAIN))
+    await registry.recall_chain()
     follower = ChainFollower(
         registry.nodes,
         ChainFeed(cached, metrics),

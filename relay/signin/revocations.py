@@ -35,6 +35,10 @@ class Revocations(Generic[Session]):
         if (tracked := self._sessions.pop(session, None)) is not None:
             self._count(tracked[0], -1)
 
+    def twin_ids(self) -> list[int]:
+        """Return the ids of the twins that have a session."""
+        return [name for name in self._counts if isinstance(name, int)]
+
     def check_account(self, twin: Twin) -> None:
         """Schedule a check of a twin's sessions if some belong to another account than that of its current record."""
         if self._counts[twin.id] != self._counts[twin.account]:

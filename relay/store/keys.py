@@ -289,6 +289,10 @@ def guests_key(partner: bytes) -> str:
     return f"relay.guests:{{{partner.hex()}}}"
 
 
+CHAIN = "relay.chain"
+"""A hash with the genesis hash of tfchain, by the first configured node."""
+
+
 def twin_key(twin_id: int) -> str:
     """Return the Redis key under which a twin's record from a remote registry is temporarily cached."""
     return f"relay.twin:{{{twin_id}}}"

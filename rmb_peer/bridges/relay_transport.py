@@ -36,7 +36,7 @@ from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import Registry, RegistryUnavailable, TwinChanged
-from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.cached import CachedRegistry, stale_s_of
 from rmb_peer.registry.pin_tables import MemoryPinTable
 from rmb_peer.registry.stored_records import StoredRecords
 from rmb_peer.runtime.logs import event, get_logger
@@ -82,7 +82,7 @@ class RelayBridgeTransport:
             settings.relays, ticket_of=ticket_of, metered=settings.metered, holds_lease=settings.standby
         )
         known = registry.known_twins()
-        self._stored = StoredRecords(MemoryPinTable() if known is None else known.cached_table())
+        self._stored = StoredRecords(MemoryPinTable() if known is None else known.cached_table(), stale_s_of(registry))
         self._cache = CachedRegistry(registry, kept=self._stored.by_id)
         self._plan = plan_relays(self._cache, identity, relay_policy(settings))
         self._endpoint: Endpoint | None = None

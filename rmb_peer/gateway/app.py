@@ -56,7 +56,7 @@ from rmb_peer.queues.base import JournalLimits
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.keys import twin_key
 from rmb_peer.registry.base import Registry
-from rmb_peer.registry.cached import STALE_S, CachedRegistry
+from rmb_peer.registry.cached import CachedRegistry, stale_s_of
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.opening import open_registry
 from rmb_peer.registry.persistent_cache import PersistentTwinCache
@@ -250,7 +250,7 @@ class Gateway:
             collector.problem_sources.extend((self._rules.problems, registry.problems))
             collector.access = self._rules.exposure
             collector.tunnels = self.tunnels.status
-            kept = PersistentTwinCache(queues.call, twin_key, self._registry_label, keep_s=STALE_S)
+            kept = PersistentTwinCache(queues.call, twin_key, self._registry_label, keep_s=stale_s_of(registry))
             cache = CachedRegistry(registry, kept=kept)
             stack.push_async_callback(cache.close)
             self.names = site_names(self._config, cache)
@@ -270,10 +270,12 @@ class Gateway:
             stack.push_async_callback(own_record.close)
             try:
                 if (pins := cache.known_twins()) is not None:
-                    collector.pins_problem = await self._unless_stopped(pins.check_address())
+                    collector.pins_problem = await self._unless_stopped(pins.check_address(quiet=True))
                 await self._unless_stopped(self.names.load())
                 with waiting_for_registry():
                     self.twin = await self._unless_stopped(own_record.find())
+                if pins is not None and collector.pins_problem:  # the lookup may have shown that it is the same chain
+                    collector.pins_problem = await self._unless_stopped(pins.check_address())
                 await self._unless_stopped(cache.load_exclusions())
                 collector.exclusion = OwnStanding(self.twin.id, own_record, cache.exclusions).problem
                 await self._unless_stopped(self._yield_to_older(store))

@@ -86,6 +86,11 @@ EXCLUSIONS_S_MAX = 5.0
 _LOG = get_logger("registry")
 
 
+def stale_s_of(registry: Registry) -> float:
+    """Return the age up to which a registry's records are used during an outage: its own limit, or `STALE_S`."""
+    return getattr(registry, "stale_s", STALE_S)
+
+
 class NotCached(Enum):
     """The type of the `NOT_CACHED` sentinel, so that type checkers can distinguish it from `None`."""
 
@@ -135,7 +140,7 @@ class CachedRegistry(Registry):
         failure_s: float = FAILURE_S,
         refresh_s: float = REFRESH_S,
         hurry_s: float = HURRY_S,
-        stale_s: float = STALE_S,
+        stale_s: float | None = None,
         entries_max: int = ENTRIES_MAX,
         lookups_max: int = LOOKUPS_MAX,
         kept: "PersistentTwinCache | None" = None,
@@ -157,7 +162,7 @@ class CachedRegistry(Registry):
         self._failure_s = failure_s
         self._refresh_s = refresh_s
         self._hurry_s = hurry_s
-        self._stale_s = stale_s
+        self._stale_s = stale_s_of(inner) if stale_s is None else stale_s
         self._lookups_max = lookups_max
         self._kept = kept
         self._known: Lru[int, _Known] = Lru(entries_max)

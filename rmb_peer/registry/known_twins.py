@@ -23,6 +23,7 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.signatures import ACCOUNT_BYTES
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin
+from rmb_peer.registry.chain_memory import ChainMemory
 from rmb_peer.registry.errors import RegistryUnavailable, TwinChanged
 from rmb_peer.registry.name_pins import NamePins
 from rmb_peer.registry.pin_tables import FilePinTable, MemoryPinTable, PinTable, RedisPinTable, storage
@@ -179,6 +180,10 @@ class KnownTwins:
     def directory_table(self) -> PinTable:
         """Return the table of the directories of named networks. Its fields name their network."""
         return self._more.directory
+
+    def chain_memory(self) -> ChainMemory:
+        """Return the stored identity of this registry, if it is a chain."""
+        return ChainMemory(self._more.aliases, self._scope)
 
     async def check_address(self, *, quiet: bool = False) -> str | None:
         """Return a warning if keys were pinned only for other addresses, and log it unless `quiet`.

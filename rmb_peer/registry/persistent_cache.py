@@ -183,14 +183,19 @@ def _tls_pins(registry: str | None) -> list[str]:
     return current_trust().pins_of(urlsplit(registry).netloc.lower())
 
 
+def _chain_nodes(registry: object) -> list[str]:
+    """Return the tfchain nodes in a registry's name. Each still identifies the chain in another list of nodes."""
+    return [url for url in str(registry).split() if url.startswith(("ws://", "wss://"))]
+
+
 def decode_twin(raw: bytes | None, registry: str | None) -> Twin | None:
     """Parse the output of `encode_twin`; return `None` if it is missing, invalid or not from `registry`, if given."""
     if raw is None:
         return None
     try:
         fields: Any = json.loads(raw)
-        if registry not in (None, fields["registry"]) and set(_tls_pins(registry)).isdisjoint(
-            fields.get("tls_pins", ())
+        if registry not in (None, fields["registry"]) and {*_tls_pins(registry), *_chain_nodes(registry)}.isdisjoint(
+            [*fields.get("tls_pins", ()), *_chain_nodes(fields["registry"])]
         ):
             return None
         public_key = fields["public_key"]

@@ -24,12 +24,12 @@ _SCAN_COUNT = 1000
 @asynccontextmanager
 async def storage(what: str, timeout_s: float = STORAGE_S_MAX) -> AsyncIterator[None]:
     """Limit the time of the storage calls in the block, and turn their failures into `RegistryUnavailable`."""
-    from redis.exceptions import RedisError  # slow to import
+    from redis.exceptions import RedisClusterException, RedisError  # slow to import
 
     try:
         async with asyncio.timeout(timeout_s):
             yield
-    except (RedisError, OSError) as error:
+    except (RedisError, RedisClusterException, OSError) as error:
         raise RegistryUnavailable(f"cannot access {what}: {str(error) or 'no response'}") from None
 
 

@@ -2,7 +2,7 @@
 
 Entries are stored under the address that the registry had at first. A table of aliases maps each pinned TLS key, and
 each address that was configured with it, to those names. So either may be replaced, as long as the other stays.
-The key of a named network counts as an address that never changes.
+The key of a named network counts as an address that never changes. A chain is recognised by its genesis hash.
 """
 
 from collections.abc import Sequence
@@ -47,6 +47,14 @@ class Scope:
         except exceptions.NoPermissionError:  # then the pins are denied too, which is reported
             pass
         self._is_loaded = True
+
+    async def identify(self, identity: str) -> None:
+        """Add the names under which the registry has reported `identity` before. A false one removes no pin."""
+        await self.load()
+        earlier = ((await self._aliases.get([identity]))[0] or b"").decode(errors="replace").split()
+        self.names[:] = dict.fromkeys([*self.names, *earlier])
+        keys = [identity] if set(self.names) == set(self._addresses) else [identity, self._addresses[0]]
+        await self._aliases.put_many(dict.fromkeys(keys, " ".join(self.names)))
 
     async def unrelated(self, pins: PinTable) -> list[str]:
         """Return the other names that had all of the `pins` when this registry was first used, if it still has them.

@@ -21,9 +21,9 @@ class StoredRecords:
         by_id: the persistent cache for a `CachedRegistry`.
     """
 
-    def __init__(self, table: PinTable) -> None:
+    def __init__(self, table: PinTable, keep_s: float = STALE_S) -> None:
         self._table = table
-        self.by_id = PersistentTwinCache(self._call, str, _ANY_REGISTRY, keep_s=STALE_S)
+        self.by_id = PersistentTwinCache(self._call, str, _ANY_REGISTRY, keep_s=keep_s)
 
     async def of_key(self, key: bytes) -> Twin | None:
         """Return the record that `keep` stored for a signing key, whatever its age."""

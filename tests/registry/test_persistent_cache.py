@@ -169,3 +169,8 @@ async def test_a_record_stays_dropped_although_redis_was_away(store: Store, cloc
     assert await kept.read(7) is None
     await kept.close()
     assert await keep(store, clock).read(7) is None
+
+
+def test_lists_of_chain_nodes_that_overlap_share_their_records() -> None:
+    assert decode_twin(encode_twin(TWIN, "ws://x wss://y"), "wss://y wss://z") == TWIN
+    assert decode_twin(encode_twin(TWIN, "guest 01 network:x"), "network:x") is None

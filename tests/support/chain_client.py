@@ -42,9 +42,10 @@ def patient(urls: Sequence[str], check: ChainCheck, **options: Any) -> ChainConn
 @asynccontextmanager
 async def chain_registry(*urls: str, **options: Any) -> AsyncIterator[TfchainRegistry]:
     """A registry on these nodes."""
-    check = ChainCheck()
     limits = {name: options.pop(name, PATIENCE_S) for name in ("read_s_max", "write_s_max")}
+    check = ChainCheck()
     registry = TfchainRegistry(urls, connect=lambda nodes: patient(nodes, check, **options), **limits)
+    registry.chain_check = check
     try:
         yield registry
     finally:

@@ -128,6 +128,8 @@ class NodeWatch:
 
     async def _compare(self, own: Tip) -> None:
         tips = await asyncio.gather(*(_tip_of(url) for url in self._nodes if url != own.url))
+        if wrong := [shown_url(tip.url) for tip in tips if tip is not None and tip.genesis != own.genesis]:
+            event(_LOG, logging.WARNING, "some nodes serve another chain: correct --substrate", unused=wrong)
         others = {tip.url: tip.time_s for tip in tips if tip is not None and tip.genesis == own.genesis}
         if (better := self._progress.compare(others, self._clock())) is not None:
             event(_LOG, logging.WARNING, "a chain node is behind", node=shown_url(own.url), using=shown_url(better))

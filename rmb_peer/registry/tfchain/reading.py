@@ -49,10 +49,12 @@ class ChainCheck:
 
     Attributes:
         genesis: the genesis hash of the first accepted node; `None` until then.
+        expected: by URL, the genesis hash that a node needs to be accepted first; `None` for any.
     """
 
     def __init__(self) -> None:
         self.genesis: str | None = None
+        self.expected: dict[str, str | None] = {}
         self._good_versions: set[int] = set()
 
     def __call__(self, node: Node) -> None:
@@ -62,7 +64,7 @@ class ChainCheck:
             NodeOfWrongChain: it serves another chain.
             NodeFailed: it does not report the version and type definitions of the chain's code (runtime).
         """
-        if self.genesis not in (None, node.genesis):
+        if (self.genesis or self.expected.get(node.url)) not in (None, node.genesis):
             raise NodeOfWrongChain(f"it serves another chain than the node before (its first block is {node.genesis})")
         try:
             version = node.spec_version()

@@ -15,6 +15,8 @@ from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import Registry, RegistryUnavailable, TwinChanged
+from rmb_peer.registry.chain_memory import ChainMemory
+from rmb_peer.registry.pin_tables import MemoryPinTable
 from rmb_peer.registry.tfchain.batching import Batcher
 from rmb_peer.registry.tfchain.connection import WORK_S_MAX, ChainConnection
 from rmb_peer.registry.tfchain.errors import (
@@ -74,7 +76,12 @@ class TfchainRegistry(Registry):
     Attributes:
         nodes: the choice of node, which reads, writes and a relay's subscription share.
         chain_check: keeps those connections on one chain.
+        memory: keeps the next run on it.
+        stale_s: the age up to which cached records serve during an outage. It is long, because only twins in use are
+            read again, and the chain has no working keys whose revocation it would delay.
     """
+
+    stale_s = 30 * 24 * 3600.0
 
     def __init__(
         self,
@@ -99,6 +106,8 @@ class TfchainRegistry(Registry):
         """
         self.nodes = Nodes(check_node_urls(tuple(urls)))
         self.chain_check = ChainCheck()
+        self.memory = ChainMemory(MemoryPinTable())
+        self._names = [f"tfchain:{urlsplit(url).netloc.lower()}" for url in self.nodes]
         self._connect = connect or (lambda nodes: ChainConnection(nodes, check=self.chain_check))
         self._reads = self._connect(self.nodes)
         self._watch = NodeWatch(
@@ -194,10 +203,16 @@ class TfchainRegistry(Registry):
     def remember(self, known: "KnownTwins", names: Sequence[str] = ()) -> None:
         """Enable key pinning: store each twin's keys in `known` when they are first seen, to detect a later change.
 
-        The pins are filed under `names`, by default the nodes' host names. The name that a node reports for its chain
-        is not used, because the node could reset the pins by changing it.
+        The pins are filed under `names`, by default the nodes' host names. The chain that a node reports
+        only adds pins, because the node could otherwise reset them.
         """
-        self._known = known.under(names or [f"tfchain:{urlsplit(url).netloc.lower()}" for url in self.nodes])
+        self._known = known.under(names or self._names)
+        self.memory = self._known.chain_memory()
+
+    async def recall_chain(self) -> None:
+        """Hold the spare nodes to the chain of the last run. The first node may change it, as after a reset."""
+        if (spares := list(self.nodes)[1:]) and not self.chain_check.expected:
+            self.chain_check.expected = dict.fromkeys(spares, await self.memory.read(self._names[0]))
 
     def known_twins(self) -> "KnownTwins | None":
         return self._known
@@ -233,7 +248,10 @@ class TfchainRegistry(Registry):
             except NodeRefused as error:
                 raise NodeFailed(f"it refuses to answer: {error}") from None
 
-        return await self._reads.call(read_or_leave, limit_s=self._read_s_max)
+        await self.recall_chain()
+        result = await self._reads.call(read_or_leave, limit_s=self._read_s_max)
+        await self.memory.save(self._names[0], self.chain_check.genesis)
+        return result
 
     async def _write(
         self, signer: Signer, create: bool, relays: frozenset[str], public_key: bytes | None, terms: Terms | None

@@ -1,5 +1,6 @@
 """A relay in this process whose registry is the stand-in node of tfchain."""
 
+import asyncio
 import time
 from pathlib import Path
 
@@ -7,6 +8,7 @@ import pytest
 from websockets.asyncio.client import connect
 
 from relay.app import RelayApp
+from relay.registry import chain_feed
 from relay.settings.config import RelayConfig
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.token import make_token
@@ -80,3 +82,28 @@ async def test_a_relay_starts_without_its_chain(tmp_path: Path, monkeypatch: pyt
             async with connect(f"{app.url}/?{token}", compression=None, open_timeout=PATIENCE_S) as client:
                 await send(client, request(a.id, a.id, "here"))
                 assert (await receive(client)).uid == "here"
+
+
+@pytest.mark.slow
+async def test_a_transfer_in_skipped_blocks_ends_the_session(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(chain_feed, "REREAD_PAUSE_S", 0.05)
+    async with stand_in_node() as node:
+        twin = node.put_twin(signer("a").account, relay="relay.test")
+        config = RelayConfig(
+            domains=("relay.test",),
+            substrate=(node.url,),
+            listen_host="127.0.0.1",
+            listen_port=0,
+            data_folder=tmp_path,
+            catchup_blocks_max=2,
+        )
+        async with RelayApp(config) as app:
+            await until(lambda: app.metrics.chain_block == node.best.number)
+            token = make_token(signer("a"), Address(twin.id), int(time.time()))
+            async with connect(f"{app.url}/?{token}", compression=None, open_timeout=PATIENCE_S) as client:
+                await node.go_away()
+                node.transfer_twin(twin.id, signer("buyer").account)
+                node.produce(10)
+                await node.listen()
+                await asyncio.wait_for(client.wait_closed(), PATIENCE_S)
+                assert app.metrics.chain_updated == 0
