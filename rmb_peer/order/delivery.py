@@ -14,7 +14,7 @@ from pathlib import Path
 
 from rmb_peer.order.core import entries
 from rmb_peer.order.member import RETRY_S, founded
-from rmb_peer.order.resume_position import checksum, in_cluster, last_shared
+from rmb_peer.order.resume_position import checksum, in_cluster, last_inherited, last_shared
 from rmb_peer.order.store import OrderStore, Position
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.px.api.socket_client import Agreed, Gap, MemberSocket, MemberUnavailable, connected
@@ -178,6 +178,10 @@ class ListDelivery:
         before = groups[0].position
         status = await founded(line)
         position, notice = in_cluster(before, status)
+        if notice and not position.number and (recovered := status.get("recovered")):
+            trail = max([await self._store.trail(group.name) for group in groups], key=len)
+            if kept := await last_inherited(self._socket, recovered["number"], trail):
+                return in_cluster(before, status | {"recovered": {"cluster": before.cluster, "number": kept}})
         last = status["number"]
         for group in groups:
             group.ahead = max(0, position.number - last)

@@ -1,4 +1,4 @@
-"""Health checks for the px member that a gateway uses."""
+"""Health checks and lookups at the px member that a gateway uses."""
 
 import asyncio
 import logging
@@ -6,8 +6,10 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.px.api.removal import REMOVED, is_removed
-from rmb_peer.px.api.socket_client import MemberSocket, MemberUnavailable, connected
+from rmb_peer.px.api.socket_client import Agreed, Gap, MemberSocket, MemberUnavailable, connected
+from rmb_peer.px.problems import listed_problems, sentence
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.problems import Severity
 
 RETRY_S = 0.2
 """Delay before reconnecting to an unavailable px member. It is short because the member is local."""
@@ -41,6 +43,15 @@ async def agreeing(line: MemberSocket) -> dict[str, Any]:
     return status
 
 
+async def message_at(socket: Path, number: int) -> Agreed | Gap:
+    """Return the message with this number in the px log, or a `Gap` if the member no longer retains it."""
+    async with connected(socket) as line:
+        line.follow(number)
+        while not (found := await line.followed()):
+            pass
+    return found[0]
+
+
 def _unavailable(status: dict[str, Any], reason: str) -> MemberUnavailable:
     return MemberUnavailable(REMOVED.format(status["member"]) if is_removed(status) else reason)
 
@@ -60,10 +71,12 @@ class MemberWatch:
 
     async def look(self) -> None:
         """Poll the px member's status once, and log any change in its health."""
-        trouble = None
         try:
             async with asyncio.timeout(STATUS_S_MAX), connected(self._socket) as line:
-                self.number = (await agreeing(line))["number"]
+                status = await agreeing(line)
+            self.number = status["number"]
+            critical = (problem for problem in listed_problems(status) if problem.severity is Severity.CRITICAL)
+            trouble = next(map(sentence, critical), None)
         except MemberUnavailable as error:
             trouble = str(error)
         except TimeoutError:

@@ -8,8 +8,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from rmb_peer.order.member import message_at
 from rmb_peer.order.store import Landmark, Position
-from rmb_peer.px.api.socket_client import Agreed, Gap, connected
+from rmb_peer.px.api.socket_client import Agreed, Gap
 
 
 def checksum(found: Agreed) -> int:
@@ -39,6 +40,18 @@ def in_cluster(position: Position, status: dict[str, Any]) -> tuple[Position, st
     return Position(
         cluster, kept
     ), f"the px cluster was recovered without the numbers above {kept}: they are reassigned"
+
+
+async def last_inherited(socket: Path, kept: int, trail: Sequence[Landmark]) -> int:
+    """Return the position up to which a recovered cluster provably has a list's messages, or else 0.
+
+    `kept` is the last number that the cluster took over from an earlier one, which the list need not have followed.
+    """
+    landmark = next((landmark for landmark in trail if landmark.number <= kept), None)
+    if landmark is None:
+        return 0
+    found = await message_at(socket, landmark.number)
+    return found.number if isinstance(found, Agreed) and checksum(found) == landmark.checksum else 0
 
 
 async def last_shared(socket: Path, number: int, last: int, trail: Sequence[Landmark]) -> int:
@@ -74,8 +87,5 @@ async def _holds(socket: Path, landmark: Landmark) -> bool:
     `landmark` holds the position and the checksum recorded at delivery. A message that the log no longer retains cannot
     be compared, and counts as matching. A list that needs such messages is notified of a gap instead.
     """
-    async with connected(socket) as line:
-        line.follow(landmark.number)
-        while not (found := await line.followed()):
-            pass
-    return isinstance(found[0], Gap) or checksum(found[0]) == landmark.checksum
+    found = await message_at(socket, landmark.number)
+    return isinstance(found, Gap) or checksum(found) == landmark.checksum

@@ -184,15 +184,15 @@ class OrderStore:
         """Return how far the px log has been delivered to each of the ordered lists named in `groups`."""
         return list(map(Position.read, await self._store.call(("HMGET", keys.ORDER_POSITIONS, *groups))))
 
-    async def trail(self, group: str, cluster: str) -> list[Landmark]:
+    async def trail(self, group: str, cluster: str | None = None) -> list[Landmark]:
         """Return the recent delivery positions of the ordered list `group`, newest first.
 
-        Only positions in the log of the px cluster `cluster` are included. Each comes with the checksum of the message
+        `cluster`, if given, selects the positions in that px cluster's log. Each comes with the checksum of the message
         at that position, to detect a rollback of the log.
         """
         stored = await self._store.call(("LRANGE", keys.ORDER_TRAIL_PREFIX + group, 0, -1))
         fields = (one.decode().rsplit(" ", 2) for one in stored)
-        return [Landmark(int(number), int(checksum)) for name, number, checksum in fields if name == cluster]
+        return [Landmark(int(number), int(checksum)) for name, number, checksum in fields if cluster in (name, None)]
 
     async def hand_over(
         self,

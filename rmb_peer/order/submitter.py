@@ -12,10 +12,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from rmb_peer.order.core import entries
-from rmb_peer.order.member import RETRY_S, agreeing
+from rmb_peer.order.member import RETRY_S, agreeing, message_at
 from rmb_peer.order.store import OrderStore, Stamp
 from rmb_peer.protocol.errors import BadRequest, MessageTooLarge, NoAnswer
-from rmb_peer.px.api.socket_client import Forgotten, MemberSocket, MemberUnavailable, connected
+from rmb_peer.px.api.socket_client import Agreed, Forgotten, MemberSocket, MemberUnavailable, connected
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter, LocalQueues
 from rmb_peer.queues.large_json import read_in_steps
@@ -24,6 +24,8 @@ from rmb_peer.runtime.logs import event, get_logger
 
 NO_CLUSTER = (BadRequest.code, "this gateway orders nothing: start it with --order CONFIG.json")
 UNKNOWN = (NoAnswer.code, "the px cluster no longer knows whether it committed this message: check the group's list")
+_LIMIT_LOWERED = (MessageTooLarge.code, "the px member's log.message_bytes_max was lowered meanwhile: send it again")
+_FILLER = b"-"
 
 _LOG = get_logger("order")
 
@@ -85,7 +87,7 @@ class Submitter:
                 async with connected(socket) as line:
                     while True:
                         await self._store.until_there_is_work()
-                        await self._order_batch(line, (await agreeing(line))["message_bytes_max"])
+                        await self._order_batch(socket, line, (await agreeing(line))["message_bytes_max"])
             except MemberUnavailable as error:
                 event(_LOG, logging.DEBUG, "cannot submit to the px member", reason=str(error))
                 await asyncio.sleep(RETRY_S)
@@ -104,7 +106,7 @@ class Submitter:
                 return
             await self._finish(stamp, [await _Item.read(raw) for raw in batch], NO_CLUSTER)
 
-    async def _order_batch(self, line: MemberSocket, entry_bytes_max: int) -> None:
+    async def _order_batch(self, socket: Path, line: MemberSocket, entry_bytes_max: int) -> None:
         new = Stamp(self._client, self._seq, self._twin, entry_bytes_max)
         stamp, batch = await self._store.take(new)
         items = [await _Item.read(raw) for raw in batch]
@@ -115,7 +117,7 @@ class Submitter:
         if stamp == new:
             self._seq += sum(len(parts) + 1 for _, parts, _ in pieces)
         try:
-            await _submit(line, stamp, pieces)
+            replaced = await _submit(line, stamp, pieces, entry_bytes_max)
         except Forgotten as forgotten:
             self._new_session()
             if stamp == new or forgotten.expected > 1:  # never sent before, or known not to have arrived
@@ -123,6 +125,11 @@ class Submitter:
             else:
                 await self._finish(stamp, items, UNKNOWN)
             return
+        for item in replaced:
+            found = await message_at(socket, item.number) if item.number else None
+            if not isinstance(found, Agreed) or found.data == _FILLER:
+                item.error = _LIMIT_LOWERED if isinstance(found, Agreed) else UNKNOWN
+                item.number = None
         await self._finish(stamp, items)
 
     async def _finish(self, stamp: Stamp, items: list[_Item], failure: tuple[int, str] | None = None) -> None:
@@ -175,19 +182,27 @@ def _split(items: list[_Item], stamp: Stamp) -> _Pieces:
     return pieces
 
 
-async def _submit(line: MemberSocket, stamp: Stamp, pieces: _Pieces) -> None:
+async def _submit(line: MemberSocket, stamp: Stamp, pieces: _Pieces, entry_bytes_max: int) -> list[_Item]:
     """Append a batch of ordered-list messages to the px log, and store each message's log position in its item.
 
     The parts into which large payloads were split are appended first.
+
+    If the member's limit has been lowered to `entry_bytes_max`, fillers take the sequence numbers of the items that no
+    longer fit, and these items are returned. px keeps what it got first, so the log shows whether they were committed.
     """
     seq = stamp.seq
     encoded = []
-    for _, parts, message in pieces:
+    replaced = []
+    for item, parts, message in pieces:
+        entry = entries.encode(message)
+        fits = max(map(len, (entry, *parts))) <= entry_bytes_max
         if parts:
-            first = (await line.submit(stamp.client, seq, parts))[0]
+            first = (await line.submit(stamp.client, seq, parts if fits else [_FILLER] * len(parts)))[0]
             seq += len(parts)
-            encoded.append(entries.encode(entries.behind_parts(message, first or 1)))
-        else:
-            encoded.append(entries.encode(message))
+            entry = entries.encode(entries.behind_parts(message, first or 1))
+        encoded.append(entry if fits else _FILLER)
+        if not fits:
+            replaced.append(item)
     for (item, _, _), number in zip(pieces, await line.submit(stamp.client, seq, encoded), strict=True):
         item.number = number
+    return replaced

@@ -7,6 +7,7 @@ import os
 import shutil
 from collections import Counter
 from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
 
@@ -15,6 +16,7 @@ from rmb_peer.gateway.configuration.config import config_of
 from rmb_peer.order import delivery, lists, store, submitter
 from rmb_peer.order.lists import OrderedLists
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.px import admin
 from rmb_peer.px.cli import main as px
 from rmb_peer.px.core import clients
 from rmb_peer.px.settings import read_settings
@@ -139,6 +141,36 @@ async def test_a_batch_that_is_found_again_is_ordered_once(place: Place) -> None
     async with member(place.config), place.gateway():
         assert [(await place.pop())["num"] for _ in range(4)] == [4, 5, 6, 7]
         assert await place.data(4) == [*data, b"last"]
+
+
+@pytest.mark.parametrize("was_committed", [False, True])
+async def test_a_batch_outlives_a_lowered_limit(place: Place, was_committed: bool) -> None:
+    """What no longer fits keeps its number if it has one, and otherwise fails alone."""
+    data = [b"first", bytes(800), bytes(2000), b"last"]
+    await place.push(*data)
+    if was_committed:
+        async with member(place.config):
+            await place.killed_before_the_receipts()
+    else:
+        await place.redis.rename(keys.ORDERED, keys.ORDER_OUTBOX)
+        await place.redis.set(keys.ORDER_STAMP, '["of-an-earlier-run",1,7,1000]')
+    place.config.write_text(place.config.read_text().replace('max": 1000', 'max": 500'))
+    async with member(place.config), place.gateway():
+        receipts = [await place.pop() for _ in data]
+        outcomes = [receipt["num"] or receipt["err"]["code"] for receipt in receipts]
+        assert outcomes == ([4, 5, 6, 7] if was_committed else [4, 413, 413, 7])
+        expected = data if was_committed else [b"first", b"last"]
+        assert await place.data(len(expected)) == expected
+    assert await place.redis.xlen(keys.DEAD) == len(data) - len(expected)
+
+
+async def test_the_status_has_the_critical_problems_of_the_member(place: Place, monkeypatch) -> None:
+    """A member with a full disk still reaches a majority."""
+    problems = admin.cluster_problems
+    async with member(place.config), place.gateway() as ordered:
+        await until(lambda: not ordered.status()["trouble"])
+        monkeypatch.setattr(admin, "cluster_problems", lambda status: problems(status | {"disk_full": True}))
+        await until(lambda: "is full" in (ordered.status()["trouble"] or ""))
 
 
 async def test_every_script_may_run_twice(place: Place, monkeypatch) -> None:
@@ -322,6 +354,31 @@ async def test_a_cluster_that_is_restored(place: Place, lost: int) -> None:
                 mark = await place.pop(LIST)
                 assert (mark["num"], mark["err"]["code"], mark["missed"]) == (1, 410, None)
             assert await place.data(1) == [b"new"]
+
+
+@pytest.mark.parametrize("lost", [0, 1])
+async def test_a_backup_that_is_restored_twice(place: Place, lost: int) -> None:
+    """The second cluster does not descend from the first, but begins with the same messages."""
+    files = (str(place.config), str(place.config.with_name("backup")))
+    async with place.gateway(), place.order() as order:
+        async with member(place.config):
+            await order.send(b"kept")
+            assert (await run_here(px, "backup", *files)).code == 0
+            await place.data(1)
+        for messages, notices in [([b"lost"] * lost, 0), ([b"new"], lost)]:
+            before = await place.redis.hget(keys.ORDER_POSITIONS, "g")
+            shutil.rmtree(read_settings(place.config).data)
+            assert (await run_here(px, "restore", *files)).code == 0
+            async with member(place.config):
+                await until(partial(_has_moved, place.redis, before))
+                for message in messages:
+                    await order.send(message)
+                assert [(await place.pop(LIST))["num"] for _ in range(notices)] == [1] * notices
+                assert await place.data(len(messages)) == messages
+
+
+async def _has_moved(redis, position: bytes) -> bool:
+    return await redis.hget(keys.ORDER_POSITIONS, "g") != position
 
 
 @pytest.mark.parametrize("unseen", [0, 1, 3])
