@@ -11,6 +11,7 @@ import orjson
 from rmb_peer.gossip.arrivals import ReceivedPublication
 from rmb_peer.gossip.core.messages import Digest, PeerId, Stamp, TopicId
 from rmb_peer.gossip.core.publication import Publication
+from rmb_peer.gossip.core.tickets import HINT_BYTES
 from rmb_peer.gossip.gap_ledger import GapLedger, Loss, Mark
 from rmb_peer.gossip.membership import KEPT_S, JoinedTopic, JoinedTopics
 from rmb_peer.gossip.store import TopicStore
@@ -22,6 +23,7 @@ CONTACT_STEP_S = 60
 """The time of the last contact is rounded down to this, so that an idle topic is written once a minute."""
 
 _AWAY = "the gateway was stopped or offline for longer than messages are retained: some may be missing"
+_MOVED = "the topic's ticket has changed: messages may be missing until all sites use the same one"
 _DROPPED = "messages did not fit into this list before the gateway restarted, and may be missing"
 
 _LOG = get_logger("topics")
@@ -33,6 +35,7 @@ class _Watch:
 
     Attributes:
         contact_s: Unix time at which the gateway last had a relay or a neighbor.
+        hint: the public part of the topic's id at that time, in hex. It changes with the ticket.
         owed: by list, the text of a notice that is yet to be pushed.
         recalled: the ledger's marks when the gateway started.
         had_contact: whether it has had a relay or a neighbor since it started.
@@ -40,6 +43,7 @@ class _Watch:
 
     ledger: GapLedger
     contact_s: float
+    hint: str
     owed: dict[str, str] = field(default_factory=dict)
     recalled: dict[PeerId, Mark] = field(default_factory=dict)
     had_contact: bool = False
@@ -71,10 +75,10 @@ class GapNotices:
         """Load the state from Redis. Call this before any topic is joined."""
         self._stored = await self._store.gaps()
         for name, value in self._stored.items():
-            began_s, contact_s, rows, owed = orjson.loads(value)
+            began_s, contact_s, rows, owed, hint = orjson.loads(value)
             marks = {author: Mark((life, number), given_s) for author, life, number, given_s in rows}
             ledger = GapLedger(began_s, marks, away_s=self._wall_clock())
-            self._watches[name] = _Watch(ledger, contact_s, owed, dict(marks))
+            self._watches[name] = _Watch(ledger, contact_s, hint, owed, dict(marks))
 
     async def rewrite(self) -> None:
         """Store the state again, after Redis has lost data."""
@@ -126,7 +130,9 @@ class GapNotices:
             watch = self._watch(topic)
             await self._push(topic, watch.owed)
             behind = {name: _DROPPED for name, subscriber in topic.subscribers.items() if subscriber.behind}
-            values[topic.name] = orjson.dumps((watch.ledger.began_s, watch.contact_s, marked, behind | watch.owed))
+            values[topic.name] = orjson.dumps(
+                (watch.ledger.began_s, watch.contact_s, marked, behind | watch.owed, watch.hint)
+            )
         before = self._stored
         self._stored = values
         if changed := {name: values.get(name) for name in before | values if before.get(name) != values.get(name)}:
@@ -135,7 +141,7 @@ class GapNotices:
     def _watch(self, topic: JoinedTopic) -> _Watch:
         if topic.name not in self._watches:
             now_s = self._wall_clock()
-            self._watches[topic.name] = _Watch(GapLedger(now_s), now_s)
+            self._watches[topic.name] = _Watch(GapLedger(now_s), now_s, topic.id[:HINT_BYTES].hex())
         return self._watches[topic.name]
 
     def _review(self, topic: JoinedTopic) -> None:
@@ -145,6 +151,9 @@ class GapNotices:
             for name, subscriber in topic.subscribers.items():
                 if abs(now_s - subscriber.since_s) > KEPT_S:
                     watch.owed[name] = _AWAY
+        if watch.hint != (hint := topic.id[:HINT_BYTES].hex()):
+            watch.hint = hint
+            watch.owed |= dict.fromkeys(topic.subscribers, _MOVED)
         watch.had_contact = True
         watch.contact_s = now_s - now_s % CONTACT_STEP_S
         for loss in watch.ledger.settle(partial(self._lacks, topic.id)):
@@ -157,7 +166,7 @@ class GapNotices:
         text = f"messages of twin {loss.author} may be missing"
         for name, subscriber in topic.subscribers.items():
             is_concerned = subscriber.accepts(loss.author) and loss.after_s <= subscriber.since_s < loss.before_s
-            if is_concerned and owed.setdefault(name, text) not in (text, _AWAY):
+            if is_concerned and owed.setdefault(name, text) not in (text, _AWAY, _MOVED):
                 owed[name] = "messages of several sites may be missing"
 
     async def _push(self, topic: JoinedTopic, owed: dict[str, str]) -> None:

@@ -26,9 +26,12 @@ from rmb_peer.runtime.tasks import end_tasks
 keep_former_names(__name__)
 
 TOPICS_MAX = 1000
-"""Maximum number of topics that a gateway is in at the same time. The value is an estimate."""
+"""Number of joined topics at which a publication can add no other. The value is an estimate.
 
-TOO_MANY_TOPICS = f"this gateway takes part in {TOPICS_MAX} topics already"
+Subscriptions can add as many again, so that a program that publishes to many names does not lock them out.
+"""
+
+TOO_MANY_TOPICS = f"this gateway takes part in {TOPICS_MAX} topics already, or more"
 
 KEPT_S = 600
 """Seconds for which a gateway stays in a topic after publishing to it, if the topic has no local subscribers.
@@ -149,9 +152,9 @@ class JoinedTopics:
         """
         self._positions.setdefault(name, {})
 
-    def is_full(self, name: str) -> bool:
-        """Return whether joining this topic would exceed `TOPICS_MAX`."""
-        return name not in self.topics and len(self.topics) >= TOPICS_MAX
+    def is_full(self, name: str, *, subscribing: bool = False) -> bool:
+        """Return whether joining this topic would exceed the limit: see `TOPICS_MAX`."""
+        return name not in self.topics and len(self.topics) >= TOPICS_MAX * (2 if subscribing else 1)
 
     def guest_problem(self, name: str, twins: Iterable[PeerId]) -> str | None:
         """Return why one of `twins`, which a program has named, is a partner's site that cannot take part."""

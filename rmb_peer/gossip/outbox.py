@@ -165,6 +165,14 @@ class Outbox:
         self._sent.clear()
         self._pacer.soon()
 
+    def withdraw(self) -> list[Publication]:
+        """Remove and return the publications that no neighbor has confirmed."""
+        withdrawn = self.unconfirmed
+        self._unsent = []
+        self._sent.clear()
+        self._size_bytes = 0
+        return withdrawn
+
     def confirm(self, held: Held) -> None:
         """Record that a directly connected gateway has received our gossip messages, so that they need not be resent.
 

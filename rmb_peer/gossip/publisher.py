@@ -19,7 +19,7 @@ from rmb_peer.gossip.rejections import Refusals
 from rmb_peer.gossip.request_names import resolved_publication
 from rmb_peer.gossip.store import Batches, TopicStore
 from rmb_peer.gossip.swarm import Swarm
-from rmb_peer.protocol.errors import RmbError
+from rmb_peer.protocol.errors import BadRequest, RmbError
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, LocalQueues
 from rmb_peer.queues.large_json import read_in_steps
@@ -30,6 +30,7 @@ from rmb_peer.queues.topic_messages import (
     complete,
     read_publication,
     topic_message,
+    write_publication,
 )
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger
@@ -39,6 +40,11 @@ TELL_MARK_S = 3600
 
 This prevents a second confirmation after a crash.
 """
+
+_TICKET_MARK = b" "
+"""Ends the JSON line of a stored publication whose topic had a ticket. Releases up to 0.5.0 accept no further field."""
+
+_WITHHELD = "not sent again, because the topic no longer has a ticket; the ticket's holders may have received it"
 
 _LOG = get_logger("topics")
 
@@ -90,6 +96,7 @@ class Publisher:
         The counter is the number of the last gossip message sent in the topic.
         """
         self._rolled_back: set[JoinedTopic] = set()
+        self._withheld: list[tuple[str, Publication]] = []
 
     async def begin(self) -> None:
         """Choose the number that identifies this run of the gateway (its incarnation), above the number stored in
@@ -112,6 +119,9 @@ class Publisher:
         for value in (await self._store.outbox()).values():
             head, _, content = value.partition(b"\n")
             name, reply_to, reference, via = orjson.loads(head)
+            if head.endswith(_TICKET_MARK) and self._membership.closed.keys_of(name) is None:
+                self._withheld.append((name, decode(content)))
+                continue
             made.append((NewPublication(reference, name, b"", None, reply_to, tuple(via)), decode(content)))
         made.sort(key=lambda each: each[1].order)
         if made:
@@ -140,7 +150,7 @@ class Publisher:
                 numbers[new.topic] = epoch, number + 1
                 run = self._runs.setdefault(new.topic, (self._incarnation, number + 1))
                 publication = Publication(epoch, number + 1, now_ms, new.schema, new.data, None, *run)
-                entries[_entry(new.topic, publication.number)] = _stored(new, publication)
+                entries[_entry(new.topic, publication.number)] = self._stored(new, publication)
                 made.append((new, publication))
             self._numbers.update(numbers)
             await self._keep_incarnation()
@@ -191,7 +201,7 @@ class Publisher:
         """
         if self._numbers:
             entries = {
-                _entry(topic.name, each.number): _stored(NewPublication(None, topic.name, b"", None, None), each)
+                _entry(topic.name, each.number): self._stored(NewPublication(None, topic.name, b"", None, None), each)
                 for topic, outbox in self._outboxes.items()
                 for each in outbox.unconfirmed
             }
@@ -208,6 +218,19 @@ class Publisher:
             outbox.send_again()
             self._record_batches(outbox)
             self._unstored.add(topic.name)
+
+    def withhold(self, topic: JoinedTopic) -> None:
+        """Stop sending our unconfirmed publications in a topic whose ticket was given up."""
+        if outbox := self._outboxes.get(topic):
+            self._withheld += [(topic.name, publication) for publication in outbox.withdraw()]
+
+    async def bury_withheld(self) -> list[str]:
+        """Store the withheld publications as dead letters, and return their field names in the outbox's Redis hash."""
+        withheld, self._withheld = self._withheld, []
+        for name, publication in sorted(withheld, key=lambda each: each[1].order):
+            request = NewPublication(None, name, publication.data, publication.schema, None)
+            await self._refusals.refuse(write_publication(request), BadRequest(_WITHHELD))
+        return [_entry(name, publication.number) for name, publication in withheld]
 
     def flush(self) -> None:
         """Send the queued publications of all topics immediately."""
@@ -319,9 +342,9 @@ class Publisher:
         mark = f"topic:{publication.run or publication.epoch}:{_entry(new.topic, publication.number)}"
         return Delivery(new.reply_to or "", complete(value), (mark,), TELL_MARK_S)
 
-
-def _stored(new: NewPublication, publication: Publication) -> bytes:
-    return orjson.dumps((new.topic, new.reply_to, new.reference, new.via)) + b"\n" + encode(publication)
+    def _stored(self, new: NewPublication, publication: Publication) -> bytes:
+        mark = _TICKET_MARK if self._membership.closed.keys_of(new.topic) else b""
+        return orjson.dumps((new.topic, new.reply_to, new.reference, new.via)) + mark + b"\n" + encode(publication)
 
 
 def _entry(topic: str, number: int) -> str:

@@ -41,6 +41,7 @@ requested.
 """
 
 _EXPIRED = SubscriptionInterrupted("the subscription has expired: messages may be missing until it is renewed")
+_BEGAN_LATE = SubscriptionInterrupted("the gateway was stopped when you subscribed: messages until now may be missing")
 _WENT_BACK = SubscriptionInterrupted(
     "the gateway's Redis has lost data: entries of this list may be missing or repeated"
 )
@@ -175,19 +176,23 @@ class Subscriptions:
             await self._store.ended([_field(*key) for key in ended], unused, {name for name, _ in expired})
 
     async def _process_requests(self) -> None:
+        backlog = await self._store.subscriptions.length()
         while True:
             changes: dict[str, bytes | None] = {}
             begun: list[Delivery] = []
             lists: set[str] = set()
             for raw in await self._store.subscriptions.take():
+                backlog -= 1
                 try:
                     wants = await resolved_subscription(asked := read_subscription(raw), self._names)
-                    if self._membership.is_full(wants.topic) and wants.lives_s != 0:
+                    if self._membership.is_full(wants.topic, subscribing=True) and wants.lives_s != 0:
                         raise InvalidTopicRequest(TOO_MANY_TOPICS, wants.topic, wants.list_name, wants.reference)
                     self._check_guests(wants)
                 except RmbError as error:
                     await self._refusals.refuse(raw, error)
                     continue
+                if backlog >= 0 and wants.durable and wants.reference is None and self._is_new(wants):
+                    await self._refusals.tell(wants.list_name, wants.topic, None, _BEGAN_LATE)
                 if (subscriber := self._change(wants)) is not None:
                     subscriber.named = self._named([*asked.authors, *asked.author_names])
                 changes[_field(wants.list_name, wants.topic)] = self._stored(subscriber) if subscriber else None
@@ -204,11 +209,14 @@ class Subscriptions:
         has_names = any(isinstance(site, str) for site in sites)
         return NamedAuthors(sites, self._names) if has_names and self._names is not None else None
 
+    def _is_new(self, wants: Subscription) -> bool:
+        topic = self._membership.topics.get(wants.topic)
+        return wants.lives_s != 0 and (topic is None or wants.list_name not in topic.subscribers)
+
     def _check_guests(self, wants: Subscription) -> None:
         """Reject a new subscription that names a partner's site which cannot take part. A renewal always passes."""
-        topic = self._membership.topics.get(wants.topic)
-        is_new = wants.lives_s != 0 and (topic is None or wants.list_name not in topic.subscribers)
-        if is_new and (problem := self._membership.guest_problem(wants.topic, (*wants.via, *wants.authors))):
+        sites = (*wants.via, *wants.authors)
+        if self._is_new(wants) and (problem := self._membership.guest_problem(wants.topic, sites)):
             raise InvalidTopicRequest(problem, wants.topic, wants.list_name, wants.reference)
 
     def _change(self, wants: Subscription) -> Subscriber | None:

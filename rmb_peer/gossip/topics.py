@@ -235,12 +235,16 @@ class Topics:
     def close_by(self, closed: ClosedTopics) -> None:
         """Apply new member lists and tickets, which restrict who may join closed topics.
 
-        A topic whose ticket has changed is joined again. Our unconfirmed publications in that topic are then resent.
+        A topic whose ticket has changed is joined again. Our unconfirmed publications in that topic are then resent,
+        unless it no longer has a ticket.
         """
         if self._border is not None:
             closed.guard_by(self._border)
         for topic in self._membership.close_by(closed):
-            self._publisher.send_again(topic)
+            if topic.keys is None:
+                self._publisher.withhold(topic)
+            else:
+                self._publisher.send_again(topic)
 
     def review(self, twins: Container[PeerId]) -> None:
         """Apply that `twins` have joined or left a network's group: disconnect those that may no longer take part."""
@@ -425,6 +429,7 @@ class Topics:
             positions = self._membership.positions()
             done = self._publisher.take_done()
             await self._subscriptions.written()  # otherwise local subscribers could lose these in a crash
+            done += await self._publisher.bury_withheld()
             await self._gaps.look_after(self._subscriptions.written, has_relay=self._has_relay())
             await self._membership.remember_positions(positions)
             if done:

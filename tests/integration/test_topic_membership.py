@@ -1,18 +1,22 @@
 """Who takes part in a topic, among real gateways: coming, going, coming back, and topics that are closed."""
 
+import json
 import os
 import signal
+from functools import partial
 
 import pytest
 import pytest_asyncio
 
 from rmb_peer.commands import topic as topic_command
+from rmb_peer.gossip.membership import TOPICS_MAX
 from rmb_peer.queues import keys
-from rmb_peer.queues.topic_messages import Subscription, write_subscription
+from rmb_peer.queues.topic_messages import Subscription, read_publication, write_subscription
 from rmb_peer.sdk import Client
 from tests.support.processes import run_here
 from tests.support.programs import network
 from tests.support.topics import HTTP, LIST, counted, heard, joined, publish, subscribe, until_counted
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
@@ -118,12 +122,73 @@ async def test_a_ticket(sites, files, tmp_path):
         assert (await run_here(topic_command.main, "ticket", "payroll", "--out", str(tickets))).code == 0
         for place, file in zip(members, files, strict=False):
             await configure(place, file, f'topic-ticket-file = "{tickets}"')
-            await subscribe(place, "payroll")
+            await (subscribe(place, "payroll") if members is sites else assert_warned(place, "ticket"))
+            await until(partial(place.redis.hexists, keys.TOPIC_GAPS, "payroll"))
         await joined(*members, topic="payroll")
     await assert_outside(c, a, b, "payroll")
     await configure(c, files[2], "")
+    await assert_warned(c, "ticket")
     await assert_outside(c, a, b, "payroll")
     assert tickets.stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize("how", ["reload", "restart"])
+async def test_a_ticket_that_is_given_up_reveals_nothing(sites, files, tmp_path, how):
+    """What waits for the ticket's holders becomes a dead letter, and subscribers learn of the change."""
+    a, _, c = sites
+    tickets = tmp_path / "tickets"
+    assert (await run_here(topic_command.main, "ticket", how, "--out", str(tickets))).code == 0
+    await configure(c, files[2], f'topic-ticket-file = "{tickets}"')
+    for place in (a, c):
+        await subscribe(place, how, how)
+    await publish(c, how, "secret")
+    assert await texts(c, 1, how) == ["secret"]
+    await until(lambda: c.redis.hexists(keys.TOPIC_GAPS, how))
+    await c.redis.delete(keys.DEAD)
+    if how == "reload":
+        await configure(c, files[2], "")
+    else:
+        await c.gateway.kill()
+        files[2].write_text("")
+        await c.gateway.start()
+    await publish(c, how, "open", via=(a.twin,))
+    while not (first := await a.pop(how))["dat"]:
+        pass
+    assert first["num"] == 2
+    assert any(entry["err"] for entry in await c.pop_all(2, how))
+    letters = await until(lambda: c.redis.xrange(keys.DEAD))
+    requests = [read_publication(letter[b"raw"]) for _, letter in letters]
+    assert [request.data for request in requests if request.topic == how] == [b"secret"]
+
+
+async def test_a_durable_subscription_that_waited_for_the_gateway_is_warned(sites):
+    """One with a reference learns from its confirmation when it began, and a renewal has missed nothing."""
+    _, b, _ = sites
+    await subscribe(b, "early", "renewed", durable=True)
+    await b.gateway.kill()
+    for reference, name in [(None, "renewed"), ("begun", "confirmed"), (None, "waited")]:
+        wants = Subscription(reference, "early", name, durable=True)
+        await b.redis.lpush(keys.SUBSCRIPTIONS, write_subscription(wants))
+    await b.gateway.start()
+    await assert_warned(b, "was stopped", "waited")
+    assert (await b.pop("confirmed"))["err"] is None
+    await b.redis.lpush(keys.SUBSCRIPTIONS, write_subscription(wants._replace(list_name="later")))
+    await subscribe(b, "early", "last")
+    assert not await b.redis.exists("renewed", "confirmed", "later")
+
+
+async def test_publishing_to_many_topics_leaves_room_for_subscriptions(tmp_path):
+    async with network(tmp_path, ()) as net:
+        (place,) = net.sites
+        names = (json.dumps({"top": str(number), "json": 1, "ret": "receipts"}) for number in range(TOPICS_MAX))
+        await place.redis.lpush(keys.PUBLICATIONS, *names)
+        await place.pop_all(TOPICS_MAX, "receipts")
+        await subscribe(place, "alarm")
+
+
+async def assert_warned(place, text, list_name=LIST):
+    error = (await place.pop(list_name))["err"]
+    assert (error["code"], text in error["message"]) == (410, True)
 
 
 async def test_a_list(sites, files):
