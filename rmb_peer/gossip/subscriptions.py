@@ -84,6 +84,8 @@ class Subscriptions:
         self._ended: set[tuple[str, str]] = set()
         self._expired: set[tuple[str, str]] = set()
         self._filling: TaskSet[asyncio.Task[None]] = TaskSet()
+        self.caught_up = asyncio.Event()
+        """Set once the requests that waited for the gateway's start are processed."""
 
     @property
     def counts(self) -> Counter[str]:
@@ -176,34 +178,38 @@ class Subscriptions:
             await self._store.ended([_field(*key) for key in ended], unused, {name for name, _ in expired})
 
     async def _process_requests(self) -> None:
-        backlog = await self._store.subscriptions.length()
+        while batch := await self._store.subscriptions.take(wait=False):
+            await self._process(batch, has_waited=True)
+        self.caught_up.set()
         while True:
-            changes: dict[str, bytes | None] = {}
-            begun: list[Delivery] = []
-            lists: set[str] = set()
-            for raw in await self._store.subscriptions.take():
-                backlog -= 1
-                try:
-                    wants = await resolved_subscription(asked := read_subscription(raw), self._names)
-                    if self._membership.is_full(wants.topic, subscribing=True) and wants.lives_s != 0:
-                        raise InvalidTopicRequest(TOO_MANY_TOPICS, wants.topic, wants.list_name, wants.reference)
-                    self._check_guests(wants)
-                except RmbError as error:
-                    await self._refusals.refuse(raw, error)
-                    continue
-                if backlog >= 0 and wants.durable and wants.reference is None and self._is_new(wants):
-                    await self._refusals.tell(wants.list_name, wants.topic, None, _BEGAN_LATE)
-                if (subscriber := self._change(wants)) is not None:
-                    subscriber.named = self._named([*asked.authors, *asked.author_names])
-                changes[_field(wants.list_name, wants.topic)] = self._stored(subscriber) if subscriber else None
-                if subscriber is not None:
-                    lists.add(wants.list_name)
-                if subscriber is not None and wants.reference is not None:
-                    begun.append(self._confirmation(wants))
-            self._membership.leave_unused()
-            await self._store.subscribed(changes, lists)
-            if begun:
-                await self._queues.conclude(begun, (), ())
+            await self._process(await self._store.subscriptions.take(), has_waited=False)
+
+    async def _process(self, batch: list[bytes], *, has_waited: bool) -> None:
+        changes: dict[str, bytes | None] = {}
+        begun: list[Delivery] = []
+        lists: set[str] = set()
+        for raw in batch:
+            try:
+                wants = await resolved_subscription(asked := read_subscription(raw), self._names)
+                if self._membership.is_full(wants.topic, subscribing=True) and wants.lives_s != 0:
+                    raise InvalidTopicRequest(TOO_MANY_TOPICS, wants.topic, wants.list_name, wants.reference)
+                self._check_guests(wants)
+            except RmbError as error:
+                await self._refusals.refuse(raw, error)
+                continue
+            if has_waited and wants.durable and wants.reference is None and self._is_new(wants):
+                await self._refusals.tell(wants.list_name, wants.topic, None, _BEGAN_LATE)
+            if (subscriber := self._change(wants)) is not None:
+                subscriber.named = self._named([*asked.authors, *asked.author_names])
+            changes[_field(wants.list_name, wants.topic)] = self._stored(subscriber) if subscriber else None
+            if subscriber is not None:
+                lists.add(wants.list_name)
+            if subscriber is not None and wants.reference is not None:
+                begun.append(self._confirmation(wants))
+        self._membership.leave_unused()
+        await self._store.subscribed(changes, lists)
+        if begun:
+            await self._queues.conclude(begun, (), ())
 
     def _named(self, sites: list[int | str]) -> NamedAuthors | None:
         has_names = any(isinstance(site, str) for site in sites)

@@ -212,8 +212,10 @@ class Topics:
             await self._subscriptions.recall()
             await self._publisher.recall()
             async with TaskGroup() as tasks:
-                for work in (self._subscriptions.run(), self._publisher.run(), self._maintain()):
+                for work in (self._subscriptions.run(), self._maintain()):
                     tasks.create_task(work)
+                await self._subscriptions.caught_up.wait()
+                tasks.create_task(self._publisher.run())
         finally:
             await self._membership.close()
             await self._store.close()

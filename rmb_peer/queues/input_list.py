@@ -25,23 +25,18 @@ class InputList:
     def __init__(self, address: StoreAddress, source: str, taking: str) -> None:
         self._move = ("BLMOVE", source, taking, "RIGHT", "LEFT", WAIT_S)
         self._batch = f"{taking}:batch"
-        self._lists = (taking, source, self._batch)
-        self._script = Script(DESPITE_FULL + script_source("topic_take.lua"), self._lists)
+        self._script = Script(DESPITE_FULL + script_source("topic_take.lua"), (taking, source, self._batch))
         self._client = StoreClient(address, answer_s_max=WAIT_S + ANSWER_S_MAX)
         self._store = RetryingStore(self._client)
 
-    async def length(self) -> int:
-        """Return the number of requests that are not acknowledged yet."""
-        return sum([int(await self._store.call(("LLEN", name))) for name in self._lists])
-
-    async def take(self) -> list[bytes]:
-        """Wait for requests in the Redis list, and return a batch of them, oldest first.
+    async def take(self, *, wait: bool = True) -> list[bytes]:
+        """Return a batch of requests from the Redis list, oldest first. Without `wait`, it may be empty.
 
         They stay in Redis, to survive a crash, until the caller runs the Redis command given by the property `done`.
         """
         while True:
             batch: list[bytes] = await self._store.run(self._script, (TAKE_COUNT, TAKE_BYTES))
-            if batch:
+            if batch or not wait:
                 return batch[::-1]
             await self._store.call(self._move)
 

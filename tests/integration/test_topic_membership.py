@@ -169,9 +169,12 @@ async def test_a_durable_subscription_that_waited_for_the_gateway_is_warned(site
     for reference, name in [(None, "renewed"), ("begun", "confirmed"), (None, "waited")]:
         wants = Subscription(reference, "early", name, durable=True)
         await b.redis.lpush(keys.SUBSCRIPTIONS, write_subscription(wants))
+    await publish(b, "early", "own")
     await b.gateway.start()
     await assert_warned(b, "was stopped", "waited")
     assert (await b.pop("confirmed"))["err"] is None
+    for name in ("renewed", "confirmed", "waited"):
+        assert await texts(b, 1, name) == ["own"]
     await b.redis.lpush(keys.SUBSCRIPTIONS, write_subscription(wants._replace(list_name="later")))
     await subscribe(b, "early", "last")
     assert not await b.redis.exists("renewed", "confirmed", "later")
