@@ -20,6 +20,10 @@ class NodeOfWrongChain(NodeFailed):
     """
 
 
+class NodeDeclined(NodeFailed):
+    """A node returned an error that is no verdict on a transaction, which may therefore go to the next node."""
+
+
 class NodeRefused(Exception):
     """A node returned a JSON-RPC error.
 

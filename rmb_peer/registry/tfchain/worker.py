@@ -14,7 +14,7 @@ from concurrent.futures import Future, InvalidStateError
 from dataclasses import dataclass, field
 from typing import Any
 
-from rmb_peer.registry.tfchain.errors import NodeFailed, NodeRefused, unavailable
+from rmb_peer.registry.tfchain.errors import NodeDeclined, NodeFailed, NodeRefused, unavailable
 from rmb_peer.registry.tfchain.node import Node
 from rmb_peer.runtime.former_names import keep_former_names
 
@@ -212,6 +212,7 @@ class Worker:
                     break
                 self._disconnect()
                 self._nodes.leave(url)
+                job.begun &= not isinstance(failure, NodeDeclined)
                 if job.begun and not job.repeat:
                     break
         raise unavailable(list(failures.items()))

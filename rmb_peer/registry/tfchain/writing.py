@@ -1,7 +1,7 @@
 """Transactions that create or update a twin: compose, sign, submit, and wait for finality (spec tfchain 3, 6).
 
-`write` blocks, so it runs on the worker thread of a `ChainConnection`; it must not be retried on another node. A
-transaction that is not included within 64 blocks expires.
+`write` blocks, so it runs on the worker thread of a `ChainConnection`; it is retried on another node only after
+`NodeDeclined`. A transaction that is not included within 64 blocks expires.
 """
 
 from dataclasses import dataclass
@@ -12,10 +12,10 @@ from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.tfchain.errors import (
     NoAccount,
+    NodeDeclined,
     NodeFailed,
     NodeRefused,
     OutcomeUnknown,
-    TransactionRefused,
 )
 from rmb_peer.registry.tfchain.layout import PALLET
 from rmb_peer.registry.tfchain.node import Node, library_failures
@@ -44,6 +44,7 @@ RESULT_S_MAX = 15.0
 They apply when the transaction is in a block, but the node has stopped waiting for that block to become final.
 """
 
+_VERDICTS = range(1000, 2000)  # the error codes with which a node judges a transaction
 _CRYPTO_TYPES: dict[KeyType, int] = {"ed25519": 0, "sr25519": 1}  # MultiSignature (spec tfchain 1)
 
 
@@ -109,7 +110,7 @@ def write(node: Node, signer: Signer, change: Change) -> Written:
         with library_failures():
             data = _signed(node, signer, change)
     except NodeRefused as error:
-        raise NodeFailed(f"it does not help to compose a transaction: {error}") from None
+        raise NodeDeclined(f"it does not help to compose a transaction: {error}") from None
     block, final = _send(node, data, free_units)
     try:
         error_name = _error_in_block(node, block, data)
@@ -128,7 +129,7 @@ def _free_units(node: Node, account: bytes) -> int:
         value = read_values(node, [account_key(account)])[0]
         free_units = 0 if value is None else decode_free_units(value)
     except (NodeRefused, BadScale) as error:
-        raise NodeFailed(f"it does not tell the balance of our account: {error}") from None
+        raise NodeDeclined(f"it does not tell the balance of our account: {error}") from None
     if value is None:
         raise NoAccount(
             f"the account {encode_account(account)} does not exist on this chain: send it some TFT first "
@@ -182,6 +183,8 @@ def _send(node: Node, data: str, free_units: int) -> tuple[str, bool]:
     try:
         ended, block = node.subscribe("author_submitAndWatchExtrinsic", [data], on_status)
     except NodeRefused as error:
+        if error.code not in _VERDICTS:
+            raise NodeDeclined(f"it accepts no transaction: {error}") from None
         raise refused_by_pool(error, free_units) from None
     except NodeFailed as failure:
         if not in_block:
@@ -193,10 +196,7 @@ def _send(node: Node, data: str, free_units: int) -> tuple[str, bool]:
     if ended == "finalitytimeout" and in_block:
         node.limit(RESULT_S_MAX)
         return in_block[0], False
-    raise TransactionRefused(
-        f"the node gave the transaction up ({ended}): another program with this key may have sent one meanwhile; try "
-        "again"
-    )
+    raise _unknown(f"the node gave the transaction up: {ended}")  # an earlier attempt may have taken its place
 
 
 def _error_in_block(node: Node, block_hash: str, data: str) -> str | None:

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from rmb_peer.protocol.signatures import KEY_TYPES, KeyType
-from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.tfchain.errors import (
     ChainUnavailable,
@@ -271,8 +271,17 @@ async def test_a_transaction_that_the_node_gives_up(
     have_twin(node, me)
     node.instant = False
     node.faults.on("author_extrinsicUpdate", Result(status), times=1)
-    with pytest.raises(RegistryRefused, match="gave the transaction up"):
+    with pytest.raises(OutcomeUnknown, match="gave the transaction up"):
         await registry.put(me.signer, frozenset({"new.test"}), me.public_key)
+
+
+async def test_a_write_leaves_a_node_that_accepts_no_transactions(node: StandIn) -> None:
+    me = new_identity("ed25519")
+    have_twin(node, me)
+    node.faults.on("author_submitAndWatchExtrinsic", Fail(-32601, "Method not found"), times=1)
+    async with chain_registry(node.url, f"{node.url}/second") as registry:
+        assert (await registry.put(me.signer, frozenset({"new.test"}), me.public_key)).relays == {"new.test"}
+        assert registry.nodes.current.endswith("/second")
 
 
 async def test_inclusion_is_enough_when_finality_does_not_come(node: StandIn) -> None:
