@@ -62,6 +62,7 @@ class Arrival:
         rechecked: whether the sender has been looked up a second time.
         box: the decrypted metadata of a format 2 message.
         uid, command, source_text: copies that are cheaper to read; set once the message is verified.
+        is_set_aside: whether it was acknowledged unverified, because its sender could not be looked up.
     """
 
     envelope: Envelope
@@ -82,6 +83,7 @@ class Arrival:
     uid: str = ""
     command: str = ""
     source_text: str = ""
+    is_set_aside: bool = False
 
     @property
     def is_costly(self) -> bool:

@@ -35,6 +35,7 @@ from rmb_peer.protocol.errors import (
 )
 from rmb_peer.protocol.large_envelope import CIPHER_FIELD, LARGE_BYTES, PAYLOAD_FIELDS, source_twin
 from rmb_peer.protocol.large_fields import before_truncation, cut
+from rmb_peer.protocol.lifetime import envelope_ttl_s
 from rmb_peer.protocol.names import STREAM_UID_PREFIX, TOPIC_COMMAND
 from rmb_peer.protocol.sealed.messages import open_box
 from rmb_peer.protocol.shares import ShareOf, share_of
@@ -94,16 +95,14 @@ This is four messages of maximum size.
 """
 
 LOOKUP_TIMEOUT_S = 20.0
-"""Seconds for which a sender lookup is retried while the registry is unavailable. A registry restarts in less time.
+"""Seconds for which a message stays unacknowledged while its sender's lookup fails. A registry restarts in less time.
 
-A relay disconnects a gateway that has not answered its ping for 40 s. The lookup ends well before that, even if its
+A relay disconnects a gateway that has not answered its ping for 40 s. The wait ends well before that, even if its
 last attempt runs past this timeout (spec rmb 5.7, `protocol/held_pongs.py`).
 """
 
 LOOKUP_PATIENCE_S = LOOKUP_TIMEOUT_S
-"""Older name of `LOOKUP_TIMEOUT_S`: the seconds for which the lookup of a message's sender is retried while the
-registry is unavailable.
-"""
+"""Older name of `LOOKUP_TIMEOUT_S`."""
 
 LOOKUP_ITEMS_MAX = 10_000
 """Maximum received messages that wait for their sender's registry record.
@@ -126,7 +125,7 @@ class ReceiverCallbacks:
             same sender until the large message is acknowledged.
         refused: receives the error of a rejected message, and its envelope if the sender may need an error response.
         unverified: receives a message whose sender could not be looked up in the registry, and the reason. The message
-            is then acknowledged.
+            is then acknowledged. It is still handled if the lookup succeeds before it expires.
         denied: receives a message whose payload stays unread, with the error of a request, or `None` for a response
             that matches no request. It acknowledges the message.
     """
@@ -191,6 +190,7 @@ class Receiver:
             items_max=LOOKUP_ITEMS_MAX,
             bytes_max=LOOKUP_BYTES_MAX,
             share=self._share,
+            overdue=self._set_aside,
         )
         self._queue: LargeQueue[Arrival] = LargeQueue(tasks.create_task, self._open_queued, self._open)
         self._rechecks = InFlightLimit(RECHECKS_MAX, RECHECKS_BYTES_MAX, self._share)
@@ -308,15 +308,28 @@ class Receiver:
             arrival.size_bytes = len(frame.data)
         return arrival
 
+    def _set_aside(self, arrival: Arrival, error: RegistryUnavailable, *, waits: bool = True) -> bool:
+        """Report and acknowledge an unverified message once, to free its link. Return whether it is unexpired."""
+        if not arrival.is_set_aside:
+            arrival.is_set_aside = True
+            reason = f"the sender, twin {arrival.source.twin}, could not be looked up: {error}"
+            self._to.unverified(arrival, f"{reason}; it may still be handled before it expires" if waits else reason)
+            arrival.settle()
+        return _update_ttl(arrival)
+
     def _looked_up(self, arrival: Arrival, sender: LookupResult) -> None:
-        if arrival.source.twin in self._guests and self._gate is not None and self._gate.shuts_out(arrival.source.twin):
+        if arrival.is_set_aside and not _update_ttl(arrival):
+            return
+        if (
+            (arrival.is_set_aside or arrival.source.twin in self._guests)
+            and self._gate is not None
+            and self._gate.shuts_out(arrival.source.twin)
+        ):
             arrival.settle()  # only the lookup may have shown that it is a guest
         elif sender is None:
             self._look_up_again(arrival, UnknownSender(arrival.source.twin))
         elif isinstance(sender, RegistryUnavailable):
-            reason = f"the sender, twin {arrival.source.twin}, could not be looked up: {sender}"
-            self._to.unverified(arrival, reason)
-            arrival.settle()
+            self._set_aside(arrival, sender, waits=False)
         else:
             arrival.sender = sender
             if epoch := arrival.envelope.epoch:
@@ -536,6 +549,12 @@ class Receiver:
         if self._is_full and self._unacked < UNSETTLED_MAX and self._unacked_bytes < UNSETTLED_BYTES_MAX:
             self._is_full = False
             self._has_capacity.set()
+
+
+def _update_ttl(arrival: Arrival) -> bool:
+    """Set the remaining lifetime of a message that has waited, and return whether any is left."""
+    arrival.ttl_s = envelope_ttl_s(arrival.envelope, int(time.time())) or 0
+    return arrival.ttl_s > 0
 
 
 def _decompressed_bytes(arrival: Arrival) -> int:

@@ -24,7 +24,11 @@ LOOKUP_S_MAX = 10.0
 """Timeout of one registry lookup; shorter than the usual TTL of a request."""
 
 RETRY_S = 1.0
-"""Seconds before a failed registry lookup is retried. Retries end after the queue's `patience_s` seconds."""
+"""Seconds before a failed registry lookup is retried."""
+
+CROWD_ITEMS = 768
+CROWD_BYTES = 24 * 1024 * 1024
+"""The backlog from which a failing lookup gets no patience: three quarters of the window of a gateway's link."""
 
 Item = TypeVar("Item")
 LookupResult = Twin | None | RegistryUnavailable
@@ -44,6 +48,7 @@ class LookupQueue(Generic[Item]):
         items_max: int = WAITING_ITEMS_MAX,
         bytes_max: int = WAITING_BYTES_MAX,
         share: ShareOf = share_of,
+        overdue: Callable[[Item, RegistryUnavailable], bool] | None = None,
     ) -> None:
         """Create an empty queue.
 
@@ -57,7 +62,11 @@ class LookupQueue(Generic[Item]):
             items_max: the maximum number of queued messages.
             bytes_max: the maximum bytes of queued messages.
             share: identifies the sites of one partner, for which `submit` fills only half of the queue.
+            overdue: gets the messages of a failing lookup, repeatedly, after `patience_s` or in a crowd. Those for
+                which it returns true wait on, in at most half of the queue.
         """
+        self._overdue = overdue
+        self._failures: dict[int, RegistryUnavailable] = {}
         self._lookup = lookup
         self._release = release
         self._spawn = spawn
@@ -104,6 +113,8 @@ class LookupQueue(Generic[Item]):
         items, size_bytes = self._partners.get(self._share(twin_id), (0, 0))
         if self.has_room and 2 * items < self._items_max and 2 * size_bytes < self._bytes_max:
             self.put(twin_id, item, size)
+            if self._overdue is not None and twin_id in self._failures and self._is_crowded():
+                self._overdue(item, self._failures[twin_id])
         else:
             self._release(item, RegistryUnavailable("too many messages wait for the registry of twins"))
 
@@ -136,13 +147,34 @@ class LookupQueue(Generic[Item]):
         clock = asyncio.get_running_loop().time
         until_s = clock() + self._retry_for_s
         outcome = await self._look_up(twin_id)
-        while isinstance(outcome, RegistryUnavailable) and not isinstance(outcome, TwinChanged) and clock() < until_s:
+        while isinstance(outcome, RegistryUnavailable) and not isinstance(outcome, TwinChanged):
+            self._failures[twin_id] = outcome
+            if (clock() >= until_s or self._is_crowded()) and not self._keep_overdue(lane, outcome):
+                break
             await asyncio.sleep(RETRY_S)
             outcome = await self._look_up(twin_id)
         del self._lanes[twin_id]
+        self._failures.pop(twin_id, None)
         for item, size, share in lane:
             self._release(item, outcome)
             self._count(share, -1, -size)
+
+    def _is_crowded(self) -> bool:
+        return self._overdue is not None and (self._items > CROWD_ITEMS or self._bytes > CROWD_BYTES)
+
+    def _keep_overdue(self, lane: list[tuple[Item, int, int]], error: RegistryUnavailable) -> bool:
+        """Release the messages that wait no longer, and return whether the lookup goes on."""
+        if self._overdue is None:
+            return False
+        waiting = lane.copy()
+        lane.clear()
+        for item, size, share in waiting:
+            if 2 * self._items <= self._items_max and 2 * self._bytes <= self._bytes_max and self._overdue(item, error):
+                lane.append((item, size, share))
+            else:
+                self._release(item, error)
+                self._count(share, -1, -size)
+        return bool(lane)
 
     async def _look_up(self, twin_id: int) -> LookupResult:
         try:
