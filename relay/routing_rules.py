@@ -49,6 +49,9 @@ SHUTTING_DOWN = Refusal("shutting_down", "relay is shutting down", 503, 2000)
 
 STORE_FAILED = "store_failed"
 
+PROBE_UID = "rmb-presence"
+"""The uid of the error with which a relay asks another whether a session is connected there (spec rmb 10.8)."""
+
 RETRY_STORE_MS = 1000
 """Retry delay to suggest when Redis or the registry is unavailable.
 

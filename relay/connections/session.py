@@ -149,6 +149,7 @@ class ClientSession(Peer):
         """Deregister the session, unless a newer one has already replaced it."""
         if self._session is not None and self._common.sessions.unregister(self._session):
             self._exchange.presence.leave(self._session)
+            self._exchange.delivery.on_absent(self.owner)
             if self._exchange.loads is not None:
                 self._exchange.loads.left(self.owner)
             if self._exchange.delivery.draining:

@@ -98,6 +98,8 @@ class Delivery:
         self._siblings = siblings
         self.payers = payers
         self.notify: Callable[[Address, Place], None] = lambda owner, place: None
+        self.on_absent: Callable[[Address], None] = lambda owner: None
+        """Called for a session that is not connected, and may have mail."""
         self.partner_of: Callable[[bytes], str | None] | None = None
         self.session = sessions.get
         self.draining = False
@@ -266,3 +268,5 @@ class Delivery:
             self._metrics.message_rx_bytes += len(data)
             if appended.elsewhere is not None and appended.untold:
                 self.notify(owner, appended.elsewhere)
+            elif appended.elsewhere is None and self._sessions.get(owner) is None:
+                self.on_absent(owner)

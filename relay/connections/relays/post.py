@@ -12,6 +12,7 @@ from relay.mailboxes.base import MailboxFailed
 from relay.routing.exchange import Exchange
 from relay.routing_rules import (
     OFFLINE,
+    PROBE_UID,
     SHUTTING_DOWN,
     UNKNOWN_TWIN,
     WRONG_SOURCE,
@@ -48,6 +49,8 @@ async def accept_post(data: bytes, exchange: Exchange, via: Via | None = None) -
     )
     if refusal is None:
         refusal = await _refuse_absent(envelope, exchange)
+    if envelope.uid == PROBE_UID and not envelope.source.twin and refusal in (None, OFFLINE):
+        return PostAnswer(404, OFFLINE.text) if refusal else ACCEPTED
     if refusal is not None:
         exchange.metrics.refusals[refusal.reason] += 1
         log_routed(envelope, "refused", refusal.text)

@@ -19,9 +19,11 @@ from relay.federation.outbound.outbox import Outboxes
 from relay.federation.outbound.post_transport import open_session
 from relay.federation.outbound.ranker import Ranker
 from relay.federation.outbound.sender_pool import SenderPool
+from relay.federation.outbound.session_search import SessionSearch
 from relay.federation.outbound.transport_selection import RelayTransportFactory
 from relay.federation.resolver import CheckedResolver
 from relay.federation.settings import FederationSettings
+from rmb_peer.protocol.address import Address
 from rmb_peer.registry.lookup import RefreshingLookup
 from rmb_peer.runtime.tasks import end_tasks
 
@@ -76,6 +78,11 @@ async def open_federation(
         now_s=now_s,
         clock=time.monotonic,
     )
+
+    async def take_back(owner: Address, data: bytes, lifetime_s: int) -> None:
+        search.came_back(owner)
+        await deliver_here(owner, data, lifetime_s)
+
     senders = SenderPool(
         outboxes,
         relays,
@@ -85,7 +92,7 @@ async def open_federation(
             lookup,
             domains,
             tell,
-            deliver_here,
+            take_back,
             now_s,
             border=places.border,
             is_connected=here.delivery.connected_anywhere,
@@ -99,6 +106,8 @@ async def open_federation(
     if places.border is not None:
         places.border.listeners.append(senders.recheck)
     moved_mail = MailboxMigrator(here, outboxes, candidates, lookup, domains=domains, wake=senders.wake, now_s=now_s)
+    search = SessionSearch(here, moved_mail, candidates, lookup, speakers.post, now_s)
+    here.delivery.on_absent = search.start
     federation = Federation(
         outboxes,
         candidates,
@@ -116,6 +125,7 @@ async def open_federation(
     try:
         yield federation
     finally:
+        await search.close()
         await federation.close()
         await moved_mail.close()
         await senders.close()

@@ -71,6 +71,9 @@ It can be long, because the registry also reports changes.
 SPREAD_S = 3.0
 """Seconds for which `check_all` waits, so that the other relays have learned of the change too."""
 
+PAGES_MAX = 100
+"""Maximum number of pages that `move` forwards before the session has to be found again."""
+
 _PAUSE_S = 0.05
 _LOG = get_logger("federation")
 
@@ -170,7 +173,7 @@ class MailboxMigrator:
         known = self._lookup.peek(twin_id)
         now = asyncio.get_running_loop().time()
         if isinstance(known, Twin):
-            if is_foreign(known, self._domains):
+            if len(known.relays) > 1 or is_foreign(known, self._domains):
                 self._schedule_check(twin_id)
         elif now - (self._looked_up_at.get(twin_id) or -ASK_AGAIN_S) >= ASK_AGAIN_S:
             self._looked_up_at.put(twin_id, now)
@@ -228,9 +231,12 @@ class MailboxMigrator:
             if twin is not None and is_foreign(twin, self._domains):
                 self._settled.drop(twin_id)
                 await self.leave(twin)
+            elif twin is not None and len(twin.relays) > 1:
+                for owner in await self._upkeep.mailboxes_of(twin_id):
+                    self._delivery.on_absent(owner)
         except AddressForbidden as error:
             event(_LOG, logging.INFO, "cannot migrate the mailbox of a twin", twin=twin_id, reason=str(error))
-        except (RegistryUnavailable, OutboxFailed) as error:
+        except (RegistryUnavailable, OutboxFailed, MailboxFailed, *STORE_ERRORS) as error:
             event(_LOG, logging.DEBUG, "mailbox migration postponed", twin=twin_id, reason=str(error))
             self._schedule_recheck(twin_id, FAILED_S)
 
@@ -289,7 +295,21 @@ class MailboxMigrator:
         if stays:
             self._schedule_recheck(twin.id, CONNECTED_S)
 
-    async def _move_page(self, owner: Address, twin: Twin, lease: Lease) -> int:
+    async def move(self, owner: Address, twin: Twin, name: str, rests: Callable[[Address], bool]) -> bool:
+        """Move an absent session's mailbox to the outbox for relay `name`, and return whether that is complete."""
+        lease = self._lease(f"mail:{twin.id}")
+        try:
+            for _ in range(PAGES_MAX):
+                if rests(owner):
+                    break
+                is_back = await self._delivery.connected_anywhere(owner)
+                if is_back or not await self._move_page(owner, twin, lease, name):
+                    return True
+            return False
+        finally:
+            await lease.release()
+
+    async def _move_page(self, owner: Address, twin: Twin, lease: Lease, name: str = "") -> int:
         """Move a batch of the oldest entries in `owner`'s mailbox to the outbox for one of `twin`'s new relays.
 
         `lease` locks out other processes. Return 0 if the mailbox is empty. A positive number means that the caller
@@ -308,7 +328,7 @@ class MailboxMigrator:
         if gone or not envelopes:
             await self._mailboxes.remove(owner, [entry.id for entry in gone or page.entries])
             return len(page.entries) or 1
-        name = self._candidates.choose(twin, self._now_s())
+        name = name or self._candidates.choose(twin, self._now_s())
         count = await self._outboxes.move_in(name, str(owner), envelopes)
         if moved := {envelope.id for envelope in envelopes[:count]}:
             await self._mailboxes.remove(owner, [entry.id for entry in page.entries if id_text(entry.id) in moved])

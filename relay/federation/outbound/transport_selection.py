@@ -211,6 +211,10 @@ class RelayTransportFactory:
         network = self._places.network
         return transport if network is None else _WithinNetwork(name, transport, self._places, network)
 
+    async def post(self, name: str, queued: QueuedEnvelope) -> PostResult:
+        """Post one envelope to relay `name`, bypassing its outbox."""
+        return (await self._posts(name).deliver([queued]))[0]
+
     @asynccontextmanager
     async def _to_partner(
         self, network_key: bytes, relay: "PartnerRelay", places: AddressPolicy

@@ -5,12 +5,13 @@ from pathlib import Path
 
 import pytest
 
+from relay.federation.outbound import session_search
 from relay.store.keys import lease_key
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import relay_error
 from tests.support.federation import Node, nodes
 from tests.support.relay import receive, request, response, send
-from tests.support.waiting import until
+from tests.support.waiting import NEVER_S, until
 
 
 def moves(node: Node, twin: int, to: str) -> None:
@@ -204,3 +205,47 @@ async def test_a_relay_that_may_not_be_spoken_to(tmp_path: Path) -> None:
             await send(sender, request(7, 9, "newer"))
             assert f"this relay does not speak to 127.0.0.1:{new.port}" in (await receive(sender)).error.message
         assert await _waiting(old, 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("sender_at", [0, 2])
+async def test_it_reaches_a_session_at_another_relay_of_its_record(tmp_path: Path, sender_at: int) -> None:
+    """What came before the session did, and what comes later. Mail for a session that is nowhere stays."""
+    async with nodes(tmp_path, 3) as relays:
+        one, two, _ = relays
+        one.directory.add(7, relays=(relays[sender_at].name,))
+        one.directory.add(9, relays=(one.name, two.name))
+        async with relays[sender_at].client(7) as sender:
+            await send(sender, request(7, "9:away", "stays"))
+            await send(sender, request(7, "9:js", "before"))
+
+            async def holders() -> list[Node]:
+                return [node for node in (one, two) if await _waiting(node, 1, ":js")]
+
+            await until(holders)
+            [holder] = await holders()
+            async with (two if holder is one else one).client(9, "js") as receiver:
+                assert (await receive(receiver)).uid == "before"
+                for number in range(150):
+                    await send(sender, request(7, "9:js", str(number)))
+                assert [(await receive(receiver)).uid for _ in range(150)] == list(map(str, range(150)))
+        assert await _waiting(holder, 1, ":away")
+
+
+@pytest.mark.slow
+async def test_mail_that_the_other_relay_rejects_comes_back_and_rests(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(session_search, "REST_S", NEVER_S)
+    async with nodes(tmp_path, 2) as [one, two]:
+        one.directory.add(7, relays=(one.name,))
+        one.directory.add(9, relays=(one.name, two.name))
+        unsigned = request(7, 9, "unsigned")
+        unsigned.ClearField("signature")
+        async with one.client(7) as sender, two.client(9), two.client(9, "js") as other:
+            await send(sender, unsigned)
+            await until(lambda: two.app.metrics.refusals["unsigned"])
+            for uid in map(str, range(20)):
+                await send(sender, request(7, "9:js", uid))
+                assert (await receive(other)).uid == uid
+            assert two.app.metrics.refusals["unsigned"] <= 2, "it may come back during its move"
+            async with one.client(9) as receiver:
+                assert (await receive(receiver)).uid == "unsigned"
