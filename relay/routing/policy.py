@@ -120,7 +120,7 @@ class ClientPolicy:
 
         See spec rmb 6.4, steps 2-5. A twin may use both this relay and others, and be connected to one of the others
         (spec rmb 10.8). For such a twin, only envelopes tagged `fail-fast` are forwarded. The other relay delivers or
-        rejects those at once, and never stores or forwards them.
+        rejects those at once, and never stores or forwards them. The rest is stored; see `SessionSearch`.
         """
         border = self._exchange.border
         if border is not None and envelope.destination.twin in border.guests:

@@ -417,7 +417,7 @@ class Endpoint:
     def on_unverified(self, keep: Callable[[Arrival, str], None]) -> None:
         """Register a callback for messages that cannot be verified because the registry lookup of their sender failed.
 
-        It receives the message and the reason. The message is acknowledged after the call.
+        It receives the message and the reason. The message is acknowledged after the call, but may still be handled.
         """
         self._keep_unverified = keep
 
@@ -545,7 +545,7 @@ class Endpoint:
         if self._keep_unverified is not None:
             self._keep_unverified(arrival, reason)
         else:
-            event(_LOG, logging.WARNING, "a message was dropped", uid=arrival.envelope.uid, reason=reason)
+            event(_LOG, logging.WARNING, "a message could not be verified", uid=arrival.envelope.uid, reason=reason)
 
 
 async def _always(_: Arrival) -> bool:
