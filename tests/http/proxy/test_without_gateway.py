@@ -31,7 +31,11 @@ async def test_without_redis_the_request_was_not_sent(setup):
 async def test_the_request_may_have_run_unless_redis_has_rejected_it(setup, reply):
     async def redis(reader, writer):
         setup.stack.callback(writer.close)
-        if b"LPUSH" in await reader.read(65536):
+        commands = await reader.read(65536)
+        if b"TIME" in commands:  # and a GET of the gateway's clock
+            writer.write(b"*2\r\n$1\r\n1\r\n$1\r\n0\r\n$-1\r\n")
+            commands = await reader.read(65536)
+        if b"LPUSH" in commands:
             writer.write(reply)
         writer.close()
 
