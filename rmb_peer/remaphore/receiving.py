@@ -84,8 +84,7 @@ class Receiver:
         self._waiting: asyncio.Queue[tuple[Message, bytes]] = asyncio.Queue(WAITING_MAX)
         self._waiting_bytes = 0
         self._reply_tasks: TaskSet[asyncio.Task[None]] = TaskSet()
-        is_latch = what.once and (what.passing.uuid or not what.command)  # every receiver finds it, every time
-        self._claims = what.retention_ns is not None and not is_latch
+        self._claims = what.retention_ns is not None and not what.once  # every run with `once` gets it
         self._is_terminating = False
         self.handled = 0
         self.stop = asyncio.Event()

@@ -24,6 +24,13 @@ BUCKET = "remaphore-remaphore-kept"
 PATIENCE_NS = int(PATIENCE_S * 1e9)
 
 
+class StoppedAfterOne(receiving.Receiver):
+    async def _handle(self, message, encoded):
+        if is_handled := await super()._handle(message, encoded):
+            self.stop.set()
+        return is_handled
+
+
 class Site:
     def __init__(self, folder, url):
         self.url = url
@@ -44,10 +51,10 @@ class Site:
             outgoing = sending.Outgoing(self.nodes.settings("a"), self.nodes.identities["a"], draft, "remaphore.all", 0)
             await sending.send(outgoing, Dialer([self.url], ""), PATIENCE_NS, self.notes)
 
-    async def receive_one(self, command=("./deploy",), verbs=(b"deploy",)):
+    async def receive_one(self, command=("./deploy",), verbs=(b"deploy",), *, once=False):
         passing = Filter(b"b", verbs=verbs)
         what = receiving.ReceiveOptions(
-            self.nodes.settings("b"), passing, "remaphore.all", True, command, PATIENCE_NS, 0
+            self.nodes.settings("b"), passing, "remaphore.all", once, command, PATIENCE_NS, 0
         )
         assert await receiving.receive(what, Dialer([self.url], ""), self.notes) == 0
 
@@ -57,6 +64,7 @@ async def site(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(listening, "AGAIN_S", 0.01)
     monkeypatch.setattr(receiving, "AGAIN_S", 0.01)
+    monkeypatch.setattr(receiving, "Receiver", StoppedAfterOne)
     async with nats(tmp_path) as server:
         yield Site(tmp_path, server.url)
 
@@ -70,10 +78,11 @@ async def test_other_verbs_or_another_spelling_repeat_nothing(site):
     assert site.ran() == ["1", "2", "3", "1"]
 
 
-async def test_waiting_without_a_command_uses_nothing_up(site):
-    await site.send("1")
-    await site.receive_one(())
-    await site.receive_one(())
+async def test_waiting_for_one_message_uses_nothing_up(site):
+    await site.send("1", "2")
+    for command in ((), (), ["./deploy"], ["./deploy"]):
+        await site.receive_one(command, once=True)
+    assert site.ran() == ["1", "1"]
 
 
 async def test_claims_are_shared_with_version_0_5(site):
