@@ -28,7 +28,7 @@ RETRY_S = 1.0
 
 CROWD_ITEMS = 768
 CROWD_BYTES = 24 * 1024 * 1024
-"""The backlog from which a failing lookup gets no patience: three quarters of the window of a gateway's link."""
+"""The backlog from which a failing lookup is overdue at once: three quarters of the window of a gateway's link."""
 
 Item = TypeVar("Item")
 LookupResult = Twin | None | RegistryUnavailable
