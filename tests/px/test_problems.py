@@ -130,7 +130,8 @@ async def clock_skew(members, patch):
 
 
 async def journal_unverified(members, patch):
-    await member_disconnected(members, patch)
+    await start(members, "abcde")  # a majority remains without the votes of a and c
+    await members.stop("c")
     members["a"]._member.rejoin.begin(strict=True)
 
 
