@@ -575,7 +575,7 @@ async def test_taking_many_large_items_stops_at_the_byte_limit(tmp_path: Path) -
 @pytest.mark.slow
 @pytest.mark.parametrize("call", ["take", "bury", "remember", "deliver", "announce"])
 @pytest.mark.parametrize("refusal", ["full memory", "read-only", "no permission"])
-async def test_a_store_that_refuses_for_now_is_waited_for(tmp_path: Path, call: str, refusal: str) -> None:
+async def test_a_store_that_refuses_for_now_is_waited_for(tmp_path: Path, monkeypatch, call: str, refusal: str) -> None:
     """A store without memory, a replica or changed permissions are the operator's to mend; then the call happens."""
     ways: dict[str, tuple[list[str], list[str]]] = {
         "full memory": (["CONFIG", "SET", "maxmemory", "1"], ["CONFIG", "SET", "maxmemory", "0"]),
@@ -583,6 +583,7 @@ async def test_a_store_that_refuses_for_now_is_waited_for(tmp_path: Path, call: 
         "no permission": (["ACL", "SETUSER", "default", "resetkeys"], ["ACL", "SETUSER", "default", "allkeys"]),
     }
     break_it, mend_it = ways[refusal]
+    monkeypatch.setattr("rmb_peer.store.full.RESERVE_BYTES", 0)  # with a reserve, `take` and `deliver` need not wait
     async with valkey(tmp_path) as (server, client):
         redis: Any = client
         queues = RedisQueues(await connect(server.url), random_bytes=os.urandom)
