@@ -4,11 +4,13 @@ import asyncio
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 
 from nacl.signing import SigningKey
 
 from rmb_peer.bridges.core.records import Record, from_stored
+from rmb_peer.bridges.core.requests import MessagesRequest
 from rmb_peer.bridges.message_server import MessageServer, Publication
 from rmb_peer.bridges.nats.connection import NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import Cursor, StreamMessage
@@ -40,6 +42,13 @@ class Side:
     def publish(self, *publications: Publication, followers=()) -> MessageServer:
         self.server = MessageServer(NETWORK, self.key, self.connection, publications, followers)
         return self.server
+
+    def ignore_bookmarks(self) -> None:
+        """Respond as a mirror of 0.5.0 does."""
+        answer = self.server.answer
+        self.server.answer = lambda twin, data: answer(
+            twin, replace(MessagesRequest.from_bytes(data), bookmark=None).to_bytes()
+        )
 
     async def ask(self, twin: int, command: str, payload: bytes, timeout_s: float) -> bytes:
         """As through relays: an error or silence when the other side is away."""
