@@ -397,6 +397,8 @@ class MessageServer:
         return flow, evicted
 
     async def _ensure_open(self, flow: _Flow, question: MessagesRequest) -> tuple[Cursor | Peeker, Source]:
+        if isinstance(flow.source, MirroredStream) and flow.source.is_outdated:
+            await flow.close()
         if flow.cursor is None or flow.source is None:
             flow.source, cursor = await (
                 self._open_published if question.author == self.author else self._open_mirrored

@@ -255,6 +255,11 @@ class MirroredStream:
         self.incarnation_ns = self._known.incarnation_ns
         self._last = after
 
+    @property
+    def is_outdated(self) -> bool:
+        """Whether this bridge has begun another incarnation of the stream, which only a new converter serves."""
+        return self._known.incarnation_ns != self.incarnation_ns
+
     def records(self, messages: Sequence[StreamMessage]) -> list[tuple[bytes, bytes]]:
         """Convert replicated NATS messages back to what their author signed; return (encoding, signature) pairs.
 
@@ -282,7 +287,7 @@ class MirroredStream:
                 self.time_ns = record.timestamp_ns
             else:  # the author's stream was restored, and only the author can tell the reader where to continue
                 self._went_back = True
-        if not messages and not self._went_back:  # everything up to the last known position has been sent
+        if not (messages or self._went_back or self.is_outdated):  # everything up to the known position has been sent
             self._last = max(self._last, self._known.sequence)
         self._known = self._position()
         return found
