@@ -14,6 +14,7 @@ from relay.commands.scrape import Samples
 from relay.commands.store import opened_store
 from relay.monitoring.problems import UNDISCLOSED, Notice, notice
 from relay.network.listing import HEADS
+from relay.network.pending_withdrawals import unconfirmed_removals
 from relay.network.status import RECOVERY_ADVICE, RELAY_HEADS, UNREADABLE, NetworkStatus, read_status
 from relay.store.client import STORE_ERRORS
 from rmb_peer.protocol.directory.facts import COMMON
@@ -89,7 +90,8 @@ async def _read(flags: argparse.Namespace, relay_key: object) -> NetworkStatus |
         common = Directory()
         await writer.store.catch_up(common, COMMON)
         status = await read_status(store, writer.network.name, common, writer.relay_key, time.time(), SITES_MAX)
-        return replace(status, displaced=await writer.store.displaced())
+        unconfirmed = await unconfirmed_removals(store, writer, common)
+        return replace(status, displaced=await writer.store.displaced(), unconfirmed=unconfirmed)
 
 
 def _from_metrics(samples: Samples, well_known: dict[str, Any]) -> dict[str, Any]:

@@ -19,6 +19,7 @@ from relay.network.pending_withdrawals import (
     cancel_withdrawal,
     record_withdrawal,
 )
+from relay.network.since_restore import were_lost
 from relay.registry.store import RegistryStore
 from relay.store.client import Store
 from rmb_peer.protocol.directory.facts import (
@@ -45,6 +46,9 @@ SiteWord = int | str | bytes
 
 SitePlan = Callable[[Directory, int], Awaitable[tuple[list[Fact], bool]]]
 """A function that returns a site's new facts and whether they change it, given its part of the directory and its id."""
+
+_FINAL: tuple[Action, ...] = ("remove", "unshare")
+"""The withdrawals that fail a site's durable messages, which no later command undoes."""
 
 
 class Outcome(NamedTuple):
@@ -196,6 +200,9 @@ class SiteChanges:
     ) -> None:
         """Record a withdrawal for the sites that the directory lacks, and then raise, because each may be a typo."""
         await self._writer.check_primary()
+        if action in _FINAL:
+            for name in (word for word in words if isinstance(word, str)):
+                await self._check_not_moved(name)
         unknown = []
         for word in words:
             if label := await self._unknown(word):
@@ -210,6 +217,17 @@ class SiteChanges:
             rest = OTHERS_UNCHANGED * (len(unknown) < len(words))
             reason = f"the network has no {' and no '.join(unknown)}: `rmb-relay sites` lists the sites"
             raise RegistryRefused(f"{reason}. {RECORDED}{rest}")
+
+    async def _check_not_moved(self, name: str) -> None:
+        """Reject a name whose change of holder a restore had lost: a repeated command may mean the former holder."""
+        naming = Naming(name).place
+        holder = await self._directory.holder(name) or Directory(await self._directory.get([naming])).namings.get(name)
+        if holder is None or await self._directory.get([removal_place(holder)]):
+            return
+        _, removed = await self.former_holders(name, holder)
+        if await were_lost(self._redis, await self._directory.get([naming, *map(removal_place, removed)])):
+            reason = f"twin {holder} got the name {name} after the backup that this relay was restored from"
+            raise unchanged(reason, "Give the twin id: `rmb-relay sites --removed` lists the removed sites")
 
     async def _unknown(self, word: SiteWord) -> str | None:
         """Describe a word that stands for no present or former site."""

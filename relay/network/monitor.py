@@ -17,6 +17,7 @@ from relay.network.listing import HEADS, ListedSite
 from relay.network.partners import status as partners
 from relay.network.partners.link_state import LinkStates
 from relay.network.peer_state import DISPLACED
+from relay.network.pending_withdrawals import unconfirmed_removals
 from relay.network.status import RECOVERY_ADVICE, RELAY_HEADS, UNREADABLE, ListedRelay, NetworkStatus, read_status
 from relay.store.client import Store
 from rmb_peer.monitoring.prometheus import Family
@@ -100,7 +101,8 @@ class NetworkMonitor:
         status = await read_status(
             self._redis, live.network.name, live.directory, live.relay_key, self._now_s(), sites_max
         )
-        return replace(status, displaced=self._unnamed)
+        unconfirmed = await unconfirmed_removals(self._redis, live.writer, live.directory)
+        return replace(status, displaced=self._unnamed, unconfirmed=unconfirmed)
 
     def lists(self, outbox: str) -> bool:
         """Return whether an outbox is for a relay of this network or of a partner."""

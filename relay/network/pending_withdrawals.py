@@ -12,12 +12,13 @@ from typing import Any, Literal, NamedTuple
 import orjson
 
 from relay.directory.alarm import read_alarm
+from relay.directory.arrivals import own_entries
 from relay.directory.sealing import decrypt, encrypt
 from relay.directory.writer import DirectoryWriter
 from relay.store import keys
 from relay.store.answers import answer_of
 from rmb_peer.protocol.directory.entry import Entry, Place
-from rmb_peer.protocol.directory.facts import PRIMARY_PLACE
+from rmb_peer.protocol.directory.facts import PRIMARY_PLACE, Site, fact_of
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.signatures import Ed25519Signer
 
@@ -96,6 +97,18 @@ async def read_withdrawals(redis: Any, writer: DirectoryWriter) -> dict[Withdraw
                 case [action, int() | str() as subject, str(scope), True] if action in _COMMANDS:
                     found[Withdrawal(action, subject, scope)] = Recorded(entry.version.sequence, 0)
     return found
+
+
+async def unconfirmed_removals(redis: Any, writer: DirectoryWriter, common: Directory) -> list[Site]:
+    """Return the suspended sites that have returned with the name in a recorded removal. It may mean another site."""
+    if not (suspended := common.suspended - common.removed.keys()):
+        return []
+    found = []
+    for (action, subject, _), recorded in (await read_withdrawals(redis, writer)).items():
+        named = await writer.store.labelled(f"name:{subject}") if action == "remove" else []
+        later = [entry for entry in await own_entries(redis, named) if entry.version.sequence >= recorded.sequence]
+        found += [fact_of(entry) for entry in named if entry not in later]
+    return [site for site in found if isinstance(site, Site) and site.twin_id in suspended]
 
 
 async def _shared_seed(writer: DirectoryWriter) -> bytes | None:

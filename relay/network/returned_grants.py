@@ -54,12 +54,12 @@ class ReturnedGrants:
         above = max((entry.version.sequence for entry in lost), default=0)
         lost_ms = (await read_alarm(self._redis)).lost_ms
         for withdrawal, recorded in pending.items():
-            facts = await self._against_all(withdrawal, _before(returned, recorded.sequence))
+            facts = await self._against_all(withdrawal, _before(returned, recorded.sequence), recorded)
             if is_since_restore := bool(lost) and recorded.lost_ms == lost_ms:
                 # A disk's snapshot is restored unnoticed, so these may be later after all. A removal would be final.
                 reversible = withdrawal._replace(action="suspend") if withdrawal.action == "remove" else withdrawal
                 ahead = [entry for entry in lost if entry.version.sequence >= recorded.sequence]
-                facts += await self._against_all(reversible, ahead)
+                facts += await self._against_all(reversible, ahead, recorded)
             await self._write(withdrawal, facts, recorded.sequence, above if is_since_restore else 0)
         if restored and lost:
             with suppress(NotPrimary):  # the new primary's entries win anyway
@@ -96,8 +96,9 @@ class ReturnedGrants:
         while has_more:
             numbered, after, has_more = await self._live.store.page(EVERY_CHANNEL, after)
             entries = [entry for _, entry in numbered]
-            for withdrawal, (sequence, _) in pending.items():
-                await self._write(withdrawal, await self._against_all(withdrawal, _before(entries, sequence)), sequence)
+            for withdrawal, recorded in pending.items():
+                facts = await self._against_all(withdrawal, _before(entries, recorded.sequence), recorded)
+                await self._write(withdrawal, facts, recorded.sequence)
         await self._live.sync()
 
     async def _write(self, withdrawal: Withdrawal, facts: list[Fact], sequence: int, above: int = 0) -> None:
@@ -115,11 +116,13 @@ class ReturnedGrants:
         except NotPrimary:
             event(_LOG, logging.ERROR, "repeat a recorded command at the new primary", **withdrawal._asdict())
 
-    async def _against_all(self, withdrawal: Withdrawal, entries: list[Entry]) -> list[Fact]:
+    async def _against_all(self, withdrawal: Withdrawal, entries: list[Entry], recorded: Recorded) -> list[Fact]:
         grants = [fact for fact in map(fact_of, entries) if fact]
-        return [fact for grant in grants for fact in await self._against(withdrawal, grant, grants)]
+        return [fact for grant in grants for fact in await self._against(withdrawal, grant, grants, recorded)]
 
-    async def _against(self, withdrawal: Withdrawal, grant: Fact, returned: list[Fact]) -> list[Fact]:
+    async def _against(
+        self, withdrawal: Withdrawal, grant: Fact, returned: list[Fact], recorded: Recorded
+    ) -> list[Fact]:
         """Return the facts with which a withdrawal ends `grant`, one of the `returned` facts."""
         action, subject, scope = withdrawal
         match grant:
@@ -128,7 +131,7 @@ class ReturnedGrants:
             case Partner() if action == "end" and subject == grant.name:
                 return [grant._replace(is_active=False, may_resume=False, resume_until_s=0)]
             case Share(key, what) if action == "unshare" and key in self._partners_named(scope, returned):
-                is_meant = subject in (what, f"@{what}") or what == await self._live.store.holder(str(subject))
+                is_meant = subject in (what, f"@{what}") or what in await self._holders_before(subject, recorded)
                 return [grant._replace(is_shared=False)] if is_meant else []
             case Relay(key) if action == "retire" and key != self._live.relay_key:
                 return [Retirement(key)] if subject in (key.hex(), relay_id(grant), *names_of(grant)) else []
@@ -138,11 +141,17 @@ class ReturnedGrants:
                     return [Slot(slot, "")]
         return []
 
+    async def _holders_before(self, name: int | str, recorded: Recorded) -> list[int]:
+        """Return the sites that already had a name when a withdrawal was recorded."""
+        entries = _before(await self._live.store.labelled(f"name:{name}"), recorded.sequence)
+        return [fact.twin_id for fact in map(fact_of, entries) if isinstance(fact, Site)]
+
     async def _against_site(self, withdrawal: Withdrawal, site: Site | Export, returned: list[Fact]) -> list[Fact]:
         match withdrawal.action:
-            case "remove" if isinstance(site, Site):
-                is_removed = site.twin_id in self._live.directory.removed
-                return [] if is_removed else [await self._sites.removal_of(site)]
+            case "remove" | "suspend" if site.twin_id in self._live.directory.removed:
+                return []
+            case "remove" if isinstance(site, Site) and withdrawal.subject != site.name:  # a name may have moved
+                return [await self._sites.removal_of(site)]
             case "remove" | "suspend":
                 return [Suspension(site.twin_id)]
             case "leave":

@@ -1,6 +1,6 @@
-"""Finds the withdrawals that a primary has written since its restore.
+"""Tells what a primary has written since its restore from what it had lost.
 
-They are later than every entry that it had lost, even if a slow clock has given them a lower version.
+Its withdrawals are later than every entry that it had lost, even if a slow clock has given them a lower version.
 """
 
 from collections.abc import Iterable
@@ -21,6 +21,13 @@ async def restored_version(redis: Any) -> Version | None:
     """Return the directory's latest version at the last restore, if there was one."""
     stored = await answer_of(redis.get(keys.NETWORK_RESTORED))
     return None if stored is None else Version(*orjson.loads(stored)["version"])
+
+
+async def were_lost(redis: Any, held: Iterable[Entry]) -> bool:
+    """Return whether any of the directory's entries was missing from the restored backup, and has been received."""
+    restored = await restored_version(redis)
+    later = [entry for entry in held if restored and restored < entry.version]
+    return len(await own_entries(redis, later)) < len(later)
 
 
 async def outranked(redis: Any, live: LiveDirectory, restored: Version, returned: Iterable[Entry]) -> list[Fact]:

@@ -80,6 +80,7 @@ class NetworkStatus:
         is_shared: whether the relays share a px log, and so cannot have one.
         alarm_ms: as `Alarm.raised_ms`.
         displaced: as `DirectoryStore.displaced`. `read_status` leaves them out, because finding them is slow.
+        unconfirmed: as `unconfirmed_removals`, which the caller adds too.
     """
 
     name: str
@@ -95,6 +96,7 @@ class NetworkStatus:
     is_shared: bool = field(default=False, kw_only=True)
     alarm_ms: int = field(default=0, kw_only=True)
     displaced: list[Site] = field(default_factory=list, kw_only=True)
+    unconfirmed: list[Site] = field(default_factory=list, kw_only=True)
 
     @property
     def role(self) -> str:
@@ -135,6 +137,12 @@ class NetworkStatus:
                 "network_name_lost",
                 f"Twin {unnamed.twin_id} has lost the name {unnamed.name} to a later site",
                 "Give one of them another name with `rmb-relay rename`, or remove it",
+            )
+        for twin_id, name in ((one.twin_id, one.name) for one in self.unconfirmed):
+            yield notice(
+                "network_removal_unconfirmed",
+                f"Twin {twin_id} is suspended, and the recorded `remove {name}` may mean it or another site",
+                f"Run `rmb-relay remove {twin_id}`, or `rmb-relay twins resume {twin_id}` if it is the replacement",
             )
         of_partners = [one for partner in self.partners for one in partner.notices(self.now_s)]
         yield from of_partners[:PARTNER_PROBLEMS_SHOWN]

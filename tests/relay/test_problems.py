@@ -96,6 +96,14 @@ def lost_name(app, patch):
     patch.setattr(DirectoryStore, "displaced", displaced)
 
 
+def unconfirmed_removal(app, patch):
+    async def read(*_):
+        return [SimpleNamespace(twin_id=7, name="shop")]
+
+    for reader in (monitor, network_status):
+        patch.setattr(reader, "unconfirmed_removals", read)
+
+
 def unreadable(app, patch):
     async def count_sites(*_):
         raise RegistryUnavailable("no response")
@@ -126,6 +134,7 @@ CAUSES = {
     "network_changes_dropped": network(report=PeerReport({}, "", ["shop joined"])),
     "network_site_cloned": network(cloned=[SimpleNamespace(name="shop", clones=["192.0.2.7"])]),
     "network_name_lost": lost_name,
+    "network_removal_unconfirmed": unconfirmed_removal,
     "partner_may_resume": partner(dormant=("shop",)),
     "partner_down": partner(contact_s=1),
     "partner_one_way": partner(asks_every_s=45, since_s=1),

@@ -130,8 +130,8 @@ async def test_a_site_that_the_backup_lacks_returns_without_what_was_taken(acme,
     successor = await acme.join("site-1")
     await give_back(acme, entries)
     part = await acme.live.store.about_site(*range(1, 6), successor.id)
-    assert {twin: removal.keys for twin, removal in part.removed.items()} == {1: (key_of(1),)}
-    assert part.suspended - {1} == {2}
+    assert {twin: removal.keys for twin, removal in part.removed.items()} == ({} if prefix else {1: (key_of(1),)})
+    assert part.suspended | part.removed.keys() == {1, 2}
     assert not part.members("admins")
     assert not await exported(acme)
 

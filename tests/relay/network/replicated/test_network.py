@@ -202,10 +202,10 @@ async def test_a_recorded_command_holds_at_every_member(cluster):
     await cluster.stop(1)
     await run(gamma, "twins", "resume", "3")
     await give_back(alpha, returned)
-    assert set(alpha.live.directory.removed) == {2}
+    assert (set(alpha.live.directory.removed), alpha.live.directory.suspended) == (set(), {2})
     await alpha.live.store.merge([resubmitted])  # as a member does that starts with a later backup
     await cluster.start([1], *NETWORK)
-    await until(lambda: set(alpha.live.directory.removed), equals={1, 2})
+    await until(lambda: alpha.live.directory.suspended, equals={1, 2})
 
 
 async def test_a_registry_in_use_is_adopted(cluster):
