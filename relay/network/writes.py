@@ -95,10 +95,10 @@ class NetworkWrites:
         return await self._network.peers.pass_on(request)
 
     async def _is_key_change(self, twin: Twin) -> bool:
-        """Return whether a suspended site only changes its working keys. Its root stays: a thief may have it."""
+        """Return whether a suspended site changes its keys: it must be able to replace a stolen one first."""
         if not self._members.rule.is_shut_out(twin.id) or (held := await self._store.get(twin.id)) is None:
             return False
-        return (twin.account, twin.relays) == (held.account, held.relays) and twin.keys != held.keys
+        return (twin.account, twin.keys) != (held.account, held.keys)
 
     async def _check_not_excluded(self, twin_id: int) -> None:
         await self._store.exclusions.check(twin_id)

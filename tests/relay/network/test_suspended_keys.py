@@ -16,7 +16,7 @@ from tests.support.named_network import named_relay
 pytestmark = pytest.mark.slow
 
 
-async def test_the_root_key_of_a_suspended_site_changes_its_working_keys_and_nothing_else(tmp_path):
+async def test_the_root_key_of_a_suspended_site_changes_its_keys_and_nothing_else(tmp_path):
     async with named_relay(tmp_path) as relay:
         hq = await relay.join("hq")
         shop, root = await relay.join("shop")
@@ -34,8 +34,9 @@ async def test_the_root_key_of_a_suspended_site_changes_its_working_keys_and_not
             assert (await relay.request("GET", f"/network/sites/{shop}", key=working))[0] == 401
             assert (await relay.request("GET", f"/network/sites/{hq.id}", key=root))[0] == 401
             twin = without_keys(twin, {working.account}, now_s)
-            moved = sign_twin(replace(twin, relays=frozenset({"other.test"})), root)
-            assert (await relay.request("PUT", f"/twins/{shop}", moved.to_json()))[0] == 401
             await registry.put_keys(sign_twin(twin, root))
-        taken = sign_twin(with_new_root(twin, root, new_root.account, None, now_s), new_root)
-        assert (await relay.request("PUT", f"/twins/{shop}", taken.to_json()))[0] == 401
+        moved = replace(twin, relays=frozenset({"other.test"}), version=twin.version + 1)
+        assert (await relay.request("PUT", f"/twins/{shop}", sign_twin(moved, root).to_json()))[0] == 401
+        heir = with_new_root(moved, root, new_root.account, None, now_s)  # a restore may have lost both changes
+        assert (await relay.request("PUT", f"/twins/{shop}", sign_twin(heir, new_root).to_json()))[0] == 200
+        assert (await relay.request("GET", f"/network/sites/{hq.id}", key=new_root))[0] == 401
