@@ -118,7 +118,7 @@ paths:
           in: query
           description: >
             The registry has accepted this record before. A network's relay that cannot reach its primary then stores it,
-            unless the account changes or the site is excluded.
+            unless the site is excluded.
           schema: {type: integer, enum: [1]}
       requestBody:
         required: true

@@ -73,7 +73,8 @@ class NewerRecords:
         Returns:
             the newer record if the server now has it or a later one, otherwise `None`.
         """
-        if served.version >= pin.version or self._clock() < (self._retry_at.get(served.id) or 0):
+        is_current = served.account == pin.account and served.version >= pin.version  # a replaced root signs any
+        if is_current or self._clock() < (self._retry_at.get(served.id) or 0):
             return None
         record = self._records.get(served.id)
         if store is not None and (record is None or Pin.of(record.twin) != pin):

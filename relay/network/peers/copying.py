@@ -14,6 +14,7 @@ from rmb_peer.protocol.directory.facts import removal_place, site_place
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.name_record import SignedName
+from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.base import RegistryRefused
 
@@ -52,6 +53,17 @@ async def merge_verified(
     return [*held.intersection(parsed), *entries]
 
 
+def _has_later_root(twin: Twin, kept: Twin, from_primary: bool) -> bool:
+    """Return whether a record wins at any version. A replaced root may have signed anything while this relay lagged.
+
+    That includes a handover to another account. Of two handovers, the primary's counts.
+    """
+    if kept.descends_from(twin.account):
+        return False
+    is_fork = any(twin.descends_from(root.account) for root in kept.roots)
+    return twin.descends_from(kept.account) or (from_primary and is_fork)
+
+
 class PeerRecords(CopyingStore):
     """This relay's own registry, as a target for the records and names of the other relays."""
 
@@ -65,7 +77,7 @@ class PeerRecords(CopyingStore):
         self._on_change()
 
     async def copy_record(self, record: SignedTwin, *, from_primary: bool) -> None:
-        """Store a record if its version is higher, or equal and the primary's. Store its prekey if that is newer.
+        """Store a record if it is later than the one here. Store its prekey if that is newer.
 
         Raises:
             InvalidSignature: the twin did not sign the record.
@@ -74,8 +86,7 @@ class PeerRecords(CopyingStore):
         twin = record.twin
         kept = await self.signed(record.twin.id)
         if kept is None or kept.twin != twin:
-            # A replaced root may have signed any version while this relay lagged.
-            has_later_root = from_primary and kept is not None and len(twin.roots) > len(kept.twin.roots)
+            has_later_root = kept is not None and _has_later_root(twin, kept.twin, from_primary)
             if kept is not None and not has_later_root and (twin.version, from_primary) <= (kept.twin.version, False):
                 return
             part = Directory(await self._directory.get([site_place(twin.id), removal_place(twin.id)]))
@@ -84,7 +95,7 @@ class PeerRecords(CopyingStore):
             if (site := part.site(twin.id)) is None:
                 raise NoSite(f"the directory does not list twin {twin.id}")
             record.verify()
-            is_successor = kept is None or twin.descends_from(kept.twin.account)
+            is_successor = kept is None or has_later_root or twin.account == kept.twin.account
             if not (twin.descends_from(site.account) and is_successor):
                 raise RegistryRefused(f"the record of twin {twin.id} does not descend from its account")
             if not from_primary and (other := await self.id_of(twin.account)) not in (None, twin.id):
@@ -96,8 +107,8 @@ class PeerRecords(CopyingStore):
         await self._copy_prekey(twin, kept)
 
     async def take_returned(self, record: SignedTwin) -> bool:
-        """Store a missed record that a site has sent; return whether it is stored. A new root needs the primary."""
-        if (kept := await self.get(record.twin.id)) and kept.account == record.twin.account:
+        """Store a missed record that a site has sent; return whether it is stored."""
+        if (kept := await self.get(record.twin.id)) and record.twin.descends_from(kept.account):
             await self.copy_record(record, from_primary=False)
         return await self.get(record.twin.id) == record.twin
 
