@@ -40,12 +40,14 @@ class LiveGroups:
             with the guests that have been renamed, or with which messages may now or no longer be exchanged.
         on_name: called with each site name or full name that may have a new holder.
         on_directory: called before those two, whenever any set may have changed.
+        is_trusted: returns whether a full name may stand for a guest, as far as the pins are concerned.
     """
 
     def __init__(self) -> None:
         self.on_change: Callable[[AbstractSet[int]], None] = lambda twins: None
         self.on_name: Callable[[str], None] = lambda name: None
         self.on_directory: Callable[[], None] = lambda: None
+        self.is_trusted: Callable[[str, int], bool] = lambda name, twin: True
         self._view: NetworkView | None = None
         self._used: frozenset[str] = frozenset()
         self._hidden: frozenset[str] = frozenset()
@@ -143,6 +145,11 @@ class LiveGroups:
         return None if self._view is None else self._view.directory.partners.guests.keys()
 
     def _guests(self, word: str) -> AbstractSet[int] | None:
+        listed = self.listed_guests(word)
+        return listed if not listed or word.startswith("*") else {one for one in listed if self.is_trusted(word, one)}
+
+    def listed_guests(self, word: str) -> AbstractSet[int] | None:
+        """Return the guests that the directory lists under `warehouse@acme` or `*@acme`, whatever is pinned."""
         if self._view is None:
             return None
         partners = self._view.directory.partners
@@ -163,7 +170,7 @@ class LiveGroups:
             return f"The settings name {named}, but the network has no partner {named.partner}", advice
         if not partner.is_active:
             return f"The settings name {named}, but that partnership has ended", "delete it from the settings"
-        if not (members := self._guests(named.word)):
+        if not (members := self.listed_guests(named.word)):
             return f"The settings name {named}, but {named.partner} shares no such site", advice
         if (renamed := partners.renamed_from(named.word)) is not None:
             advice = "use the new name: the former one works only until another site gets it"

@@ -159,6 +159,10 @@ class SiteNames:
         """Return the twin to which earlier messages for a name went. Unlike `peek_id`, it may be out of date."""
         return self._local_ids.get(name) or self._ids.get(name) or self._pinned.get(name)
 
+    def is_trusted(self, name: str, twin_id: int) -> bool:
+        """Return whether the pins let a name stand for a twin to which the directory gives it."""
+        return self.changes.follows or self.pinned_id(name) in (None, twin_id)
+
     def current_id(self, name: str) -> int | None:
         """Like `pinned_id`, but `None` if new durable messages must wait, because that twin has lost the name."""
         twin_id = self.pinned_id(name)

@@ -17,6 +17,7 @@ from rmb_peer.protocol.directory.facts import Membership
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.registry.memory import MemoryRegistry
+from rmb_peer.registry.name_pins import NamePin, StoredName
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.reloads import Reloads
 from tests.gateway.test_network_groups import OWN, REGISTRY, config
@@ -29,7 +30,7 @@ GUESTS = guest(WAREHOUSE, "warehouse"), guest(DEPOT, "depot"), guest(OTHER, "war
 class Site:
     def __init__(self, **settings):
         self.view, self.reloads = PartnerView(OWN), Reloads(config(**settings), "gateway")
-        names = SiteNames(MemoryRegistry(), {"alias": WAREHOUSE})
+        self.names = names = SiteNames(MemoryRegistry(), {"alias": WAREHOUSE})
         outsiders = Outsiders(lambda block: None, lambda: 0.0)
         self.gate = Gate(
             outsiders,
@@ -206,3 +207,26 @@ def test_a_waiting_read_of_a_guest_gets_no_data_after_a_change(tmp_path, fact):
         bridge.view.tell(guest(DEPOT, "depot", record=2), export(SHOP))
     with admission.unless_regrouped(SHOP), pytest.raises(ErrorAnswer), admission.unless_regrouped(DEPOT):
         bridge.view.tell(fact) if fact else admission.recheck_guests()
+
+
+def pin(site, name, twin):
+    site.names._note(name, StoredName(NamePin(twin, b""), used_for=frozenset([twin])))
+
+
+def test_a_name_that_is_pinned_to_another_twin_allows_nobody_until_it_is_accepted():
+    site = Site(allow=["warehouse@acme:*"], topic_members=["news=7,warehouse@acme"])
+    pin(site, "warehouse@acme", 20)
+    assert site.allowed() == [SHOP]
+    assert site.gate.policy.advise(WAREHOUSE, "warehouse@acme", "stock.count") is None
+    assert not site.rules.groups.set_of("warehouse@acme").has(WAREHOUSE)
+    site.names.changes.follows = True
+    assert site.allowed() == [SHOP, WAREHOUSE]
+    site.names.changes.follows = False
+    pin(site, "warehouse@acme", WAREHOUSE)
+    assert site.allowed() == [SHOP, WAREHOUSE]
+
+
+def test_a_name_that_is_pinned_to_another_twin_still_denies_its_new_holder():
+    site = Site(allow=["*@acme:*"], deny=["warehouse@acme:*"])
+    pin(site, "warehouse@acme", 20)
+    assert site.allowed() == [SHOP, DEPOT]

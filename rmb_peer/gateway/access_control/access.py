@@ -15,7 +15,7 @@ For the command of a `[[serve]]` table, the table's list replaces the allow rule
 """
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING
@@ -44,6 +44,9 @@ Sites = frozenset[int | str]
 
 Listed = tuple[Sequence[str], Sequence[str]]
 """The sites and the command patterns of a rule, as words."""
+
+ListedGuests = Callable[[str], Container[int] | None]
+"""A function that returns the guests that the directory lists under a word, even if it is pinned to another twin."""
 
 OWN_SITES = ("allow", "deny")
 """The values of the setting `own-sites`."""
@@ -84,8 +87,11 @@ class _Rule:
     def allows_guest(self, twin: int) -> bool:
         return any(named.has(twin) for named, _ in self.guests)
 
-    def denies_guest(self, twin: int) -> bool:
-        return any(named.has(twin, partner.has(twin, True)) for named, partner in self.guests)
+    def denies_guest(self, twin: int, listed: ListedGuests) -> bool:
+        return any(
+            named.has(twin, partner.has(twin, True)) or twin in (listed(named.word) or ())
+            for named, partner in self.guests
+        )
 
     def allows(self, twin: int, id_of: IdOf, lenient: bool) -> bool:
         if self.twins is None or twin in self.twins or twin in map(id_of, self.site_names):
@@ -118,6 +124,7 @@ class Access:
     _grants: tuple[_Rule, ...] = ()
     _guests: LiveSet = _NO_GUESTS
     _tables: Mapping[str, Mapping[str, _Rule]] = field(default_factory=dict, hash=False)
+    _listed_guests: ListedGuests = _no_holders
 
     @classmethod
     def read(cls, allow: Iterable[str], deny: Iterable[str], groups: Iterable[str] | Groups) -> "Access":
@@ -203,6 +210,10 @@ class Access:
         grants = [_rule(f"{word}:{TOPIC_COMMAND},{TOPIC_COMMAND}.*", groups) for word in words]
         return replace(self, _grants=(*self._grants, *grants))
 
+    def with_listed_guests(self, listed: ListedGuests) -> "Access":
+        """Return these rules with each denied full name also applied to a new holder that is not accepted."""
+        return replace(self, _listed_guests=listed)
+
     def is_guest(self, twin: int) -> bool:
         """Return whether a twin is or was a partner's site."""
         return self._guests.has(twin)
@@ -267,7 +278,7 @@ class Access:
         return any(self._is_denied_by(rule, twin) and rule.covers_command(command) for rule in self._deny)
 
     def _is_denied_by(self, rule: _Rule, twin: int) -> bool:
-        if rule.guests and self.is_guest(twin) and rule.denies_guest(twin):
+        if rule.guests and self.is_guest(twin) and rule.denies_guest(twin, self._listed_guests):
             return True
         return rule.denies(twin, self._holders_of, self._lenient)
 
@@ -331,7 +342,9 @@ class Access:
         return self.is_guest(twin) and len(command) <= COMMAND_CHARS_MAX and self.permits(twin, command)
 
     def _advice(self, twin: int, name: str, command: str) -> str | None:
-        if self.denies(twin, command):
+        granted = (named.word for rule in self._grants if rule.covers_command(command) for named, _ in rule.guests)
+        awaits_accept = command not in self._tables and any(twin in (self._listed_guests(one) or ()) for one in granted)
+        if awaits_accept or self.denies(twin, command):
             return None
         if command in self._tables:
             return f'to allow it, add "{name}" to `allow` in the command\'s [[serve]] table'

@@ -70,6 +70,7 @@ class LiveRules:
         self.groups = LiveGroups()
         self.groups.use(config.used_groups())
         self.groups.on_change = self._regrouped
+        self.groups.is_trusted = lambda name, twin: (known := names()) is None or known.is_trusted(name, twin)
         self.access = config.access
         self._policy = NOBODY
         self._draining: dict[str, list[str]] = {}
@@ -284,6 +285,7 @@ class LiveRules:
             event(_LOG, logging.WARNING, "the gateway stays closed", reason=_HELD, advice=OWN_SITES_ADVICE)
         access = access.with_own_sites("deny" if self._closed.held else config.own_sites)
         access = access.with_topics(config.topic_members, groups)
+        access = access.with_listed_guests(self.groups.listed_guests)
         self.access = access.resolved_by(self.id_of, holders_of=self._holders_of)
         tables = (*config.tables.allow, *self._draining.items())
         draining = self.access.with_tables(tables, groups) if self._draining else None
