@@ -51,7 +51,7 @@ SWEEP_COUNT = 256
 SCAN_COUNT = 1000
 
 _CANCELLED = CANCELLED, CANCELLED_TEXT
-_FIRST_CANCELLED = "it repeats the key of a cancelled message: send it again, with a new key if a worker has had that"
+_REPEAT_ADVICE = "; that was an earlier message with its key: send it again, with a new key if a worker has had that"
 _Failure = tuple[int, str] | None
 
 
@@ -305,10 +305,10 @@ class Outcomes:
             change.tell(record.reply_to, entry(error=(report.error_code, report.error_text), last_seen=seen))
             step = "cancelled" if is_cancelled else "answered-error"
             change.note(step, source=str(twin), code=report.error_code, text=report.error_text)
-            # The first message's letter stands for its repeats too, but a cancelled one has none.
-            if message.one_way and not is_cancelled and (not record.duplicate or report.error_text == _FIRST_CANCELLED):
-                # If the receiver still knows the key, it would drop a retry that has it.
+            if message.one_way and not is_cancelled and not (record.duplicate and _has_letter(report)):
                 reason = f"failed at twin {twin} with error {report.error_code}: {report.error_text[:1000]}"
+                reason += _REPEAT_ADVICE if record.duplicate else ""
+                # If the receiver still knows the key, it would drop a retry that has it.
                 change.bury(_letter(await self._spare(name), reason, with_key=report.untaken or not received))
             return change
         if not message.one_way:
@@ -330,8 +330,6 @@ class Outcomes:
             return failure_report(message, *(failure or _uncertain(twin, what)))
         first = await self._spare(_key_name(twin, message))
         if first is not None and (message.one_way or first.message.kind == Message.RESPONSE):
-            if (first.message.error_code, first.message.error_text) == _CANCELLED and message.one_way:
-                first.message.error_text = _FIRST_CANCELLED
             return first.message
         text = (
             f"twin {twin} already got a message with this key, and its outcome is not available here: "
@@ -359,6 +357,11 @@ def _what_is_missing(report: Message, request: Message) -> str:
 def _is_optional(request: Message) -> bool:
     """Return whether a service need not respond to a request."""
     return request.one_way and not request.wants_finished
+
+
+def _has_letter(failure: Message) -> bool:
+    """Return whether a failure has left a dead letter, which then stands for the repeats of its key too."""
+    return failure.kind == Message.FINISHED and (failure.error_code, failure.error_text) != _CANCELLED
 
 
 def _key_name(twin: int, request: Message) -> str:

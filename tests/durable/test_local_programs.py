@@ -279,6 +279,17 @@ async def test_a_one_way_repeat_shares_the_fate_of_the_first_message(site: Site,
     assert not await site.redis.exists(keys.AWAITED_DEADLINES)
 
 
+@pytest.mark.parametrize("failure", [{"error_code": 504, "untaken": True}, {"error_code": 7}])
+async def test_a_one_way_repeat_of_a_failed_call_is_a_dead_letter(site: Site, failure: Any) -> None:
+    call = await site.send(key="k")
+    await site.conclude()
+    await site.send(ret=None, key="k", ref="repeat")
+    await site.conclude(duplicate=True)
+    await site.report(call, **failure)
+    await site.local.outcomes.sweep(time.time())
+    assert [(letter["ref"], letter["key"]) for letter in await site.letters()] == [("repeat", "k")]
+
+
 @pytest.mark.parametrize("fate", ["waits", "expired", "delivered"])
 async def test_a_key_outlives_the_senders_doubt(site: Site, fate: str, monkeypatch: pytest.MonkeyPatch) -> None:
     await site.receive_with_key(1)
