@@ -3,13 +3,16 @@
 import asyncio
 import contextlib
 import ctypes
+import logging
 import os
 import signal
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from pathlib import Path
 from typing import Any, cast
 
+from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import is_set_within
 
 AnyPath = str | bytes
@@ -20,7 +23,10 @@ PIPE_GRACE_S = 0.5
 """Seconds to wait for a killed program's output to close: a child that left its process group may hold the pipe."""
 REAP_S_MAX = 2.0
 """Seconds to wait for a killed program to exit, since it may hang in the kernel. The value is an estimate."""
+IDLE_CHILD_S = 0.5
+"""Seconds between looks at an exited program's children. If they sleep, and write nothing until the next, they end."""
 
+_LOG = get_logger("serve")
 _PR_SET_PDEATHSIG = 1  # prctl(2), Linux
 _STDIN = 0
 _STDOUT = 1
@@ -55,6 +61,7 @@ async def run(
     ends_with_us: bool = False,
     may_leave_children: bool = False,
     attach: Callable[[asyncio.ReadTransport], object] | None = None,
+    is_paused: Callable[[], bool] = bool,
 ) -> int:
     """Run a program once, without a shell. Cancelling kills the program and its process group.
 
@@ -68,8 +75,9 @@ async def run(
         executable: the file to run, instead of searching the `PATH` of `environment`.
         ends_with_us: terminate the program when this process dies.
         may_leave_children: let children outlive the program, and return once all have closed the output pipes.
-            Otherwise the process group is killed when the program exits.
+            Otherwise the process group is killed once the program has exited and its output has ended.
         attach: receives the pipe of standard output, to pause and resume reading from it.
+        is_paused: returns whether reading is paused, so that a silent pipe says nothing about its writers.
 
     Returns:
         the exit code, or the negated number of the signal that terminated the program.
@@ -79,7 +87,7 @@ async def run(
         ValueError: an argument or variable contains a NUL.
     """
     transport, watcher = await asyncio.get_running_loop().subprocess_exec(
-        partial(_Watcher, output, errors, may_leave_children),
+        partial(_Watcher, output, errors),
         *program,
         executable=executable,
         env=environment,
@@ -88,7 +96,8 @@ async def run(
         start_new_session=True,
         preexec_fn=end_with_parent if ends_with_us else None,
     )
-    over, stopped = (asyncio.ensure_future(event.wait()) for event in (watcher.over, stop))
+    over = asyncio.ensure_future(watcher.over.wait() if may_leave_children else watcher.end_children(is_paused))
+    stopped = asyncio.ensure_future(stop.wait())
     try:
         if attach is not None:
             attach(cast(asyncio.ReadTransport, transport.get_pipe_transport(_STDOUT)))
@@ -109,16 +118,27 @@ async def run(
     return -signal.SIGKILL if code is None else code
 
 
+def _has_running_thread(leader: int) -> bool:
+    """Return whether a thread in the process group of `leader` computes or waits for a disk. Only Linux shows that."""
+    for process in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):  # it has exited
+            threads = process.glob("task/*/stat") if os.getpgid(int(process.name)) == leader else ()
+            if any(stat.read_bytes().rpartition(b") ")[2].startswith((b"R", b"D")) for stat in threads):
+                return True
+    return False
+
+
 class _Watcher(asyncio.SubprocessProtocol):
     """An asyncio subprocess protocol that passes a child's stdout and stderr to callbacks.
 
     It sets the event `exited` when the child exits, and the event `over` once the output pipes are closed too.
     """
 
-    def __init__(self, output: Write, errors: Write | None, may_leave_children: bool) -> None:
+    def __init__(self, output: Write, errors: Write | None) -> None:
         self._writes = {_STDOUT: output} | ({} if errors is None else {_STDERR: errors})
         self._open_pipes = set(self._writes)
-        self._may_leave_children = may_leave_children
+        self._output_ended = asyncio.Event()
+        self._was_active = False
         self._transport: Any = None
         self.over = asyncio.Event()
         self.exited = asyncio.Event()
@@ -131,17 +151,35 @@ class _Watcher(asyncio.SubprocessProtocol):
         stdin.write(payload)
         stdin.close()  # flushes first; harmless if the program has closed the pipe
 
+    async def end_children(self, is_paused: Callable[[], bool]) -> None:
+        """Kill the process group after the program's exit and the end of its output, and wait for `over`.
+
+        A filter such as `tee` or `gzip` still writes after the exit. A daemon may hold the pipe forever, but is idle.
+        """
+        await self.exited.wait()
+        leader = self._transport.get_pid()
+        self._was_active = True
+        while not await is_set_within(self._output_ended, IDLE_CHILD_S):
+            if not self._was_active:
+                text = "the program left idle processes that held its standard output; they were killed"
+                event(_LOG, logging.WARNING, text, advice="wait for them in the program, or redirect their output")
+                break
+            self._was_active = is_paused() or _has_running_thread(leader)
+        kill_group(leader)
+        await self.over.wait()
+
     def pipe_data_received(self, fd: int, data: bytes) -> None:
+        self._was_active |= fd == _STDOUT
         self._writes[fd](data)
 
     def pipe_connection_lost(self, fd: int, exc: Exception | None) -> None:
         self._open_pipes.discard(fd)
+        if fd == _STDOUT:
+            self._output_ended.set()
         self._check_over()
 
     def process_exited(self) -> None:
         self.exited.set()
-        if not self._may_leave_children:
-            kill_group(self._transport.get_pid())  # a child left in the background would hold the pipes open
         self._check_over()
 
     def _check_over(self) -> None:

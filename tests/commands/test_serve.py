@@ -200,6 +200,12 @@ async def test_nothing_of_a_program_is_left_running(tmp_path: Path, redis_url: s
         await until(lambda: not _runs(child))
 
 
+@pytest.mark.slow
+async def test_the_output_for_a_one_way_message_has_no_size_limit(redis_url: str, redis: Redis) -> None:
+    async with serving(redis_url, "--output-max", "1", "--", "echo", "long"):
+        assert (await ask(redis, request(one_way=True)))["err"] is None
+
+
 def _runs(pid: int) -> bool:
     """Whether a process is there and no zombie."""
     try:

@@ -1,8 +1,10 @@
 """Running a program once: where its output goes, and that nothing of it is left."""
 
 import asyncio
+import itertools
 import os
 import signal
+import sys
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -34,8 +36,9 @@ async def test_payload_in_output_and_errors_apart() -> None:
 
 
 @pytest.mark.parametrize("how", ["stopped", "cancelled", "ended"])
-async def test_nothing_is_left(how: str, tmp_path: Path) -> None:
+async def test_nothing_is_left(how: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog) -> None:
     """A child in the background ends with the program, when that is stopped, cancelled, or ends by itself."""
+    monkeypatch.setattr(program, "IDLE_CHILD_S", 0.01)
     stop, ended = asyncio.Event(), how == "ended"
     script = f"sleep 600 & echo $! > {tmp_path}/new; mv {tmp_path}/new {tmp_path}/pid; {'true' if ended else 'wait'}"
     running = asyncio.ensure_future(run([*SHELL, script], PATH, bytearray().extend, stop=stop))
@@ -48,6 +51,38 @@ async def test_nothing_is_left(how: str, tmp_path: Path) -> None:
     assert running.done()
     child = int((tmp_path / "pid").read_text())
     await until(lambda: not _runs(child))
+    assert ("were killed" in caplog.text) is ended
+
+
+AFTER_EXIT = "while kill -0 $$ 2>/dev/null; do :; done"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+async def test_a_child_that_computes_completes_the_output(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(program, "IDLE_CHILD_S", 0.001)
+    written = bytearray()
+    script = f"({AFTER_EXIT}; while [ $((i += 1)) -lt 20000 ]; do :; done; echo late) & echo early"
+    assert await run([*SHELL, script], PATH, written.extend, stop=asyncio.Event()) == 0
+    assert written == b"early\nlate\n"
+
+
+async def test_a_child_that_waits_for_a_slow_reader_completes_the_output(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(program, "IDLE_CHILD_S", 0.001)
+    pipes, looks, written = [], itertools.count(), bytearray()
+
+    def attach(pipe: asyncio.ReadTransport) -> None:
+        pipe.pause_reading()
+        pipes.append(pipe)
+
+    def is_paused() -> bool:
+        if next(looks) == 20:
+            monkeypatch.setattr(program, "IDLE_CHILD_S", NEVER_S)
+            pipes[0].resume_reading()
+        return True
+
+    command = [*SHELL, "head -c 1000000 /dev/zero &"]
+    code = await run(command, PATH, written.extend, stop=asyncio.Event(), attach=attach, is_paused=is_paused)
+    assert (code, len(written)) == (0, 1_000_000)
 
 
 async def test_children_may_be_waited_for() -> None:

@@ -84,7 +84,7 @@ class ProgramHandler:
                 request.payload,
                 environment_for(request, os.environb, self.variables),
                 timeout_s=self.timeout_s if streamed is None else None,
-                output_bytes_max=self.output_bytes_max,
+                output_bytes_max=None if request.one_way else self.output_bytes_max,
                 streamed=streamed,
             )
         ms = round((time.monotonic() - begin) * 1000, 3)

@@ -53,19 +53,19 @@ async def run_program(
     environment: Mapping[bytes, bytes],
     *,
     timeout_s: float | None,
-    output_bytes_max: int,
+    output_bytes_max: int | None,
     streamed: StreamedOutput | None = None,
 ) -> Result:
     """Run `program` without a shell.
 
-    Its process group is killed when it exits, exceeds the time or output limit, or the call is cancelled.
+    Its process group is killed when it has exited and its output has ended, at a limit, or if the call is cancelled.
 
     Args:
         program: the command and its arguments.
         payload: standard input, which the program need not read.
         environment: the program's complete environment.
         timeout_s: the time limit; `None` for no limit.
-        output_bytes_max: maximum size of standard output.
+        output_bytes_max: maximum size of standard output; `None` discards it.
         streamed: receives standard output as it appears, instead of the result. Its total size is then not limited.
 
     Returns:
@@ -76,6 +76,8 @@ async def run_program(
     too_large = asyncio.Event()
 
     def keep(data: bytes) -> None:
+        if output_bytes_max is None:
+            return
         if len(output) + len(data) > output_bytes_max:
             too_large.set()
         elif not too_large.is_set():
@@ -98,6 +100,7 @@ async def run_program(
                 stop=too_large,
                 ends_with_us=True,
                 attach=None if streamed is None else streamed.attach,
+                is_paused=bool if streamed is None else streamed.is_full,
             )
     except TimeoutError:
         ending = ProgramEnding.TIMED_OUT
