@@ -53,7 +53,7 @@ exit codes (the highest, if there are several destinations):
   {EXIT_OK}  removed: no service will get it; or stopped: its handler is cancelled
   {EXIT_FAILED}  finished: it had its response; or not-found: the site has nothing to remove or stop
   {EXIT_USAGE}  wrong usage
-  {EXIT_TIMEOUT}  unconfirmed: the site is offline or does not support cancellation, or no gateway is running
+  {EXIT_TIMEOUT}  unconfirmed: the site is offline or cannot cancel, no gateway is running, or it repeats a key
   {EXIT_UNKNOWN}  unknown: this gateway has no record of sending it
   {EXIT_NO_STORE}  Redis cannot be used
 """

@@ -21,7 +21,7 @@ ASK_S_MAX = 10.0
 
 
 async def still_awaited(link: Link, twin: int, uids: Sequence[str]) -> set[str]:
-    """Ask `twin` which of these requests of its own have no outcome yet, or raise `RmbError` or `TimeoutError`.
+    """Ask `twin` on which of these requests it awaits or owes a report, or raise `RmbError` or `TimeoutError`.
 
     The question has a new run, so that the twin audits too, and finds the reports that could not be sent to it.
     """
@@ -36,8 +36,11 @@ async def still_awaited(link: Link, twin: int, uids: Sequence[str]) -> set[str]:
     return set(uids).difference(response.unknown) if response.run else set()  # 0.3.0 ignores the question
 
 
-async def unknown_requests(store: RetryingStore, twin: int, uids: Sequence[str]) -> list[str]:
-    """Return those of the requests from or to `twin` for which this gateway neither owes nor awaits a report."""
+async def unknown_requests(store: RetryingStore, twin: int, uids: Sequence[str], *, is_own: bool = False) -> list[str]:
+    """Return those of the requests from or to `twin` for which this gateway neither owes nor awaits a report.
+
+    If `twin` `is_own`, the wait is that of the asker, and proves nothing.
+    """
     commands: list[Command] = []
     for uid in uids:  # in the order in which a request passes through them, so that a concurrent report is not missed
         commands.append(("EXISTS", f"{keys.OWED_PREFIX}{twin} {uid}"))
@@ -47,5 +50,5 @@ async def unknown_requests(store: RetryingStore, twin: int, uids: Sequence[str])
     return [
         uid
         for uid, is_owed, queued, is_awaited in zip(uids, found[::3], found[1::3], found[2::3], strict=True)
-        if not (is_owed or is_awaited) and not any(MessageId.parse(one).uid == uid for one in queued)
+        if not (is_owed or (is_awaited and not is_own)) and not any(MessageId.parse(one).uid == uid for one in queued)
     ]

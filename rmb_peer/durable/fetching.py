@@ -53,7 +53,8 @@ async def waiting_reports(shared: Shared, twin: int, fetch: Batch) -> bytes:
     """
     run = shared.run  # from before the search, which a rollback during it would make useless
     if fetch.check:
-        response = Batch(version=wire.VERSION, unknown=await unknown_requests(shared.queue.store, twin, fetch.check))
+        unknown = await unknown_requests(shared.queue.store, twin, fetch.check, is_own=twin == shared.source)
+        response = Batch(version=wire.VERSION, unknown=unknown)
     else:
         response = await _next_reports(shared, twin, fetch)
     response.run = run

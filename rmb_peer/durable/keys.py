@@ -100,7 +100,7 @@ OWED_PREFIX = PREFIX + "owed:"
 `request` is a `Message` without payload. `untaken` is set if the request expired in its service's list. `key` is the
 hash of its idempotency key, which `queues/cancel_search.lua` frees when it removes the waiting request. `stays` is
 set if its list was given no expiry. `account` is that of its sender. `unfinished` replaces `untaken` if a worker had
-the request before.
+the request before. `respond_by` is the Unix time until which a response may come, if that is after the expiry.
 """
 
 OWED_DEADLINES = PREFIX + "owed-deadlines"

@@ -38,7 +38,7 @@ def request_record(request: OutgoingRequest, uid: str, payload: bytes) -> Record
         schema=request.schema,
         tags=request.tags,
         traceparent=request.traceparent,
-        expiration_s=cap(request.expiration_s),
+        expiration_s=request.expiration_s and cap(request.expiration_s),
         key=(options.key or "").encode(),
         one_way=options.one_way,
         wants_finished=options.wants("finished"),
@@ -76,7 +76,7 @@ def failure_report(request: Message, code: int, text: str, *, no_response: bool 
 
 
 def life_s(request: Message, keep_left_s: int) -> int:
-    """Return the seconds from a request's delivery until it expires."""
+    """Return the seconds from a request's delivery until its response is due."""
     return max(cap(request.expiration_s), min(keep_left_s, KEEP_S_MAX) if request.one_way else 0)
 
 

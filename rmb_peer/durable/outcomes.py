@@ -7,8 +7,11 @@ that it has finished or failed. A repeat of a key is not delivered, so it gets t
 import asyncio
 import re
 import time
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
+from itertools import starmap
 
 from google.protobuf.message import DecodeError
 
@@ -29,7 +32,7 @@ from rmb_peer.durable.receiver import KEY_S_MIN
 from rmb_peer.durable.wire import BATCH_MESSAGES_MAX, KEEP_S_MAX, WINDOW_BATCHES_MAX, has_content, key_digest
 from rmb_peer.durable.wire import KEY_USED as KEY_USED
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
-from rmb_peer.protocol.errors import MessageTooLarge, NoAnswer
+from rmb_peer.protocol.errors import MessageTooLarge, NoAnswer, RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.queues.base import DeadLetter
 from rmb_peer.queues.journal import Journal
@@ -56,7 +59,11 @@ _Failure = tuple[int, str] | None
 
 
 class Outcomes:
-    """Turns acknowledgements, failures, reports and timeouts into entries on `ret` lists and dead letters."""
+    """Turns acknowledgements, failures, reports and timeouts into entries on `ret` lists and dead letters.
+
+    Attributes:
+        still_owed: asks a twin on which of some uids it will yet report; raises `RmbError` or `TimeoutError`.
+    """
 
     def __init__(
         self,
@@ -72,6 +79,7 @@ class Outcomes:
 
         `until_room` waits until Redis may store responses.
         """
+        self.still_owed: Callable[[int, Sequence[str]], Awaitable[set[str]]] | None = None
         self._until_room = until_room
         self._on_report = on_report
         self._queue = queue
@@ -141,6 +149,16 @@ class Outcomes:
                 outcomes.append(Outcome(MessageId(uid, twin, 0, 0, 0), record, int(twin), _CANCELLED, uncertain=True))
         return outcomes
 
+    async def first_with_key(self, repeat: Outcome) -> str | None:
+        """Return the uid of an earlier message without an outcome that has the key of a withdrawn one, if any."""
+        if not (key := repeat.record.message.key):
+            return None
+        group = keys.REPEATS_PREFIX + _key_name(repeat.twin, repeat.record.message)
+        for member in await self._store.call(("SMEMBERS", group)):
+            if member.startswith(b"first "):
+                return str(member.decode().split(" ", 2)[2])
+        return await self._queue.earlier_with_key(repeat.id, key)
+
     async def run(self) -> None:
         """End the waits that are due, and delete expired spare values, until cancelled."""
         while True:
@@ -158,9 +176,34 @@ class Outcomes:
                 for name in (keys.AWAITED_DEADLINES, keys.SPARES)
             ]
         )
-        await self._end([(name.decode(), None) for name in due])
-        await self._writer.apply([Change("", "drop_spare", name) for name in expired])
+        names = [name.decode() for name in due]
+        kept = await self._postpone_owed(names, now_s)
+        await self._end([(name, None) for name in names if name not in kept])
+        await self._writer.apply([Change("", "drop_spare", name) for name in expired if name.decode() not in kept])
         return len(due) + len(expired)
+
+    async def _postpone_owed(self, names: Sequence[str], now_s: float) -> set[str]:
+        """Extend the waits for the one-way messages on which their receivers will yet report, and return their names.
+
+        A worker may hold such a message for any time.
+        """
+        by_twin: defaultdict[int, dict[str, Record]] = defaultdict(dict)
+        for name, record in zip(names, await self._awaited(names), strict=True):
+            if record and record.message.one_way and not record.duplicate:
+                by_twin[int(name.partition(" ")[0])][record.message.uid] = record
+        postponed: dict[str, Change] = {}
+
+        async def ask(twin: int, records: dict[str, Record]) -> None:
+            with suppress(RmbError, TimeoutError):
+                for uid in await self.still_owed(twin, list(records)) if self.still_owed else ():
+                    name = f"{twin} {uid}"
+                    until_s = int(now_s) + records[uid].keep_s + TRANSFER_S
+                    postponed[name] = Change(uid, "call", "ZADD", keys.AWAITED_DEADLINES, "XX", "CH", until_s, name)
+                    postponed[name].do("call", "ZADD", keys.SPARES, "XX", until_s, name)
+
+        await asyncio.gather(*starmap(ask, by_twin.items()))
+        await self._writer.apply(list(postponed.values()))
+        return set(postponed)
 
     def _concluded(self, outcome: Outcome) -> Change:
         record = outcome.record

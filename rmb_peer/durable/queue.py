@@ -14,7 +14,7 @@ from google.protobuf.message import DecodeError
 
 from rmb_peer.durable import keys
 from rmb_peer.durable.base import MessageId
-from rmb_peer.protocol.pb.durable_pb2 import Record
+from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.queues.keys import PROBE
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.store.script import Script
@@ -169,6 +169,20 @@ class DurableQueue:
         while found := await self.store.run(self._steps, ("unsent", destination, after, STOP_MESSAGES_MAX)):
             after = int(found[-1])
             yield list(map(MessageId.parse, found[::2]))
+
+    async def earlier_with_key(self, message: MessageId, key: bytes) -> str | None:
+        """Return the uid of the oldest message with an idempotency key, if it was queued before `message`."""
+        field = Message(key=key).SerializeToString()
+        after = 0
+        while found := await self.store.run(
+            self._steps, ("keyed", message.destination, after, STOP_MESSAGES_MAX, field)
+        ):
+            after, *candidates = found
+            for one in map(MessageId.parse, candidates):
+                if (record := (await self.records([one]))[0]) and record.message.key == key:
+                    is_earlier = one.number < message.number or one.series != message.series
+                    return one.uid if is_earlier and one.accepted_s <= message.accepted_s else None
+        return None
 
     async def expired(self, now_s: float) -> list[MessageId]:
         """Return some of the messages whose `keep` has ended."""

@@ -79,6 +79,7 @@ class _Owed(NamedTuple):
     stays: bool
     account: bytes
     withheld: str | None
+    respond_by_s: int
 
 
 class Reports:
@@ -115,7 +116,8 @@ class Reports:
     def push_of(self, source: int, message: Message, sealed: bool, account: bytes = b"") -> Push:
         """Return the entry for a request's service, with the commands that record that it is owed a report."""
         now_s = int(time.time())
-        lives_s = life_s(message, message.keep_s)
+        response_s = life_s(message, message.keep_s)
+        lives_s = min(response_s, message.keep_s) if message.keep_s and not message.expiration_s else response_s
         name = f"{source} {message.uid}"
         value = incoming_request(
             uid=message.uid,
@@ -145,6 +147,8 @@ class Reports:
             ("HSET", keys.OWED_PREFIX + name, "request", request.SerializeToString(), "account", account, "stays", 1),
             ("ZADD", keys.OWED_DEADLINES, now_s + lives_s + GRACE_S, name),
         ]
+        if lives_s < response_s:
+            then.append(("HSET", keys.OWED_PREFIX + name, "respond_by", now_s + response_s))
         if message.key:
             then.append(("HSET", keys.OWED_PREFIX + name, "key", key_digest(message.key)))
         if message.one_way:
@@ -242,15 +246,19 @@ class Reports:
         """Postpone the timeouts of the one-way messages that are leased or await a retry, and return their names.
 
         They may still fail. One that was held at the last search waits once more, for a response that is on its way.
+        One that was taken before the end of a short `keep` waits until its response is due.
         """
-        debts = zip(names, await self._owed(names), strict=True)
+        debts = list(zip(names, await self._owed(names), strict=True))
         commands = {name: owed.request.command for name, owed in debts if owed and owed.request.one_way}
         if not commands:
             return set()
         leases = [parse_lease(raw.decode(errors="replace")) for raw in await self._store.call(("SMEMBERS", LEASES))]
         places = [lease.list_name for lease in leases if lease and lease.command in commands.values()]
         held = await self._search({place: list(commands) for place in (*places, LATER)}, remove=False)
-        postponed = held | self._held.intersection(names)
+        in_time = {
+            name for name, owed in debts if owed and now_s < owed.respond_by_s and not (owed.untaken or owed.unfinished)
+        }
+        postponed = held | in_time | self._held.intersection(names)
         self._held = self._held.difference(names) | held
         for name in postponed:
             await self._store.call(("ZADD", keys.OWED_DEADLINES, "XX", int(now_s) + HELD_S, name))
@@ -295,7 +303,7 @@ class Reports:
         return present
 
     async def _owed(self, names: Sequence[str]) -> list[_Owed | None]:
-        fields = ("request", "untaken", "unfinished", "stays", "account", "withheld")
+        fields = ("request", "untaken", "unfinished", "stays", "account", "withheld", "respond_by")
         commands = [("HMGET", keys.OWED_PREFIX + name, *fields) for name in names]
         rows = await self._store.call_many(commands) if names else ()
         return [_parsed(name, row) for name, row in zip(names, rows, strict=True)]
@@ -395,7 +403,7 @@ def _timeout(owed: _Owed, overdue_s: float | None, may_be_evicted: bool) -> Mess
 
 
 def _parsed(name: str, row: Sequence[bytes | None]) -> _Owed | None:
-    request, untaken, unfinished, stays, account, withheld = row
+    request, untaken, unfinished, stays, account, withheld, respond_by = row
     with suppress(DecodeError):
         if request:
             return _Owed(
@@ -406,5 +414,6 @@ def _parsed(name: str, row: Sequence[bytes | None]) -> _Owed | None:
                 bool(stays),
                 account or b"",
                 None if withheld is None else withheld.decode(),
+                int(respond_by or 0),
             )
     return None

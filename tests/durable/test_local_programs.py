@@ -12,8 +12,9 @@ import pytest
 import pytest_asyncio
 
 from rmb_peer.durable import keys, reports, wire
+from rmb_peer.durable.audit import unknown_requests
 from rmb_peer.durable.backlog import read_backlog
-from rmb_peer.durable.base import NO_PUSH, STRAY, Outcome
+from rmb_peer.durable.base import NO_PUSH, STRAY, MessageId, Outcome
 from rmb_peer.durable.intake import Offer
 from rmb_peer.durable.local_messages import durable_uid
 from rmb_peer.durable.local_programs import LocalPrograms
@@ -119,7 +120,7 @@ class Site:
             await self.local.pushes(source, [Message(kind=kind, uid=uid, **fields)], True)
 
     async def receive(self, uid: str, **fields: Any) -> None:
-        message = Message(uid=uid, command="x", expiration_s=60, keep_s=DAY_S, report_keep_s=DAY_S, **fields)
+        message = Message(uid=uid, command="x", report_keep_s=DAY_S, **{"expiration_s": 60, "keep_s": DAY_S} | fields)
         (push,) = await self.local.pushes(7, [message], True)
         await self.redis.lpush(push.list_name, push.value)
         for command in push.then:
@@ -357,6 +358,48 @@ async def test_a_silent_receiver_is_an_error_even_if_no_response_is_needed(site:
     await site.local.outcomes.sweep(time.time() + 3 * DAY_S)
     assert (await site.told(), len(await site.letters())) == ([504, 504, 504], 2)
     assert await site.redis.keys(keys.PREFIX + "*") == [keys.TOTALS.encode()]
+
+
+async def test_a_one_way_message_is_awaited_while_its_receiver_owes_the_report(site: Site) -> None:
+    held, _ = [await site.send(one_way=True, ref=ref) for ref in ("held", "lost")]
+    await site.conclude()
+    site.local.outcomes.still_owed = lambda twin, uids: asyncio.sleep(0, {held})
+    await site.local.outcomes.sweep(time.time() + 3 * DAY_S)
+    assert await site.told() == [504]
+    await site.report(held, kind=Message.FINISHED, error_code=7)
+    assert (await site.told(), [letter["ref"] for letter in await site.letters()]) == ([7], ["lost", "held"])
+
+
+async def test_an_audit_of_the_own_site_does_not_take_the_wait_for_a_debt(site: Site) -> None:
+    uid = await site.send()
+    await site.conclude()
+    assert await unknown_requests(site.local.queue.store, 7, [uid]) == []
+    assert await unknown_requests(site.local.queue.store, 7, [uid], is_own=True) == [uid]
+
+
+@pytest.mark.parametrize("is_taken", [False, True])
+async def test_without_exp_a_message_waits_only_for_keep_but_its_worker_has_longer(site: Site, is_taken) -> None:
+    await site.send(one_way=True, exp=0, keep=3)
+    (message,) = await site.queued()
+    await site.receive("u", one_way=True, expiration_s=message.expiration_s, keep_s=3)
+    assert json.loads(await site.redis.lindex("msgbus.x", 0))["exp"] == 3
+    if is_taken:
+        await site.redis.rpop("msgbus.x")
+    await site.local.reports.sweep(time.time() + 10)
+    assert [report.untaken for report in await site.queued("7/reports")] == ([] if is_taken else [True])
+    await site.local.reports.sweep(time.time() + 400)
+    assert [report.untaken for report in await site.queued("7/reports")] == [not is_taken]
+
+
+async def test_the_first_message_of_a_key_is_found_anywhere_before_its_repeat(site: Site, monkeypatch) -> None:
+    monkeypatch.setattr("rmb_peer.durable.queue.STOP_MESSAGES_MAX", 2)
+    key = "k" * 256
+    for other in "abc":
+        await site.send(key=other)
+    first = await site.send(key=key, json="x" * 5000, ref="r" * 1000)
+    await site.send(key=key)
+    ids = [MessageId.parse(one) for one in await site.redis.zrange(keys.QUEUE_PREFIX + "7", -2, -1)]
+    assert [await site.local.queue.earlier_with_key(one, key.encode()) for one in ids] == [None, first]
 
 
 async def test_a_repeated_key_without_a_stored_outcome_is_an_error(site: Site) -> None:

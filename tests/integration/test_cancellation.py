@@ -282,6 +282,22 @@ async def test_a_replacement_does_not_overtake_the_search_for_the_cancelled_mess
         assert not (await send()).duplicate
 
 
+async def test_the_removal_of_a_waiting_repeat_names_the_message_that_may_still_run(net: Network) -> None:
+    a, b = net.sites
+    async with Client(a.store.url) as client:
+        send = partial(client.send, b.twin, "test.echo", timeout_s=PATIENCE_S)
+        delivered = await send(key="delivered", wait="delivered")
+        await b.gateway.kill()
+        waiting = await send(key="waiting")
+        for first, key in ((delivered, "delivered"), (waiting, "waiting")):
+            (result,) = await client.cancel((await send(key=key)).uid, timeout_s=PATIENCE_S)
+            assert (result.outcome, first.uid in (result.detail or "")) == ("unconfirmed", True)
+        assert await cancel(a, (await send(key="another")).uid) == (0, ["removed"])
+        await b.gateway.start()
+        for first in (delivered, waiting):
+            await client.cancel(first.uid, timeout_s=PATIENCE_S)
+
+
 async def test_the_cancellation_of_a_durable_message_is_repeated_after_a_timeout(net: Network) -> None:
     a, b = net.sites
     async with Client(a.store.url) as client:

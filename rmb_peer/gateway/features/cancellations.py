@@ -171,7 +171,7 @@ class Cancellations:
         sent = await tell(await self.durable.sent_copies(uid))
         told = {result.site for result in sent}
         others = [outcome for outcome in await self.durable.withdraw(uid) if _site_of(outcome) not in told]
-        removed = [CancelResult(uid, _site_of(outcome), "removed") for outcome in others if not outcome.uncertain]
+        removed = [_removal(one, await self.durable.first_with_key(one)) for one in others if not one.uncertain]
         return removed + sent + await tell([outcome for outcome in others if outcome.uncertain])
 
     async def _cancel_by_reference(self, entries: Sequence[tuple[Cancellation, bytes]]) -> None:
@@ -303,6 +303,13 @@ class Cancellations:
 
 def _site_of(copy: Outcome) -> int | str:
     return copy.twin or copy.id.site
+
+
+def _removal(copy: Outcome, first: str | None) -> CancelResult:
+    """Return the result for a copy that was never sent. `first` is the uid of an earlier message with its key."""
+    if first is None:
+        return CancelResult(copy.id.uid, _site_of(copy), "removed")
+    return CancelResult(copy.id.uid, _site_of(copy), "unconfirmed", f"{_REPEAT} ({first})")
 
 
 def _result_of(uid: str, site: int | str, response: Answer) -> CancelResult:

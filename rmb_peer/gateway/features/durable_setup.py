@@ -1,9 +1,11 @@
 """Creates the parts of durable messages and connects them to the gateway's other parts."""
 
 from collections.abc import Callable, Collection
+from functools import partial
 from typing import Any, Protocol
 
 from rmb_peer.durable import keys
+from rmb_peer.durable.audit import still_awaited
 from rmb_peer.durable.base import Outcome
 from rmb_peer.durable.engine import Durable
 from rmb_peer.durable.local_programs import LocalPrograms
@@ -51,6 +53,7 @@ class DurableMessages(Durable):
     Attributes:
         items: takes durable messages and their responses over from the outbound path.
         cancelled, fail_withheld: see `Reports`.
+        first_with_key: see `Outcomes`.
         receiver: stores the durable messages of other gateways.
     """
 
@@ -123,8 +126,10 @@ class DurableMessages(Durable):
             names=names,
             is_removed=lambda twin: network is not None and twin in network.directory.removed,
         )
+        local.outcomes.still_owed = partial(still_awaited, self._link)
         queues.rollbacks.listeners.append(self.note_rollback)
         self.items = DurableItems(local, writer, journal)
+        self.first_with_key = local.outcomes.first_with_key
         self.cancelled = local.reports.cancelled
         self.fail_withheld = local.reports.fail_withheld
 
