@@ -35,6 +35,8 @@ _EARLIER = "earlier leases"
 _WRONG_SEQUENCE = 10071
 _NOT_CLUSTERED = 10074
 _NO_PEERS = 10005
+_ACCOUNT_FULL = 10002
+_WHEN_FULL = "; raise the limit, or drain the queues with one bridge without --standby, and then set their max_bytes"
 _ERRORS = (NatsUnavailable, JetStreamRefused)
 
 
@@ -107,7 +109,8 @@ class NatsLease(BaseLease):
             if isinstance(error, JetStreamRefused) and error.code == _WRONG_SEQUENCE:
                 self.trouble = None
                 return False
-            self.trouble = f"NATS: {error}"
+            is_full = isinstance(error, JetStreamRefused) and error.code == _ACCOUNT_FULL
+            self.trouble = f"NATS: {error}{_WHEN_FULL if is_full else ''}"
             raise ConnectionError(self.trouble) from None
         self.trouble = None
         return result

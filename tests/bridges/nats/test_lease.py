@@ -104,3 +104,14 @@ async def test_no_call_is_sent_without_the_lease(tmp_path):
             assert (await connection.api("STREAM.NAMES"))["total"] == 0
         finally:
             await end_tasks([task])
+
+
+async def test_a_full_account_is_reported_with_a_way_out(tmp_path):
+    account = "accounts { A { jetstream { max_file: 100 }, users: [{user: a, password: b}] } }"
+    async with (
+        nats_server(tmp_path, account) as server,
+        connected(NatsLogin((server.url.replace("//", "//a:b@"),))) as connection,
+    ):
+        lease = NatsLease(connection, "bridge", 30)
+        assert not await lease.take()
+        assert "without --standby" in lease.trouble
