@@ -14,7 +14,6 @@ from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.records import Record
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.stores import (
-    chunk_count,
     is_object_info,
     is_object_stream,
     is_whole_object_store,
@@ -76,6 +75,7 @@ class KeyChecks:
         self._difference = ""
         self._uploads: deque[str] = deque(maxlen=UPLOADS_MAX)
         self._unsettled: set[str] = set()
+        self._outdated = 0
 
     @property
     def warning(self) -> str:
@@ -104,6 +104,8 @@ class KeyChecks:
             self._is_due = True
         if is_whole_object_store(self.stream, self._filters):
             self._note_renames(made)
+            self._is_due |= self._outdated != self.counts["outdated values"]  # a late chunk was left out
+            self._outdated = self.counts["outdated values"]
         if self._orphans:
             subjects = filter(self.subscription.takes, (record.subject for record in made.records))
             self._orphans.difference_update(map(self.subscription.target_of, subjects))
@@ -118,7 +120,7 @@ class KeyChecks:
                     self._uploads.append(nuid)
             elif (info := object_info(record.payload)) and info.nuid in self._uploads:
                 self._uploads.remove(info.nuid)
-            elif info and not info.is_deleted and chunk_count(record.payload):
+            elif info and not info.is_deleted:
                 self._is_due = True
 
     async def make_room(self, progress: Progress) -> None:

@@ -8,7 +8,7 @@ from rmb_peer.bridges.core.headers import value_of
 from rmb_peer.bridges.core.key_lists import Held, KeyPage, Revision, differences, is_marker, was_deleted
 from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.records import PUBLIC_KEY, Record, from_stored, why_unstorable
-from rmb_peer.bridges.core.stores import TTL
+from rmb_peer.bridges.core.stores import TTL, is_object_stream
 from rmb_peer.bridges.core.subjects import matches
 from rmb_peer.bridges.nats.cursor import StreamMessage
 from rmb_peer.bridges.nats.keys import delete_key, is_intact, latest_in
@@ -95,7 +95,8 @@ class KeyRepair:
         is_deleted = is_marker(message.headers)
         is_own = value_of(message.headers, PUBLIC_KEY) == self.subscription.author.hex().encode()
         if (found := from_stored(message.subject, message.headers, b"")) is None:
-            return Held(message.sequence, 0 if is_own and is_deleted else None, is_deleted)
+            is_own = is_own and (is_deleted or is_object_stream(self.stream))  # a repair's marker, or rhio's copy
+            return Held(message.sequence, 0 if is_own else None, is_deleted)
         record = found[0]
         is_own = is_own or record.incarnation_ns == self.progress.position.incarnation_ns  # under a former key
         is_own = is_own and record.stream == self.stream and self._key_of(record.subject) == message.subject

@@ -47,14 +47,18 @@ class ObjectRepair(KeyRepair):
         position = self.progress.position.sequence
         for key in self._objects.keys() & source.keys() if self.needs_room else ():
             nuid, _, held = self._objects[key]
-            if held.time_ns and source[key].sequence > position and not await self._chunks_at_source(nuid, 1):
+            if (
+                held.time_ns is not None
+                and source[key].sequence > position
+                and not await self._chunks_at_source(nuid, 1)
+            ):
                 await self._purge(key, held)
                 del self._objects[key]
         names = Counter(entry.nuid for entry in self._objects.values())
         self.unsettled = {nuid for nuid, count in names.items() if count > 1}
         counts = await subject_counts(self.target.connection, self.bucket, self._local_chunks("*"))
         for nuid in {subject.rpartition(".")[2] for subject in counts} - names.keys():
-            if (last := await self._last_chunk(nuid)).time_ns and not await self._chunks_at_source(nuid, 1):
+            if (last := await self._last_chunk(nuid)).time_ns is not None and not await self._chunks_at_source(nuid, 1):
                 await self._purge(self._local_chunks(nuid), last)
         for key in {entry.nuid: key for key, entry in self._objects.items()}.values():  # two names can share chunks
             nuid, chunks, held = self._objects[key]

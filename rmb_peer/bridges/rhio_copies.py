@@ -32,6 +32,11 @@ class RhioCopies:
                         self._last_ns = max(self._last_ns, message.timestamp_ns)
         return bool(self._unmatched)
 
+    @property
+    def at_risk(self) -> int:
+        """How many of the copies are repeated if the source has older messages, which the target has dropped."""
+        return self._unmatched.total() if self._lacks_oldest else 0
+
     def match(self, record: Record) -> bool:
         """Return whether a copy stands for this message. Call it in source order; a retry gets the same result."""
         digest = _digest(record.subject, record.headers, record.payload)

@@ -18,7 +18,7 @@ from rmb_peer.bridges.core.stores import is_kv_stream, is_object_stream, is_whol
 from rmb_peer.bridges.core.subjects import why_reserved
 from rmb_peer.bridges.core.succession import change_share
 from rmb_peer.bridges.earlier_filters import Sample
-from rmb_peer.bridges.nats.keys import latest_copy
+from rmb_peer.bridges.nats.keys import superseding_copy
 from rmb_peer.bridges.nats.stamps import stamp_at
 from rmb_peer.bridges.nats.stream import StreamFacts, dated_facts, removed_after, streams_with
 from rmb_peer.bridges.nats.target import NotStored, Placement, StreamPosition, Target
@@ -110,8 +110,8 @@ class StreamCopy:
         if progress.written and (new := [facts.name for facts in targets if facts.name not in known]):
             for deleted in progress.written.keys() - await streams_with(self._target.connection, (">",)):
                 progress.replace_target(deleted, new[0])
-        await self._search_rhio(targets)
         went_back = [await self._check(facts) for facts in targets]
+        await self._search_rhio(targets)
         self._was_restored |= progress.is_restored
         if progress.is_restored or self._lacks_record:
             await self._report_repeats(targets)
@@ -182,6 +182,7 @@ class StreamCopy:
         local = self.progress.local
         names = [facts.name for facts in targets if not is_kv_stream(facts.name)]
         if count := sum([await removed_after(self._target.connection, name, local.get(name, 0)) for name in names]):
+            count += self._rhio.at_risk if self._rhio else 0
             self._counts["may be repeated"] += count
             cause = (
                 "the subscription is new or has lost its record" if self._lacks_record else "the bridge was restored"
@@ -238,6 +239,8 @@ class StreamCopy:
         if refills:
             self._note_repeats(f"the target {facts.name} was restored or recreated, and gets the missing messages")
             progress.restart(Start(time_ns=progress.floor_ns + 1) if progress.floor_ns else Start(), is_repeat=False)
+            progress.follows_rhio = not is_kv_stream(self._stream)  # until a search finds no such copy
+            self._rhio = None
         else:
             progress.lost = facts.name
         return refills and progress.created.get(facts.name) == facts.incarnation_ns and facts.first > 1
@@ -289,6 +292,8 @@ class StreamCopy:
         before = self.progress.coverage.share
         if share == before:
             return False
+        if len(self._subscription.twins) > 1 and share != (self._subscription.subject,):
+            self._warn("the publisher shares only a part of the filter, and mirrors do not add the rest")
         change_share(self.progress, self._subscription.scope, share)
         if before:
             self.confirmed = min(self.confirmed, self.progress.position.sequence)  # also if it cannot be saved
@@ -335,13 +340,13 @@ class StreamCopy:
         if expired and has_begun and not is_kv_stream(self._stream):  # a bucket drops the values that were replaced
             self.list_missed(after + 1, expired, "expired")
 
-    def list_missed(self, sequence: int, count: int, fate: str) -> None:
-        """Show in status and log that the source dropped `count` unread messages, which may have had other subjects."""
-        reason = f"up to {count} messages from here on {fate} at the source before they were read"
+    def list_missed(self, sequence: int, count: int, fate: str, site: str = "the source") -> None:
+        """Show in status and log that `site` dropped `count` unread messages, which may have had other subjects."""
+        reason = f"up to {count} messages from here on {fate} at {site} before they were read"
         self.progress.list_skipped(sequence, reason, count)
         self._gaps += 1
         if self._gaps.bit_count() == 1:  # an author must not flood the log
-            self._warn("messages left the source before they were read", sequence=sequence, at_most=count)
+            self._warn(f"messages left {site} before they were read", sequence=sequence, at_most=count)
 
     async def store(
         self, made: Step, signatures: Mapping[int, bytes], *, from_author: bool, stop: asyncio.Event | None = None
@@ -402,14 +407,14 @@ class StreamCopy:
         return await self._record.authors()
 
     async def _without_outdated(self, wanted: list[tuple[Record, bytes]]) -> list[tuple[Record, bytes]]:
-        """Leave out the KV values that a later value of their key has overtaken, as after a rejection."""
+        """Leave out the late messages that a stored one supersedes, as after a rejection, restore or lagging mirror."""
         progress = self.progress
-        if not progress.ahead.bounds or not any(map(is_kv_stream, progress.local)):
+        if not progress.ahead.bounds:
             return wanted
         authors = await self._record.authors()
         newest: dict[str, int] = {}
         for subject in {record.subject for record, _ in wanted if record.sequence < progress.ahead.bounds[-1]}:
-            held = await latest_copy(self._target.connection, self._subscription.target_of(subject))
+            held = await superseding_copy(self._target.connection, self._subscription.target_of(subject))
             if held and held.author in authors and held.stream == self._stream and progress.has(held):
                 newest[subject] = held.sequence if held.incarnation_ns == progress.ahead_incarnation_ns else 0
         current = [

@@ -93,3 +93,12 @@ async def test_a_start_sequence_beyond_the_end_is_awaited(sites):
 async def test_a_start_time_in_the_future_leaves_no_position(sites):
     async with sites.following("s.a", start=Start(time_ns=time.time_ns() + 10**15)) as follower:
         assert not follower.copies["S"].progress.is_used
+
+
+async def test_the_bound_on_repeats_includes_the_copies_by_rhio_that_may_be_pushed_out(sites):
+    await sites.say("a0", "a1", "a2")
+    await copy_as_rhio(sites, "a0", "a1", "a2")
+    await sites.here.connection.api("STREAM.PURGE.T", {"keep": 2})
+    async with sites.following("s.a") as follower:
+        await copied_through(sites, follower, 3)
+    assert follower.counts["may be repeated"] == follower.counts["stored"] == 3

@@ -324,3 +324,33 @@ async def test_without_a_complete_list_no_key_is_deleted_and_copying_goes_on(buc
     monkeypatch.setattr(source.server, "answer", answer)
     await copy_through(source, target, 5, KEYS, "KV_b")
     assert await values(target) == {"a": 1, "c": 1, "d": 1}
+
+
+@pytest.mark.parametrize("limit", [1, 2])
+async def test_a_restored_target_gets_no_message_that_its_limit_per_subject_has_replaced(pair, limit):
+    source, target = pair
+    await recreate(target, max_msgs_per_subject=limit, duplicate_window=10**8)
+    await write(source, [0], "s.b")
+    await write(source, range(1, 5))
+    await copy_through(source, target, 5)
+    back_up(target)
+    await write(source, [5], "s.c")
+    await copy_through(source, target, 6)
+    await restore(target)
+    async with target.following(source, "s.>") as follower:
+        await holds(target, [0, *range(5 - limit, 6)])
+    assert follower.counts["outdated values"] == 4 - limit
+
+
+async def test_a_restored_target_keeps_the_copies_by_rhio_single(pair):
+    source, target = pair
+    await write(source, range(2))
+    client = await target.connection.client()
+    await client.request("s.a", b"0", timeout=30, headers={"X-Rhio-PublicKey": source.author.hex()})
+    await copy_through(source, target, 2)
+    back_up(target)
+    await write(source, [2])
+    await copy_through(source, target, 3)
+    await restore(target)
+    async with target.following(source, "s.>"):
+        await holds(target, range(3))

@@ -42,7 +42,7 @@ class Held(NamedTuple):
 
     Attributes:
         sequence: its sequence in the copy.
-        time_ns: its timestamp at the source; 0 for the marker of a repair; `None` if another writer stored it.
+        time_ns: its timestamp at the source; 0 for a repair's marker or rhio's object; `None` if another writer's.
         revision: its sequence at the source; 0 if it has none there, or can expire by its own TTL.
     """
 

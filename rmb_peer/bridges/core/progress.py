@@ -383,9 +383,9 @@ class Progress:
         self.replaced = []
         self.bookmarks = {}
         self.start = start
-        self.follows_rhio = False
         self.generation += is_repeat
         if is_repeat:
+            self.follows_rhio = False
             self.floor_ns = self.floor_ns if is_backwards else 0
             self.lost = ""
             self.rejected = []

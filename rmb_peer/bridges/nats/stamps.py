@@ -29,9 +29,12 @@ async def stamp_at(connection: NatsConnection, stream: str, sequence: int) -> St
     return Stamp((message if copied is None else copied[0]).timestamp_ns, message.timestamp_ns)
 
 
-async def message_at(connection: NatsConnection, stream: str, place: int | str) -> StreamMessage | None:
-    """Return the message at a sequence or the last one on a subject, or `None` if the stream has none there."""
-    request = {"seq" if isinstance(place, int) else "last_by_subj": place}
+async def message_at(
+    connection: NatsConnection, stream: str, place: int | str, *, is_oldest: bool = False
+) -> StreamMessage | None:
+    """Return the message at a sequence, or the last or oldest on a subject; `None` if the stream has none there."""
+    by_subject = "next_by_subj" if is_oldest else "last_by_subj"
+    request = {"seq" if isinstance(place, int) else by_subject: place}
     try:
         message = (await connection.api(f"STREAM.MSG.GET.{stream}", request))["message"]
     except JetStreamRefused as error:

@@ -7,8 +7,8 @@ import base64
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from rmb_peer.bridges.core.headers import parse_stored
-from rmb_peer.bridges.core.records import Record, from_stored
+from rmb_peer.bridges.core.headers import parse_stored, value_of
+from rmb_peer.bridges.core.records import PUBLIC_KEY, Record, from_stored
 from rmb_peer.bridges.core.stores import allows_rollup, bucket_prefix, object_info
 from rmb_peer.bridges.core.subjects import matches
 from rmb_peer.bridges.nats.connection import NO_MESSAGE, JetStreamRefused, NatsConnection
@@ -48,11 +48,12 @@ async def free_replaced(
         raise
     payload = base64.b64decode(message.get("data", ""))
     old = object_info(payload)
-    stored = from_stored(subject, parse_stored(base64.b64decode(message.get("hdrs", ""))), payload)
-    if old is None or stored is None or (old.nuid == new.nuid and not new.is_deleted):
+    headers = parse_stored(base64.b64decode(message.get("hdrs", "")))
+    is_own = value_of(headers, PUBLIC_KEY) in [key.hex().encode() for key in (record.author, *earlier_keys)]
+    if old is None or not is_own or (old.nuid == new.nuid and not new.is_deleted):
         return
-    previous = stored[0]
-    if previous.author not in (record.author, *earlier_keys) or _is_duplicate(record, previous):
+    stored = from_stored(subject, headers, payload)  # rhio's copies name only their author
+    if stored is not None and _is_duplicate(record, stored[0]):
         return
     prefix = bucket_prefix(subject)
     chunks = f"{prefix}.C.{old.nuid}"

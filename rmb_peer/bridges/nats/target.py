@@ -309,11 +309,12 @@ class Target:
             message = _Message(record, subject, block, stream.name, may_fail)
             if failure := self._certain_rejection(message, size_bytes, stream.limits):
                 return failure
-            # A key's value may overtake another only where a retry can see that. `free_replaced` needs earlier records.
+            # A key's value may overtake another only where a retry can see that, and an object's chunk never.
+            # `free_replaced` needs earlier records.
             if subject in keys_in_flight or (batch.messages and is_object_info(subject)):
                 batch.messages[-1].may_fail = True
                 keys_in_flight.clear()
-            if is_kv_stream(stream.name) and not keeps_subjects(stream.config):
+            if subject.startswith("$O.") or (is_kv_stream(stream.name) and not keeps_subjects(stream.config)):
                 keys_in_flight.add(subject)
             batch.messages.append(message)
         return None
