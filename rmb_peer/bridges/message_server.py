@@ -28,7 +28,7 @@ from rmb_peer.bridges.nats.cursor import Cursor, StreamGone, StreamMessage
 from rmb_peer.bridges.nats.durable import Durable
 from rmb_peer.bridges.nats.history import History
 from rmb_peer.bridges.nats.peeker import Peeker, reader
-from rmb_peer.bridges.nats.stream import stream_facts, streams_with
+from rmb_peer.bridges.nats.stream import removed_after, stream_facts, streams_with
 from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.signing_work import in_thread_unless_few
 from rmb_peer.bridges.sources import REMOVED, BookmarkedStream, MirroredStream, OwnStream, Source
@@ -169,7 +169,7 @@ class MessageServer:
                 raise NotPublished(f"this bridge belongs to the network {self._network!r}")
             allowed = self._allowed(twin, question)
             if not question.stream:
-                return Reply(streams=sorted(allowed)).to_bytes()
+                return Reply(streams=sorted(allowed), share=self._whole_share(question, allowed)).to_bytes()
             if question.stream not in allowed:
                 raise NotPublished(f"no stream {question.stream!r} with these subjects is published here")
         except PeerError as error:
@@ -215,6 +215,19 @@ class MessageServer:
                 f"this bridge offers no subject matching {' '.join(question.filters)} from that publisher"
             )
         return {stream: without_covered(filters) for stream, filters in shared.items()}
+
+    def _whole_share(self, question: MessagesRequest, allowed: dict[str, tuple[str, ...]]) -> tuple[str, ...]:
+        """Return the subjects that a reader gets from all streams, if it asks. A mirror serves only its own share."""
+        filters = [filter_ for of_stream in allowed.values() for filter_ in of_stream]
+        if question.author != self.author:
+            copied = {
+                filter_
+                for follower in self._followers_of(question.author)
+                for copy in follower.copies.values()
+                for filter_ in copy.progress.coverage.share or (follower.subscription.subject,)
+            }
+            filters = [both for filter_ in filters for other in copied if (both := intersection(filter_, other))]
+        return without_covered(filters) if question.share_digest else ()
 
     def _offered(self, author: bytes) -> Iterator[tuple[str, str, Readers]]:
         if author == self.author:
@@ -265,6 +278,8 @@ class MessageServer:
                     flow.proofs.append(flow.through)
                 if removed := cursor.take_missed() if question.author == self.author else 0:
                     self.counts[REMOVED] += removed
+                if isinstance(source, BookmarkedStream):
+                    removed = await self._take_dropped(source, after)
                 self.counts += source.dropped
                 source.dropped.clear()
             except (NatsUnavailable, StreamGone):
@@ -297,11 +312,17 @@ class MessageServer:
             return replace(
                 reply,
                 pending=cursor.pending + len(source.rest),
-                removed=source.removed if flow.turn == 1 else 0,
                 bookmark=source.bookmark,
                 earlier_author=b"" if source.author == question.author else source.author,
                 hops=0 if any(follower.last_error for follower in followers) else hops,
             )
+
+    async def _take_dropped(self, source: BookmarkedStream, after: int) -> int:
+        """Return at most how many messages a replica has dropped unread since the response that ended at `after`."""
+        in_gaps = source.gaps and await removed_after(self._connection, source.replica, after, by_hand=False)
+        dropped = source.removed + min(source.gaps, in_gaps)
+        source.removed = source.gaps = 0
+        return dropped
 
     def _copying(self, question: MessagesRequest, filters: Sequence[str]) -> list[Follower]:
         """Return the subscriptions that copy some of `filters` from the requested stream."""
@@ -475,10 +496,10 @@ class MessageServer:
                 raise OriginAway("the mirror is not up to date: see its status")
             ends = [Position(1), *(copy.progress.latest for copy in copies)]  # an empty position would not be saved
             raise _Moved(max(ends, key=lambda end: end.time_ns))
-        source = BookmarkedStream(question, flow.filters, await copies[0].authors())
+        source = BookmarkedStream(question, flow.filters, await copies[0].authors(), facts.name)
         place = await History(self._connection, facts).resume(source.place)
         source.place = replace(place, sequence=max(place.sequence, facts.first - 1 if facts.first else facts.last))
-        source.removed = source.place.sequence - place.sequence if place.sequence else 0
+        source.removed = source.place.sequence - place.sequence
         flow.through = source.place.sequence
         return source, read_after(flow.through)
 

@@ -1,5 +1,6 @@
 """Reading of one stream from mirrors, while its publisher is offline or refuses this site (spec bridge 5)."""
 
+import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from dataclasses import replace
 from functools import partial
@@ -9,6 +10,7 @@ from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.reply_checks import action_for, checked_step, mirrored_step
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.start import NEW
+from rmb_peer.bridges.core.stores import is_kv_stream
 from rmb_peer.bridges.request_pipeline import RequestPipeline
 from rmb_peer.bridges.signing_work import in_thread_unless_small
 from rmb_peer.bridges.stream_copy import StreamCopy
@@ -26,7 +28,11 @@ class MirrorReader:
         hops: its distance from the publisher.
     """
 
-    def __init__(self, twin: int, copy: StreamCopy, accepts_key: Callable[[bytes], Awaitable[bool]]) -> None:
+    def __init__(
+        self, twin: int, copy: StreamCopy, accepts_key: Callable[[bytes], Awaitable[bool]], storing: asyncio.Lock
+    ) -> None:
+        """Prepare to read `twin`. All readers of `copy` share the lock `storing`."""
+        self._storing = storing
         self.twin = twin
         self._peer = peer_name(twin)
         self._copy = copy
@@ -36,11 +42,15 @@ class MirrorReader:
         self.hops = 0
 
     async def steps(
-        self, requests: RequestPipeline, request_at: Callable[[Position], MessagesRequest], under_way: int
+        self,
+        requests: RequestPipeline,
+        request_at: Callable[[Position], MessagesRequest],
+        under_way: int,
+        idle_s: float,
     ) -> AsyncGenerator[tuple[Step, Mapping[int, bytes], Reply], None]:
         """Yield each verified response with its signatures, and save the bookmark once the caller has stored it.
 
-        Stop if a response is lost or out of order.
+        Pause for `idle_s` after one without messages. Stop if a response is lost or out of order.
         """
         progress = self._copy.progress
         cursor = max(self._cursor, progress.reached)
@@ -52,6 +62,8 @@ class MirrorReader:
             if reply.bookmark and through not in (None, reply.after):
                 return
             is_new = progress.start == NEW  # the one position that a chain must take from its mirror
+            if reply.moved and not is_new:  # another mirror was faster
+                return
             end = Position(reply.incarnation_ns, reply.through, reply.through_time_ns)
             if is_new and not reply.moved:
                 raise BadRecord("it cannot start at `new`: upgrade it")
@@ -78,15 +90,21 @@ class MirrorReader:
                 made = found
             else:
                 return
-            if author != question.author and not await self._accepts_key(author):
-                self._list_unverified(made)
-                made = replace(made, records=())
-            self.error = self._error_of(reply)
-            self.hops = reply.hops
-            yield made, signatures, reply
-            cursor = self._cursor = made.end
-            progress.bookmarks[str(self.twin)] = reply.bookmark.hex()
-            await self._copy.save()
+            is_valid = author == question.author or await self._accepts_key(author)
+            async with self._storing:
+                if not is_valid:
+                    self._list_unverified(made)
+                    made = replace(made, records=())
+                self.error = self._error_of(reply)
+                self.hops = reply.hops
+                first_unread = progress.latest.sequence + 1
+                yield made, signatures, reply
+                if reply.removed and progress.is_chained and not is_kv_stream(question.stream):
+                    self._copy.list_missed(first_unread, reply.removed, "were removed", f"the mirror {self._peer}")
+                cursor = self._cursor = made.end
+                progress.bookmarks[str(self.twin)] = reply.bookmark.hex()
+                await self._copy.save()
+            await asyncio.sleep(0 if made.records else idle_s)
             del reply, answer, signatures, made  # or an idle stream would keep its last response in memory
             await requests.ensure_one(question)
 

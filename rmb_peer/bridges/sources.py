@@ -157,14 +157,19 @@ class BookmarkedStream:
         author: the key of the latest records.
         place: how far the replica has been processed.
         rest: the messages that must wait for the next response.
-        removed: how many messages the replica had dropped after the subscriber's bookmark.
+        replica: the name of the local stream.
+        removed: how many messages the replica had dropped after the subscriber's bookmark, when it was opened.
+        gaps: how many sequences of the replica were passed without a message: removed ones, and other subjects.
     """
 
     signing = Signing.EACH
-    first = time_ns = incarnation_ns = removed = 0
+    first = time_ns = incarnation_ns = removed = gaps = 0
 
-    def __init__(self, question: MessagesRequest, filters: Sequence[str], authors: Sequence[bytes]) -> None:
+    def __init__(
+        self, question: MessagesRequest, filters: Sequence[str], authors: Sequence[bytes], replica: str
+    ) -> None:
         """Serve the subjects `filters` under any of the keys `authors`. A bookmark holds only for the same filters."""
+        self.replica = replica
         self._question = question
         self._filters = filters
         self._verifiers = {author: Verifier(author) for author in authors}
@@ -198,18 +203,19 @@ class BookmarkedStream:
                 self.author = record.author
                 self.incarnation_ns = record.incarnation_ns
                 last = record.sequence
+            self.gaps += message.sequence - self.place.sequence - 1
             self.place = Position(self.place.incarnation_ns, message.sequence, message.timestamp_ns)
         return found
 
     def _is_wanted(self, record: Record, signature: bytes) -> bool:
         question = self._question
-        if (
-            record.author not in self._verifiers
-            or record.stream != self.name
-            or record.timestamp_ns < question.start_time_ns
-            or (record.sequence <= question.after and record.timestamp_ns <= (question.after_time_ns or 0))
-            or not any(matches(filter_, record.subject) for filter_ in self._filters)
-        ):
+        if record.author not in self._verifiers or record.stream != self.name:
+            return False
+        is_passed = record.sequence <= question.after and record.timestamp_ns <= (question.after_time_ns or 0)
+        if is_passed or record.timestamp_ns < question.start_time_ns:
+            self.removed = 0  # the subscriber needs none of the earlier ones either
+            return False
+        if not any(matches(filter_, record.subject) for filter_ in self._filters):
             return False
         if not (is_genuine := is_signed(record, signature, self._verifiers[record.author])):
             self.dropped[UNSIGNED if len(signature) == DIGEST_BYTES else ALTERED] += 1
@@ -217,6 +223,9 @@ class BookmarkedStream:
 
     def through(self, cursor: Cursor | Peeker) -> int:
         """Return the replica's sequence up to which messages have been passed on."""
+        if isinstance(cursor, Peeker) and not self.rest and cursor.position > self.place.sequence:
+            self.gaps += cursor.position - self.place.sequence
+            self.place = Position(self.place.incarnation_ns, cursor.position, cursor.newest_ns)
         return self.place.sequence
 
 

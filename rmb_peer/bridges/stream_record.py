@@ -18,7 +18,7 @@ from rmb_peer.bridges.core.subjects import overlap
 from rmb_peer.bridges.core.succession import Scope, inherited
 from rmb_peer.bridges.earlier_filters import Sample, identify, unconverted
 from rmb_peer.bridges.earlier_keys import earlier_keys
-from rmb_peer.bridges.positions import Positions
+from rmb_peer.bridges.positions import Positions, load_all
 from rmb_peer.bridges.subscription import Subscription
 
 _CHANGING: WeakValueDictionary[tuple[int, str], asyncio.Lock] = WeakValueDictionary()
@@ -39,6 +39,18 @@ async def note_beginning(positions: Positions, own: Subscription, streams: Seque
         await positions.save(_beginning_name(own), json.dumps([int(now_s * 1e9), streams]))
 
 
+async def saved_streams(positions: Positions, own: Subscription) -> dict[str, Progress]:
+    """Return the saved progress of a subscription in each stream that has a record."""
+    saved = await load_all(positions)
+    prefix = _record_name(own, "")
+    streams = (name.removeprefix(prefix) for name in saved if name.startswith(prefix))
+    return {stream: Progress.from_text(text) for stream in streams if (text := saved.get(own.position_name(stream)))}
+
+
+def _record_name(own: Subscription, stream: str) -> str:
+    return f"stream {own.twins[0]} {stream}"
+
+
 def _beginning_name(own: Subscription) -> str:
     return f"began {own.twins[0]} {own.subject}"
 
@@ -57,7 +69,7 @@ class StreamRecord:
         self._positions = positions
         self._subscription = subscription
         self._stream = stream
-        self._name = f"stream {subscription.twins[0]} {stream}"
+        self._name = _record_name(subscription, stream)
         self._own = self._entry_of(subscription)
         self._with_former = subscription
         self.is_blank = False

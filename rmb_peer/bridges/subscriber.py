@@ -11,7 +11,7 @@ import logging
 import os
 import random
 from collections import Counter
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import replace
 from functools import partial
@@ -21,10 +21,10 @@ from typing import Any
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.reply_checks import action_for, checked_step
-from rmb_peer.bridges.core.requests import MESSAGES, WAIT_S_MAX, MessagesRequest, Reply, share_digest
+from rmb_peer.bridges.core.requests import FILTERS_MAX, MESSAGES, WAIT_S_MAX, MessagesRequest, Reply, share_digest
 from rmb_peer.bridges.core.start import ALL, NEW
 from rmb_peer.bridges.core.stores import is_kv_stream, is_object_stream
-from rmb_peer.bridges.core.subjects import is_stream_name
+from rmb_peer.bridges.core.subjects import covers, is_stream_name
 from rmb_peer.bridges.errors import NotReadable
 from rmb_peer.bridges.key_checks import KeyChecks
 from rmb_peer.bridges.mirror_reader import MirrorReader
@@ -39,7 +39,7 @@ from rmb_peer.bridges.restarts import short, unexpected
 from rmb_peer.bridges.signing_work import in_thread_unless_small
 from rmb_peer.bridges.sources import REMOVED
 from rmb_peer.bridges.stream_copy import StreamCopy
-from rmb_peer.bridges.stream_record import note_beginning
+from rmb_peer.bridges.stream_record import note_beginning, saved_streams
 from rmb_peer.bridges.subscription import Subscription
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.protocol.backoff import Backoff
@@ -122,6 +122,10 @@ Ask = Callable[[int, str, bytes, float], Awaitable[bytes]]
 """Callback `(twin, command, payload, timeout_s)` that returns a request's response, or raises `RmbError`."""
 
 _LOG = get_logger("bridge")
+
+
+class _NotMirrored(NotReadable):
+    """The end of a chain lacks subjects that only the publisher would serve."""
 
 
 class Follower:
@@ -251,26 +255,13 @@ class Follower:
         """Discover and replicate all matching streams of the author until cancelled."""
         watching = asyncio.create_task(self._watch_target())
         backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
-        author, *holders = self.subscription.twins
         try:
             while True:
                 try:
-                    names = await self._list_streams(author)
+                    names = await self._list_author()
                     await note_beginning(self._positions, self.subscription, names, self._wall_clock())
                 except Exception as error:  # noqa: BLE001 - must not end other subscriptions
-                    if not _is_refusal(error):
-                        self._failed(_LISTING, error)
-                    lists = await asyncio.gather(*map(self._list_streams, holders), return_exceptions=True)
-                    # Interleaved, so that one mirror cannot use up the limit.
-                    rows = zip_longest(*(one for one in lists if not isinstance(one, BaseException)))
-                    names = [name for row in rows for name in row if name is not None]
-                    if not _is_refusal(error):
-                        self._start(names, error)
-                    elif names:
-                        await note_beginning(self._positions, self.subscription, names, self._wall_clock())
-                        self._report(_LISTING, self._start(names, error))
-                    else:
-                        self._failed(_LISTING, error)
+                    await self._start_without_author(error)
                     await asyncio.sleep(backoff.next_s())
                     continue
                 backoff.reset()
@@ -284,6 +275,26 @@ class Follower:
             tasks, self._tasks = self._tasks, {}
             await end_tasks([watching, *tasks.values()])
             self._target.close()
+
+    async def _start_without_author(self, outage: Exception) -> None:
+        """Start the streams that the mirrors list, or else the saved ones, which this site may serve as a mirror."""
+        if not _is_refusal(outage):
+            self._failed(_LISTING, outage)
+        rows = zip_longest(*(listing.streams for listing in await self._list_mirrors()))
+        names = [name for row in rows for name in row if name is not None]  # one mirror cannot use up the limit
+        try:
+            if names and _is_refusal(outage):
+                await note_beginning(self._positions, self.subscription, names, self._wall_clock())
+                lacking = str(outage) if isinstance(outage, _NotMirrored) else ""
+                self._report(_LISTING, self._start(names, outage) or lacking)
+                return
+            if _is_refusal(outage):
+                self._failed(_LISTING, outage)
+            self._start(
+                [*names, *([] if self.copies else await saved_streams(self._positions, self.subscription))], outage
+            )
+        except Exception as error:  # noqa: BLE001 - must not end other subscriptions
+            self._failed(_LISTING, error)
 
     async def _watch_target(self) -> None:
         """Check periodically that a local stream captures the subscription's subjects, and set the status error if none
@@ -314,18 +325,47 @@ class Follower:
         answer, _ = await asyncio.to_thread(reply.verified, question)
         return reply.incarnation_ns, [record.subject for record in answer.records]
 
-    async def _list_streams(self, twin: int) -> Sequence[str]:
-        """Ask the bridge of `twin` for the names of the streams that match this subscription's subject filter.
+    async def _list_streams(self, twin: int) -> Reply:
+        """Ask the bridge of `twin` for its streams and subjects that match this subscription's subject filter.
 
         Return at most `STREAMS_MAX` + 1 names, so that the caller can tell when the limit is exceeded.
         """
-        question = MessagesRequest(self._network, self.subscription.author, (self.subscription.subject,))
+        own = self.subscription
+        digest = share_digest(()) if len(own.twins) > 1 else b""
+        question = MessagesRequest(self._network, own.author, (own.subject,), share_digest=digest)
         reply = Reply.from_bytes(await self._ask(twin, MESSAGES, question.to_bytes(), RESPONSE_TIMEOUT_S))
         names = reply.streams[: STREAMS_MAX + 1]
         for name in names:
             if not is_stream_name(name):
                 raise BadRecord(f"{peer_name(twin)} lists {name[:40]!r}, which is not a valid stream name")
-        return names
+        return Reply(streams=names, share=reply.share[:FILTERS_MAX])
+
+    async def _list_mirrors(self) -> list[Reply]:
+        """Return the listings of the mirrors that respond."""
+        listings = await asyncio.gather(*map(self._list_streams, self.subscription.twins[1:]), return_exceptions=True)
+        return [listing for listing in listings if isinstance(listing, Reply)]
+
+    async def _list_author(self) -> Sequence[str]:
+        """Return the publisher's streams.
+
+        Raises:
+            NotReadable: it refuses this site; or this is the end of a chain, whose mirrors may have more subjects.
+        """
+        own = self.subscription
+        listing = await self._list_streams(own.twins[0])
+        if not listing.share or not _uncovered((own.subject,), listing.share):
+            return listing.streams
+        loaded = {name: copy.progress for name, copy in self.copies.items() if copy.progress.is_chained}
+        if not any(one.is_chained for one in (await saved_streams(self._positions, own) | loaded).values()):
+            return listing.streams
+        mirrors = await self._list_mirrors()
+        mirrored = [filter_ for mirror in mirrors for filter_ in mirror.share or (own.subject,)]
+        if len(mirrors) == len(own.twins) - 1 and not _uncovered(mirrored, listing.share):
+            return listing.streams
+        if mirrors and (lacking := _uncovered(listing.share, mirrored)):
+            advice = "ask the publisher to share it with a mirror, or the chain's subjects with this site"
+            raise _NotMirrored(f"no mirror has {short(' '.join(lacking))}: {advice}")
+        raise NotReadable(f"the publisher shares only a part of {own.subject}, so this site needs its mirrors")
 
     def _start(self, names: Sequence[str], outage: Exception | None = None) -> str:
         """Start a task that copies each of the remote streams `names`, unless the stream is already being copied.
@@ -416,6 +456,8 @@ class Follower:
         progress = copy.progress
         connection = self._target.connection
         await connection.client()
+        if progress.is_chained:
+            await self._list_author()
         await self._await_start(stream)
         if keys := self.key_checks.get(stream):
             keys.interrupted()
@@ -482,16 +524,7 @@ class Follower:
 
         failed(outage)
         self._failed(stream, outage)
-        work = (self._probe_author(stream, failed), self._read_mirrors(stream, report))
-        tasks = [asyncio.create_task(one) for one in work]
-        try:
-            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            await end_tasks(tasks)
-            errors = [task.exception() for task in tasks if not task.cancelled()]
-        for error in errors:
-            if error is not None:
-                raise error
+        await _until_first_ends([self._probe_author(stream, failed), self._read_mirrors(stream, report)])
 
     async def _probe_author(self, stream: str, failed: Callable[[Exception], None] = lambda error: None) -> None:
         """Send test requests for `stream` to the offline publishing bridge, with backoff, until it responds."""
@@ -500,6 +533,8 @@ class Follower:
         while True:
             await asyncio.sleep(backoff.next_s())
             try:
+                if self.copies[stream].progress.is_chained:
+                    await self._list_author()
                 await self._ask(self.subscription.twins[0], MESSAGES, question.to_bytes(), RESPONSE_TIMEOUT_S)
                 self._timeouts.pop(stream, None)  # they were caused by an outage, not by a large message
                 return
@@ -507,41 +542,37 @@ class Follower:
                 failed(error)
 
     async def _read_mirrors(self, stream: str, report: Callable[[str], None]) -> None:
-        """Copy a stream's messages from its mirrors in turn, each for as long as it has new ones.
+        """Copy a stream's messages from all its mirrors at once, storing one response at a time.
 
         `report` gets why no mirror stands in for the publisher. Return if the target may have lost messages.
         """
         copy = self.copies[stream]
         await copy.load()
-        mirrors = [MirrorReader(twin, copy, self.accepts_key) for twin in self.subscription.twins[1:]]
-        backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
-        while True:
-            for mirror in mirrors:
-                if copy.progress.overflowed:
-                    await copy.load()
+        storing = asyncio.Lock()
+        mirrors = [MirrorReader(twin, copy, self.accepts_key, storing) for twin in self.subscription.twins[1:]]
+        last_flow: object = None
+
+        async def read(mirror: MirrorReader) -> None:
+            nonlocal last_flow
+            backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+            while True:
                 requests = self._pipeline(mirror.twin, stream, WAIT_S + RESPONSE_TIMEOUT_S)
-                steps = mirror.steps(requests, partial(self._first_request, stream), UNDER_WAY)
+                steps = mirror.steps(requests, partial(self._first_request, stream), UNDER_WAY, IDLE_S)
                 try:
                     async for made, signatures, reply in steps:
                         if await self._is_target_changed(stream):
                             return
-                        after = copy.progress.latest.sequence
+                        if copy.progress.overflowed and made.records and last_flow is not steps:
+                            if await copy.is_target_changed():
+                                return
+                            await copy.load()
+                        last_flow = steps if made.records else last_flow
                         await _store(copy, made, signatures, from_author=False)
-                        if (
-                            reply.removed
-                            and copy.progress.is_chained
-                            and len(mirrors) == 1
-                            and not is_kv_stream(stream)
-                        ):
-                            copy.list_missed(after + 1, reply.removed, "expired")
                         self.pending[stream] = reply.pending
                         copy.note_pending(reply.pending)
                         copy.hops = 1 + min((other.hops for other in mirrors if not other.error), default=0)
                         report(min(other.error for other in mirrors))
                         backoff.reset()
-                        if not reply.count and len(mirrors) > 1:
-                            break
-                        await asyncio.sleep(0 if made.records else IDLE_S)
                         del made, signatures, reply
                 except _PEER_ERRORS as error:
                     self.counts["failed"] += 1
@@ -552,7 +583,9 @@ class Follower:
                 finally:
                     await steps.aclose()
                     await requests.close()
-            await asyncio.sleep(backoff.next_s())
+                await asyncio.sleep(backoff.next_s())
+
+        await _until_first_ends(map(read, mirrors))
 
     def _pipeline(self, twin: int, stream: str, timeout_s: float) -> RequestPipeline:
         window = self._windows.setdefault(twin, ReceiveWindow())
@@ -710,10 +743,27 @@ class Follower:
             self._errors[stream] = why
 
 
+async def _until_first_ends(work: Iterable[Coroutine[Any, Any, None]]) -> None:
+    """Run all of `work` until one part returns or raises, and cancel the others."""
+    tasks = [asyncio.create_task(one) for one in work]
+    try:
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        await end_tasks(tasks)
+        errors = [task.exception() for task in tasks if not task.cancelled()]
+    for error in errors:
+        if error is not None:
+            raise error
+
+
 async def _store(copy: StreamCopy, made: Step, signatures: Mapping[int, bytes], *, from_author: bool) -> None:
     """Store a response. If cancelled, publish no more of it, but await the confirmations and save the progress."""
     stop = asyncio.Event()
     await finish(copy.store(made, signatures, from_author=from_author, stop=stop), STORE_GRACE_S, stop)
+
+
+def _uncovered(filters: Sequence[str], share: Sequence[str]) -> list[str]:
+    return [narrow for narrow in filters if not any(covers(wide, narrow) for wide in share)]
 
 
 def _is_refusal(error: Exception) -> bool:

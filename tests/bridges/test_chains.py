@@ -1,5 +1,6 @@
 """Reading a mirror, in a chain or during an outage, on real servers: nothing is lost or repeated."""
 
+import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
@@ -7,13 +8,16 @@ import pytest
 from nacl.signing import SigningKey
 
 from rmb_peer.bridges.core import progress
-from rmb_peer.bridges.core.requests import MessagesRequest
+from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.start import NEW, Start
 from rmb_peer.bridges.earlier_keys import add_earlier_key
 from rmb_peer.bridges.message_server import Publication
+from rmb_peer.bridges.nats.stream import stream_facts
 from rmb_peer.bridges.positions import FilePositions
+from tests.bridges.test_discontinuities import copy_through
 from tests.bridges.test_replication import back_up, clusters, holds, recreate, restore, write
 from tests.bridges.test_replication import short_pauses as short_pauses
+from tests.support.bridges import NETWORK
 from tests.support.nats import make_stream
 from tests.support.waiting import until
 
@@ -248,3 +252,91 @@ async def test_a_chain_warns_that_it_cannot_compare_keys(chain):
             assert "not compared" in far.key_checks["KV_b"].warning
             source.publish(Publication("$KV.b.>", "KV_b", None))
             await until(lambda: far.key_checks["KV_b"].warning, equals="")
+
+
+@pytest.mark.parametrize("config", [{"max_msgs": 1}, {"max_msgs_per_subject": 1}, {"retention": "workqueue"}])
+async def test_a_mirror_counts_what_it_drops_between_two_responses(chain, config):
+    source, mirror, _ = chain
+    await recreate(mirror, **config)
+    await write(source, [0], "s.b")
+    question = MessagesRequest(NETWORK, source.author, ("s.>",), "S", bookmark=b"").to_bytes()
+    async with mirroring(mirror, source):
+        await holds_last(mirror, 1)
+        await mirror.server.answer(3, question)
+        await write(source, range(1, 4))
+        await holds_last(mirror, 4)
+        await mirror.connection.api("STREAM.PURGE.S", {"filter": "s.a", "keep": 1})
+        replies = [Reply.from_bytes(await mirror.server.answer(3, question)) for _ in range(2)]
+    assert [(reply.count, reply.removed) for reply in replies] == [(1, 2), (0, 0)]
+
+
+async def holds_last(side, sequence):
+    async def last():
+        return (await stream_facts(side.connection, "S")).last
+
+    await until(last, equals=sequence)
+
+
+@pytest.mark.parametrize("was_direct", [False, True])
+async def test_a_new_chain_of_two_mirrors_reports_only_what_it_may_lack(chain, was_direct):
+    source, mirror, end = chain
+    await recreate(mirror, max_msgs=2)
+    await write(source, range(3))
+    if was_direct:
+        source.publish(FOR_ALL)
+        await copy_through(source, end, 3)
+        source.publish(FOR_THE_MIRROR)
+    await write(source, [3])
+    async with mirroring(mirror, source):
+        await holds(mirror, [2, 3])
+        async with end.following(source, "s.>", also=(2, 3)) as reader:
+            await until(lambda: reader.counts["stored"] and reader.copies["S"].progress.bookmarks)
+    assert reader.skipped()["total"] == (0 if was_direct else 2)
+
+
+@pytest.mark.parametrize("stream", ["S", "NEWS"])
+async def test_a_chain_goes_on_when_the_publisher_shares_less_than_its_mirror(chain, stream):
+    source, mirror, end = chain
+    await recreate(source, "s.a", *["s.news"] * (stream == "S"))
+    if stream != "S":
+        await make_stream(source.connection, stream, "s.news")
+    publications = (replace(FOR_THE_MIRROR, subject="s.a"), Publication("s.news", stream, None))
+    source.publish(publications[0])
+    await write(source, [0])
+    async with mirroring(mirror, source), end.following(source, "s.>", also=(2,)) as reader:
+        await holds(end, [0])
+        source.publish(publications[0], replace(publications[1], readers=frozenset({3})))
+        await until(lambda: "no mirror has s.news" in reader.last_error)
+    source.publish(*publications)
+    await write(source, [1], "s.news")
+    async with mirroring(mirror, source), end.following(source, "s.>", also=(2,)) as reader:
+        await holds(end, [0, 1])
+        await write(source, [2])
+        await holds(end, range(3))
+        await until(lambda: reader.last_error, equals="")
+        source.publish(replace(publications[0], readers=None), publications[1])
+        await until(lambda: reader.copies["S"].confirmed)
+
+
+async def test_a_mirror_that_restarts_without_its_publisher_serves_its_copy(chain):
+    source, mirror, end = chain
+    await write(source, range(2))
+    await copy_through(source, mirror, 2)
+    source.reachable = False
+    async with mirroring(mirror, source), end.following(source, "s.>", also=(2,)):
+        await holds(end, range(2))
+
+
+async def test_a_silent_mirror_does_not_delay_another(chain):
+    source, mirror, end = chain
+    ask = end.ask
+
+    async def silent_third(twin, command, payload, timeout_s):
+        if twin == 3 and MessagesRequest.from_bytes(payload).stream:
+            await asyncio.Event().wait()
+        return await ask(twin, command, payload, timeout_s)
+
+    end.ask = silent_third
+    await write(source, [0])
+    async with mirroring(mirror, source), end.following(source, "s.>", also=(3, 2)):
+        await holds(end, [0])

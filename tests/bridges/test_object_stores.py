@@ -6,7 +6,8 @@ from base64 import urlsafe_b64encode
 import pytest
 
 from rmb_peer.bridges import key_checks, key_server
-from rmb_peer.bridges.core.requests import MessagesRequest
+from rmb_peer.bridges.core.positions import Position, Step
+from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.start import ALL
 from rmb_peer.bridges.errors import OriginAway
 from rmb_peer.bridges.message_server import Publication
@@ -14,6 +15,7 @@ from rmb_peer.bridges.nats.stream import stream_facts
 from rmb_peer.bridges.stream_commands import rewind
 from tests.bridges.test_discontinuities import copy_through
 from tests.bridges.test_replication import back_up, pair, restore, short_pauses
+from tests.support.bridges import NETWORK
 from tests.support.nats import make_stream
 from tests.support.waiting import until
 
@@ -182,3 +184,61 @@ async def test_an_object_that_a_restore_took_from_the_source_is_kept_and_reporte
     follower = await catch_up(source, target)
     assert await contents(target) == before
     assert "are kept" in follower.key_checks["OBJ_b"].warning
+
+
+async def test_no_chunk_overtakes_a_rejected_one(stores, monkeypatch):
+    source, target = stores
+    monkeypatch.setattr("rmb_peer.bridges.nats.target.Target._certain_rejection", lambda *_: None)
+    monkeypatch.setattr("rmb_peer.bridges.core.limits.Limits.may_reject", lambda *_: False)
+    config = (await target.connection.api("STREAM.INFO.OBJ_b"))["config"]
+    await target.connection.api("STREAM.UPDATE.OBJ_b", config | {"max_msg_size": 2000})
+    for chunk in (b"1", b"2" * 3000, b"3"):
+        await source.connection.request("$O.b.C.C", chunk)
+    await describe(source, "c", "C", chunks=3)
+    async with target.following(source, SUBJECTS) as follower:
+        await until(follower.blocked)
+    assert (await contents(target))["$O.b.C.C"] == [b"1"]
+
+
+async def test_late_messages_of_a_mirror_undo_and_reorder_nothing(stores):
+    source, target = stores
+    await put(source, "c", "C")
+    question = MessagesRequest(NETWORK, source.author, (SUBJECTS,), "OBJ_b", after=6)
+    replies = [Reply.from_bytes(await source.server.answer(2, question.to_bytes()))]
+    await describe(source, "c", "C", description="newer")
+    replies.append(Reply.from_bytes(await source.server.answer(2, question.to_bytes())))
+    (older, signatures), (newer, more) = (reply.verified(question) for reply in replies)
+    first_chunk, second_chunk, info = older.records
+    source.reachable = False
+    async with target.following(source, SUBJECTS) as follower:
+        await until(lambda: follower.copies)
+        async with follower.paused("OBJ_b") as copy:
+            await copy.load()
+            for records in ((second_chunk, *newer.records), (first_chunk, info)):
+                await copy.store(Step(Position(), records, Position()), signatures | more, from_author=False)
+        assert b"newer" in (await target.stored("OBJ_b"))[-1].payload
+        source.reachable = True
+        await until(lambda: contents(target), equals=await contents(source))
+
+
+async def test_an_empty_object_follows_its_rename(stores):
+    source, target = stores
+    await describe(source, "empty", "E", chunks=0)
+    async with target.following(source, SUBJECTS) as follower:
+        await until(lambda: not follower.last_error)
+        await describe(source, "renamed", "E", chunks=0)
+        await until(lambda: follower.counts["stored"], equals=2)
+        await purge(source, info_subject("empty"))
+        await until(lambda: contents(target), equals=await contents(source))
+
+
+async def test_objects_that_rhio_has_copied_belong_to_their_publisher(stores):
+    source, target = stores
+    await purge(target, SUBJECTS)
+    (target.folder / "positions.json").unlink()
+    client = await target.connection.client()
+    for message in await source.stored("OBJ_b"):
+        headers = {"X-Rhio-PublicKey": source.author.hex()}
+        await client.request(message.subject, message.payload, timeout=30, headers=headers)
+    await delete(source, "a", "A")
+    await ends_equal(source, target)

@@ -49,11 +49,16 @@ async def dated_facts(connection: NatsConnection, name: str) -> tuple[StreamFact
     return StreamFacts(name, created_ns, first, state["last_seq"], response["config"]["retention"]), state["last_ts"]
 
 
-async def removed_after(connection: NatsConnection, name: str, sequence: int) -> int:
-    """Return at most how many of a stream's messages after `sequence` it no longer has."""
-    state = (await connection.api(f"STREAM.INFO.{name}"))["state"]
+async def removed_after(connection: NatsConnection, name: str, sequence: int, *, by_hand: bool = True) -> int:
+    """Return at most how many of a stream's messages after `sequence` it no longer has.
+
+    Without `by_hand`, holes in the stream count only if its configuration makes such holes.
+    """
+    info = await connection.api(f"STREAM.INFO.{name}")
+    state = info["state"]
+    has_holes = by_hand or info["config"]["retention"] != "limits" or info["config"].get("max_msgs_per_subject", 0) > 0
     at_start = max(0, state["first_seq"] - 1 - sequence)
-    return int(max(0, min(state["last_seq"] - sequence, at_start + state.get("num_deleted", 0))))
+    return int(max(0, min(state["last_seq"] - sequence, at_start + has_holes * state.get("num_deleted", 0))))
 
 
 async def subject_counts(connection: NatsConnection, name: str, filter_: str) -> dict[str, int]:
