@@ -226,9 +226,9 @@ async def test_an_empty_object_follows_its_rename(stores):
     await describe(source, "empty", "E", chunks=0)
     async with target.following(source, SUBJECTS) as follower:
         await until(lambda: not follower.last_error)
-        await describe(source, "renamed", "E", chunks=0)
-        await until(lambda: follower.counts["stored"], equals=2)
-        await purge(source, info_subject("empty"))
+        async with follower.paused("OBJ_b"):
+            await describe(source, "renamed", "E", chunks=0)
+            await purge(source, info_subject("empty"))
         await until(lambda: contents(target), equals=await contents(source))
 
 
