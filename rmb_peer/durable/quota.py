@@ -92,13 +92,8 @@ class Quota:
         *,
         backlog_filled_redis: Callable[[], bool] = bool,
         sharing: Callable[[int], list[int]] = lambda twin: [twin],
-        memory_bytes_min: int = 0,
     ) -> None:
-        """Create the limits; `call` does not retry. `bytes_max` is 0 for no limit, and `None` for the default.
-
-        For `memory_bytes_min`, see `DeadLetterLimits`.
-        """
-        self._memory_bytes_min = memory_bytes_min
+        """Create the limits; `call` does not retry. `bytes_max` is 0 for no limit, and `None` for the default."""
         self._backlog_filled_redis = backlog_filled_redis
         self._sharing = sharing
         self._store = store
@@ -116,7 +111,7 @@ class Quota:
         if time.monotonic() >= self._reread_at_s:
             with suppress(RedisError, TimeoutError):
                 limit_bytes, _ = await read_memory(self._call) or (0, 0)
-                self._memory_bytes = max(limit_bytes or memory_bytes(), self._memory_bytes_min)
+                self._memory_bytes = limit_bytes or memory_bytes()
             self._reread_at_s = time.monotonic() + REREAD_S
         return min(BYTES_DEFAULT, self._memory_bytes // 4 or BYTES_DEFAULT)
 

@@ -26,9 +26,7 @@ RESERVE_BYTES_MAX = 32 * 1024 * 1024
 class Reserve:
     """Disk space in a nameless file. Valkey confirms the writes that find the disk full, and needs it for them."""
 
-    def __init__(self, folder: Path, compaction_bytes: int = 0) -> None:
-        """`compaction_bytes` is the size that it should have, so that a file that fills the disk can be compacted."""
-        self.compaction_bytes = compaction_bytes
+    def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._file: IO[bytes] | None = None
 
@@ -37,13 +35,11 @@ class Reserve:
         return shutil.disk_usage(self._folder).free + (os.fstat(self._file.fileno()).st_size if self._file else 0)
 
     def take(self) -> None:
-        """Grow to a quarter of the room, up to `RESERVE_BYTES_MAX`, or to half for a compaction, if that is allowed."""
+        """Grow to a quarter of the room, up to `RESERVE_BYTES_MAX`, if the system allows it."""
         if sys.platform == "linux":
             with suppress(OSError):
                 self._file = self._file or TemporaryFile(dir=self._folder)  # noqa: SIM115 - until `release`
-                room_bytes = self.room_bytes()
-                size_bytes = max(min(RESERVE_BYTES_MAX, room_bytes // 4), min(self.compaction_bytes, room_bytes // 2))
-                os.posix_fallocate(self._file.fileno(), 0, size_bytes)
+                os.posix_fallocate(self._file.fileno(), 0, min(RESERVE_BYTES_MAX, self.room_bytes() // 4))
 
     def release(self) -> None:
         """Free the space."""

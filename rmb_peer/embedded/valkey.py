@@ -78,14 +78,6 @@ def default_bytes_max(total_bytes: int) -> int:
     return max(total_bytes // 4, min(int(total_bytes * MEMORY_SHARE), total_bytes - PROGRAM_BYTES))
 
 
-def disk_bytes_max(folder: Path) -> int:
-    """Return how much data the file system of `folder` can hold and still drain: a quarter of its size.
-
-    The file doubles before it is compacted, which needs a further copy. Without that, a full disk stays full.
-    """
-    return shutil.disk_usage(folder).total // 4 or sys.maxsize
-
-
 class EmbeddedValkey(EmbeddedServer):
     """A Valkey server that runs as a child process. Create it with `start`.
 
@@ -118,7 +110,6 @@ class EmbeddedValkey(EmbeddedServer):
         port: int | None = None,
         fsync: Fsync = "everysec",
         memory_bytes_max: int | None = None,
-        follows_disk: bool = False,
     ) -> Self:
         """Start a Valkey server and wait until it has loaded its data.
 
@@ -127,15 +118,11 @@ class EmbeddedValkey(EmbeddedServer):
             port: the loopback port; 0 picks a free one, `None` offers only the Unix socket.
             fsync: Valkey's `appendfsync` policy.
             memory_bytes_max: Valkey's `maxmemory`; 0 for no limit, `None` for `default_bytes_max`.
-            follows_disk: lower that default to `disk_bytes_max`, for data that does not expire by itself.
 
         Raises:
             EmbeddedServerFailed: the server did not start, or another program uses the directory.
         """
-        server = cls(make_folder(folder), port, fsync, memory_bytes_max)
-        if follows_disk and memory_bytes_max is None:
-            server._fit_disk()
-        await server._take_folder_and_start()
+        server = await cls(make_folder(folder), port, fsync, memory_bytes_max)._take_folder_and_start()
         if memory_bytes_max is None:
             try:
                 await server._leave_headroom()
@@ -153,12 +140,6 @@ class EmbeddedValkey(EmbeddedServer):
             await end_tasks([compacting])
             self._reserve.release()
 
-    def _fit_disk(self) -> None:
-        data_bytes = disk_bytes_max(self.folder)
-        self._memory_bytes_max = min(self._memory_bytes_max, data_bytes)
-        if data_bytes < REWRITE_BYTES_MIN:  # a burst can fill the disk before Valkey rewrites its file
-            self._reserve.compaction_bytes = self._memory_bytes_max * 4 // 3  # a full server exceeds its limit
-
     async def _keep_compact(self) -> None:
         self._reserve.take()
         while True:
@@ -169,7 +150,7 @@ class EmbeddedValkey(EmbeddedServer):
                 if self._stopping or b"aof_rewrite_in_progress:0" not in info:
                     continue
                 if is_oversized(info, room_bytes := self._reserve.room_bytes()):
-                    if room_bytes < RESERVE_BYTES_MAX + max(RESERVE_BYTES_MAX, self._reserve.compaction_bytes):
+                    if room_bytes < 2 * RESERVE_BYTES_MAX:
                         await self._ask(b"CLIENT PAUSE 1000 WRITE")  # new writes would take the room
                     self._reserve.release()
                     await self._ask(b"BGREWRITEAOF")

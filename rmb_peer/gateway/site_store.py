@@ -6,7 +6,7 @@ import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 from redis.asyncio import Redis
 from redis.exceptions import RedisError
@@ -14,13 +14,7 @@ from redis.exceptions import RedisError
 from rmb_peer.apps.entrance import Entrance
 from rmb_peer.connections.listener import expire_former_advert
 from rmb_peer.embedded.left_behind import left_behind
-from rmb_peer.embedded.valkey import (
-    FSYNC_NOT_APPLIED,
-    EmbeddedServerFailed,
-    EmbeddedValkey,
-    default_bytes_max,
-    disk_bytes_max,
-)
+from rmb_peer.embedded.valkey import FSYNC_NOT_APPLIED, EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.monitoring.status import StatusCollector
 from rmb_peer.gateway.receiving.waiting_requests import WaitingRequests
@@ -37,7 +31,6 @@ from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.queues.stranded import StrandedRequests
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.memory import memory_bytes
 from rmb_peer.runtime.problems import ProblemSource
 from rmb_peer.runtime.tasks import TaskGroup, end_tasks, unless_stopped
 from rmb_peer.store.address import StoreAddress
@@ -200,7 +193,7 @@ async def open_store(
         queues = RedisQueues(
             redis,
             random_bytes=os.urandom,
-            dead_letter_limits=replace(config.dead_letters, memory_bytes_min=_memory_bytes_min(config)),
+            dead_letter_limits=config.dead_letters,
             waiting_limits=WaitingLimits(
                 config.waiting_bytes_max,
                 config.sender_share,
@@ -272,13 +265,6 @@ async def open_store(
             await queues.close()
 
 
-def _memory_bytes_min(config: GatewayConfig) -> int:
-    """Return the memory limit that an embedded Redis would have on a larger disk, or 0 if that is the same."""
-    default_bytes = default_bytes_max(memory_bytes())
-    has_default = is_embedded(config.redis) and config.redis_bytes_max is None
-    return default_bytes if has_default and disk_bytes_max(config.data) < default_bytes else 0
-
-
 async def _remove_expired(search: OverdueSearch) -> None:
     try:
         async with asyncio.timeout(FIRST_SEARCH_S_MAX):
@@ -298,11 +284,7 @@ async def _server(config: GatewayConfig, stop: asyncio.Event) -> AsyncIterator[t
         return
     try:
         starting = EmbeddedValkey.start(
-            config.data,
-            port=config.embedded_port,
-            fsync=config.redis_fsync,
-            memory_bytes_max=config.redis_bytes_max,
-            follows_disk=True,
+            config.data, port=config.embedded_port, fsync=config.redis_fsync, memory_bytes_max=config.redis_bytes_max
         )
         embedded = await unless_stopped(starting, stop)
     except (EmbeddedServerFailed, OSError) as error:

@@ -58,13 +58,10 @@ class DeadLetterLimits:
     Attributes:
         bytes_max: memory used in Redis; 0: no limit, `None`: see `BYTES_DEFAULT`.
         age_s_max: maximum age in seconds; 0: no limit.
-        memory_bytes_min: the least memory of Redis from which the default limits follow, also `DurableQuota`. A small
-            disk lowers `maxmemory` so that writers wait; lower limits would instead fail and delete messages.
     """
 
     bytes_max: int | None = None
     age_s_max: int = 0
-    memory_bytes_min: int = 0
 
     @property
     def bytes_in_force(self) -> int:
@@ -95,13 +92,11 @@ class DeadLetterTrimmer:
     Attributes:
         durable: until this is set, the letters of durable messages have only the age limit.
         bytes_in_force: the size limit of the other letters; 0: none.
-        memory_bytes_min: see `DeadLetterLimits`.
     """
 
     def __init__(self, store: StoreClient, limits: DeadLetterLimits) -> None:
         self.durable: DurableQuota | None = None
         self.bytes_in_force = limits.bytes_in_force
-        self.memory_bytes_min = limits.memory_bytes_min
         self._store = store
         self._limits = limits
         self._memory_bytes = 0
@@ -182,7 +177,7 @@ class DeadLetterTrimmer:
         """Return the limits as the arguments of `dead_trim.lua`."""
         if time.monotonic() - self._reread_s >= REREAD_S:
             limit_bytes, _ = await read_memory(call_of(self._store)) or (0, 0)
-            self._memory_bytes = max(limit_bytes or memory_bytes(), self.memory_bytes_min)
+            self._memory_bytes = limit_bytes or memory_bytes()
             self._reread_s = time.monotonic()
         if is_default := self._limits.bytes_max is None:
             self.bytes_in_force = min(BYTES_DEFAULT, int(self._memory_bytes * MEMORY_FRACTION) or BYTES_DEFAULT)

@@ -218,12 +218,10 @@ async def test_quotas_reject_only_what_does_not_fit(site: Site) -> None:
     assert await site.told() == ["accepted"]
 
 
-@pytest.mark.parametrize(("least", "expected"), [(0, 2**26), (2**29, 2**27)])
-async def test_the_default_quota_follows_the_memory_limit_of_redis(site: Site, least: int, expected: int) -> None:
+async def test_the_default_quota_follows_the_memory_limit_of_redis(site: Site) -> None:
     await site.redis.config_set("maxmemory", 2**28)
     try:
-        quota = Quota(Twice(site.client), lambda *words: site.client.call(words), None, 50, memory_bytes_min=least)
-        assert await quota.bytes_max() == expected
+        assert await Quota(Twice(site.client), lambda *words: site.client.call(words), None, 50).bytes_max() == 2**26
     finally:
         await site.redis.config_set("maxmemory", 0)
 

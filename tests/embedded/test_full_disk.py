@@ -1,7 +1,6 @@
 """Valkey confirms the write that finds its disk full, and then has it only in memory."""
 
 import asyncio
-import os
 import shutil
 import subprocess
 import sys
@@ -9,14 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from redis.asyncio import Redis
-from redis.exceptions import OutOfMemoryError, ResponseError
 
 from rmb_peer.embedded import valkey as embedded
-from rmb_peer.gateway import site_store
-from rmb_peer.gateway.configuration.config import GatewayConfig
-from rmb_peer.runtime.memory import memory_bytes
-from rmb_peer.store.full import DESPITE_FULL
 from tests.support import own_network
 from tests.support.services import valkey
 from tests.support.waiting import until
@@ -47,49 +40,9 @@ async def fill_and_restart(folder: Path, filler: str) -> None:
         assert await client.strlen("key") == MIB
 
 
-async def fill_and_drain(folder: Path) -> None:
-    async def has_reserve():
-        return shutil.disk_usage(folder).used > MIB
-
-    async def once_writable(*command):
-        async def attempt():
-            try:
-                return [await client.execute_command(*command)]
-            except ResponseError as error:
-                if "MISCONF" not in str(error):
-                    raise
-
-        return (await until(attempt))[0]
-
-    embedded.TIGHT_EVERY_S = 0.05
-    config = GatewayConfig(redis="embedded", data=folder)
-    async with site_store._server(config, asyncio.Event()) as (url, _), Redis.from_url(url) as client:
-        await until(has_reserve)
-        accepted = 0
-        with suppress(OutOfMemoryError):
-            while True:
-                accepted = await once_writable("LPUSH", "backlog", os.urandom(MIB // 2))
-        assert accepted > 16
-        assert site_store._memory_bytes_min(config) == embedded.default_bytes_max(memory_bytes())
-        for _ in range(accepted):
-            await once_writable(
-                "EVAL", DESPITE_FULL + "redis.call('SET', 'job', redis.call('RPOP', KEYS[1]))", 1, "backlog"
-            )
-        await once_writable("LPUSH", "backlog", "new")
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("filler", ["another program", "its own file"])
 def test_a_stop_on_a_full_disk_loses_no_confirmed_write(tmp_path, filler):
-    on_a_small_disk(tmp_path, filler)
-
-
-@pytest.mark.slow
-def test_a_backlog_leaves_the_disk_space_that_it_needs_to_drain(tmp_path):
-    on_a_small_disk(tmp_path, "a backlog")
-
-
-def on_a_small_disk(tmp_path: Path, filler: str) -> None:
     if not own_network.is_possible():
         pytest.skip("needs a user namespace")
     mounting = ("unshare", "--mount", "sh", "-c", 'mount -t tmpfs -o size=64m,mode=700 none "$0" && exec "$@"')
@@ -98,5 +51,4 @@ def on_a_small_disk(tmp_path: Path, filler: str) -> None:
 
 
 if __name__ == "__main__":
-    disk, what = Path(sys.argv[1]), sys.argv[2]
-    asyncio.run(fill_and_drain(disk) if what == "a backlog" else fill_and_restart(disk, what))
+    asyncio.run(fill_and_restart(Path(sys.argv[1]), sys.argv[2]))

@@ -223,7 +223,7 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
         Setting(
             "redis_bytes_max",
             _SIZE,
-            "memory limit of the embedded Redis (default up to 3/4 of the memory and 1/4 of the disk; 0: no limit)",
+            "memory limit of the embedded Redis (default up to three quarters of the memory; 0: no limit)",
         ),
         Setting(
             "redis_fsync",

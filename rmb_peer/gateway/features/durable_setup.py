@@ -83,7 +83,6 @@ class DurableMessages(Durable):
             config.durable_share,
             backlog_filled_redis=queues.backlog_filled_redis,
             sharing=endpoint.gate.guests.sharing,
-            memory_bytes_min=queues.dead_letters.memory_bytes_min,
         )
         queues.dead_letters.durable = DurableQuota(
             quota.bytes_max, config.durable_share, keys.TOTALS, keys.DEADLINES, OVERHEAD_BYTES
