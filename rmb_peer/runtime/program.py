@@ -9,10 +9,10 @@ import signal
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from pathlib import Path
 from typing import Any, cast
 
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.process_group import has_running_thread, kill_all_but_filters
 from rmb_peer.runtime.tasks import is_set_within
 
 AnyPath = str | bytes
@@ -118,16 +118,6 @@ async def run(
     return -signal.SIGKILL if code is None else code
 
 
-def _has_running_thread(leader: int) -> bool:
-    """Return whether a thread in the process group of `leader` computes or waits for a disk. Only Linux shows that."""
-    for process in Path("/proc").glob("[0-9]*"):
-        with contextlib.suppress(OSError):  # it has exited
-            threads = process.glob("task/*/stat") if os.getpgid(int(process.name)) == leader else ()
-            if any(stat.read_bytes().rpartition(b") ")[2].startswith((b"R", b"D")) for stat in threads):
-                return True
-    return False
-
-
 class _Watcher(asyncio.SubprocessProtocol):
     """An asyncio subprocess protocol that passes a child's stdout and stderr to callbacks.
 
@@ -139,6 +129,7 @@ class _Watcher(asyncio.SubprocessProtocol):
         self._open_pipes = set(self._writes)
         self._output_ended = asyncio.Event()
         self._was_active = False
+        self._input_inode = 0
         self._transport: Any = None
         self.over = asyncio.Event()
         self.exited = asyncio.Event()
@@ -148,23 +139,27 @@ class _Watcher(asyncio.SubprocessProtocol):
 
     def feed(self, payload: bytes) -> None:
         stdin = cast(asyncio.WriteTransport, self._transport.get_pipe_transport(_STDIN))
+        with contextlib.suppress(AttributeError, ValueError):  # uvloop uses a socket; or the program has closed it
+            self._input_inode = os.fstat(stdin.get_extra_info("pipe").fileno()).st_ino
         stdin.write(payload)
         stdin.close()  # flushes first; harmless if the program has closed the pipe
 
     async def end_children(self, is_paused: Callable[[], bool]) -> None:
         """Kill the process group after the program's exit and the end of its output, and wait for `over`.
 
-        A filter such as `tee` or `gzip` still writes after the exit. A daemon may hold the pipe forever, but is idle.
+        A filter such as `tee` or `gzip` still writes after the exit, so it is spared until it is idle.
         """
         await self.exited.wait()
         leader = self._transport.get_pid()
         self._was_active = True
         while not await is_set_within(self._output_ended, IDLE_CHILD_S):
-            if not self._was_active:
-                text = "the program left idle processes that held its standard output; they were killed"
+            is_idle = not self._was_active
+            if kill_all_but_filters(leader, self._input_inode) or is_idle:
+                text = "the program left processes that held its standard output; they were killed"
                 event(_LOG, logging.WARNING, text, advice="wait for them in the program, or redirect their output")
+            if is_idle:
                 break
-            self._was_active = is_paused() or _has_running_thread(leader)
+            self._was_active = is_paused() or has_running_thread(leader)
         kill_group(leader)
         await self.over.wait()
 

@@ -54,19 +54,40 @@ async def test_nothing_is_left(how: str, tmp_path: Path, monkeypatch: pytest.Mon
     assert ("were killed" in caplog.text) is ended
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+@pytest.mark.parametrize(
+    "script",
+    [
+        "while :; do echo .; done &",
+        "exec 3<&0; while :; do :; done <&3 &",
+        "while :; do echo .; done | cat &",
+    ],
+    ids=["writes", "has the request's input", "feeds a filter"],
+)
+async def test_a_busy_child_that_is_no_filter_ends_with_the_program(script, monkeypatch) -> None:
+    monkeypatch.setattr(program, "IDLE_CHILD_S", 0.01)
+    async with asyncio.timeout(PATIENCE_S):
+        assert await run([*SHELL, script], PATH, len, stop=asyncio.Event()) == 0
+
+
+def in_a_filter(commands: str, folder: Path) -> list[str]:
+    """A program that exits once `commands` have begun in a child that reads a pipe."""
+    return [*SHELL, f": | {{ : > {folder}/begun; {commands}; }} & until [ -e {folder}/begun ]; do :; done"]
+
+
 AFTER_EXIT = "while kill -0 $$ 2>/dev/null; do :; done"
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
-async def test_a_child_that_computes_completes_the_output(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_filter_that_computes_completes_the_output(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(program, "IDLE_CHILD_S", 0.001)
     written = bytearray()
-    script = f"({AFTER_EXIT}; while [ $((i += 1)) -lt 20000 ]; do :; done; echo late) & echo early"
-    assert await run([*SHELL, script], PATH, written.extend, stop=asyncio.Event()) == 0
-    assert written == b"early\nlate\n"
+    command = in_a_filter(f"{AFTER_EXIT}; while [ $((i += 1)) -lt 20000 ]; do :; done; echo late", tmp_path)
+    assert await run(command, PATH, written.extend, stop=asyncio.Event()) == 0
+    assert written == b"late\n"
 
 
-async def test_a_child_that_waits_for_a_slow_reader_completes_the_output(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_filter_that_waits_for_a_slow_reader_completes_the_output(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(program, "IDLE_CHILD_S", 0.001)
     pipes, looks, written = [], itertools.count(), bytearray()
 
@@ -80,7 +101,7 @@ async def test_a_child_that_waits_for_a_slow_reader_completes_the_output(monkeyp
             pipes[0].resume_reading()
         return True
 
-    command = [*SHELL, "head -c 1000000 /dev/zero &"]
+    command = in_a_filter("head -c 1000000 /dev/zero", tmp_path)
     code = await run(command, PATH, written.extend, stop=asyncio.Event(), attach=attach, is_paused=is_paused)
     assert (code, len(written)) == (0, 1_000_000)
 
