@@ -12,13 +12,15 @@ import pytest
 from rmb_peer.gateway.app import Gateway
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.identity import own_record
-from rmb_peer.gateway.identity.own_record import NewTwinId, OwnRecord, urls_of_record
+from rmb_peer.gateway.identity.own_record import NewTwinId, OwnRecord, OwnStanding, urls_of_record
 from rmb_peer.gateway.identity.registration import DesiredRecord
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.exclusions import SUSPENDED, Exclusion, Exclusions
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
+from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.transport.outgoing_envelope import LinkStatus
 from tests.support.gateways import new_identity
 from tests.support.hosted_registry import hosted, signer
@@ -184,6 +186,35 @@ async def test_a_registry_that_refuses_ends_nothing(
     registry.failure = None
     await until(lambda: registry.puts == 4)
     assert not watched.done()
+
+
+async def test_a_key_that_was_revoked_during_a_suspension_is_named(registry, links, monkeypatch):
+    """With that key, the gateway cannot learn that the suspension has ended."""
+    monkeypatch.setattr(own_record, "LOOK_S", 0.001)
+    monkeypatch.setattr(own_record, "RETRY_S_FIRST", 0.001)
+    outages = []
+
+    async def report(reason):
+        outages.append(reason)
+
+    queues = MemoryQueues(now=time.monotonic, random_bytes=os.urandom)
+    ours = OwnRecord(registry, queues, new_identity(), DesiredRecord(frozenset({A})), "memory:", report)
+    twin = await ours.find()
+    exclusions = Exclusions()
+    standing = OwnStanding(twin.id, ours, exclusions)
+    await exclusions.apply([Exclusion(twin.id, b"", SUSPENDED)])
+    watching = asyncio.create_task(ours.look_after(twin, links))
+    try:
+        for failure, shown, outage in [
+            (RegistryUnavailable("401"), "suspended", "401"),
+            (RegistryRefused("revoked"), "revoked", None),
+            (None, "suspended", None),
+        ]:
+            registry.failure = failure
+            registry.returned()
+            await until(lambda shown=shown, outage=outage: shown in standing.problem() and outages[-1] == outage)
+    finally:
+        await end_tasks([watching])
 
 
 @pytest.mark.slow

@@ -62,6 +62,7 @@ class OwnRecord:
 
     Attributes:
         deletion: the registry's message while it says that this twin was deleted. Nothing is written meanwhile.
+        refusal: why the registry rejected the last check of the record, if it did.
         latest: the record as the registry last returned it; `None` until the registration at startup has ended.
     """
 
@@ -87,6 +88,7 @@ class OwnRecord:
             name: the site name, which is published whenever the record is checked.
         """
         self.deletion: str | None = None
+        self.refusal: str | None = None
         self.latest: Twin | None = None
         self._being_replaced: Twin | None = None
         self._registry = registry
@@ -160,6 +162,9 @@ class OwnRecord:
                 continue  # already logged
             except OtherError as error:
                 event(_LOG, logging.WARNING, "our record may be wrong", twin=twin.id, reason=error.detail)
+                self.refusal = error.detail
+                if self._report is not None and not isinstance(error, RegistryUnavailable):
+                    await self._report(None)
 
     async def close(self) -> None:
         """Cancel the registration if it is still in progress. Idempotent."""
@@ -204,7 +209,7 @@ class OwnRecord:
                 if self._report is not None:
                     await self._report(error.detail)
             await asyncio.sleep(backoff.next_s())
-        self.deletion = None
+        self.deletion = self.refusal = None
         self.latest = twin
         if self._report is not None:
             await self._report(None)
@@ -225,9 +230,12 @@ class OwnStanding:
         self._log(twin_id)
 
     def problem(self) -> str | None:
-        """Return why this site is excluded; `None` if it is not known to be."""
+        """Return why this site is excluded; `None` if it is not known to be.
+
+        A refusal comes before a suspension, because a gateway with a revoked key cannot learn that it has ended.
+        """
         exclusion = self._exclusions.current.get(self._twin_id)
-        return self._record.deletion or (None if exclusion is None else str(exclusion.error()))
+        return self._record.deletion or (None if exclusion is None else self._record.refusal or str(exclusion.error()))
 
     def _log(self, twin_id: int) -> None:
         if twin_id == self._twin_id and twin_id in self._exclusions.current:
