@@ -37,7 +37,7 @@ BEHIND_S_MAX = 60.0
 """Seconds for which a comparison waits for the end of a backlog."""
 
 UPLOADS_MAX = 256
-"""Number of unfinished uploads to an object store that are remembered, to tell their metadata from a rename."""
+"""Number of unfinished uploads to an object store that are remembered to recognise a rename, and of renames."""
 
 _LOG = get_logger("bridge")
 
@@ -74,6 +74,7 @@ class KeyChecks:
         self._orphans: set[str] = set()
         self._difference = ""
         self._uploads: deque[str] = deque(maxlen=UPLOADS_MAX)
+        self._renames: deque[tuple[str, int]] = deque(maxlen=UPLOADS_MAX)
         self._unsettled: set[str] = set()
         self._outdated = 0
 
@@ -121,6 +122,7 @@ class KeyChecks:
             elif (info := object_info(record.payload)) and info.nuid in self._uploads:
                 self._uploads.remove(info.nuid)
             elif info and not info.is_deleted:
+                self._renames.append((info.nuid, record.timestamp_ns))
                 self._is_due = True
 
     async def make_room(self, progress: Progress) -> None:
@@ -166,7 +168,10 @@ class KeyChecks:
         )
         filters = (f"{store_prefix(self.stream)}.M.>",) if of_objects else page.filters
         arguments = (subscription, self.stream, filters, progress, self.target, bucket or "", self._ask_keys)
-        repair = ObjectRepair(*arguments, needs_room=needs_room) if of_objects else KeyRepair(*arguments)
+        named = dict(self._renames)
+        repair = (
+            ObjectRepair(*arguments, needs_room=needs_room, last_named=named) if of_objects else KeyRepair(*arguments)
+        )
         try:
             if bucket is not None:
                 await repair.run()
@@ -177,6 +182,7 @@ class KeyChecks:
         self._filters = page.filters
         self._compared_through = page.last
         self._unsettled = repair.unsettled
+        self._renames.clear()
         self._orphans = set(repair.orphans)
         self._difference = _about(repair.differing, "were changed or removed here, or cannot be stored")
         self.error = ""

@@ -33,11 +33,12 @@ class ObjectRepair(KeyRepair):
 
     Attributes:
         needs_room: the copy is full, so versions that the source has replaced go before their successors arrive.
+        last_named: when each chunk id last got a name, which may have been replaced since.
     """
 
     needs_room: bool = False
     _objects: dict[str, _Object] = field(default_factory=dict)
-    _last_named: dict[str, int] = field(default_factory=dict)
+    last_named: dict[str, int] = field(default_factory=dict)
 
     async def run(self) -> None:
         """Repair the metadata, purge unused chunks, and fetch missing ones."""
@@ -77,14 +78,14 @@ class ObjectRepair(KeyRepair):
         self._objects.pop(message.subject, None)
         if info := object_info(message.payload):
             if held.time_ns:
-                self._last_named[info.nuid] = max(held.time_ns, self._last_named.get(info.nuid, 0))
+                self.last_named[info.nuid] = max(held.time_ns, self.last_named.get(info.nuid, 0))
             if not info.is_deleted:
                 self._objects[message.subject] = _Object(info.nuid, chunk_count(message.payload), held)
         return held._replace(is_deleted=message.subject not in self._objects)
 
     def _was_removed(self, key: str, held: Held, first: int, gap: int) -> bool:
         """Accept only a rename as evidence: after a restore of the source, this may be the object's last copy."""
-        return self._last_named[self._objects[key].nuid] != held.time_ns
+        return self.last_named[self._objects[key].nuid] != held.time_ns
 
     async def _delete(self, key: str, held: Held) -> None:
         connection = self.target.connection

@@ -1,5 +1,6 @@
 """The copy of an object store ends up equal to its source, whatever NATS has purged there without a message."""
 
+import asyncio
 import json
 from base64 import urlsafe_b64encode
 
@@ -242,3 +243,17 @@ async def test_objects_that_rhio_has_copied_belong_to_their_publisher(stores):
         await client.request(message.subject, message.payload, timeout=30, headers=headers)
     await delete(source, "a", "A")
     await ends_equal(source, target)
+
+
+async def test_a_former_name_goes_although_the_object_was_replaced_before_the_comparison(stores, monkeypatch):
+    source, target = stores
+    async with target.following(source, SUBJECTS) as follower:
+        await until(lambda: not follower.last_error)
+        with monkeypatch.context() as paused:
+            paused.setattr(key_checks.KeyChecks, "compare_if_due", lambda *_: asyncio.sleep(0))
+            await rename(source, "b", "c", "B")
+            await until(lambda: follower.counts["stored"])
+            await put(source, "c", "C")
+            await purge(source, "$O.b.C.B")
+            await until(lambda: follower.counts["stored"], equals=4)
+        await until(lambda: contents(target), equals=await contents(source))
