@@ -13,7 +13,8 @@ from relay.federation.address_policy import AddressForbidden
 from relay.federation.outbound.candidates import Candidates
 from relay.federation.outbound.mailbox_migration import TWINS_MAX, LocalMailboxes, MailboxMigrator
 from relay.federation.outbound.outbox_records import OutboxFailed
-from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope
+from relay.federation.outbound.ranker import RELAYS_MAX
+from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, TryAgain
 from relay.mailboxes.base import START, MailboxFailed
 from relay.routing_rules import PROBE_UID
 from relay.store.client import STORE_ERRORS
@@ -38,6 +39,9 @@ REST_S = 5.0
 PROBES_MAX = 64
 """Maximum number of probes in flight."""
 
+SILENT_S = 5.0
+"""Seconds between the probes of all searches together to a relay that does not respond."""
+
 
 class SessionSearch:
     """Looks for each absent session for as long as it has mail here."""
@@ -61,6 +65,8 @@ class SessionSearch:
         self._tasks: TaskSet[asyncio.Task[None]] = TaskSet()
         self._rests_until_s: Lru[Address, float] = Lru(TWINS_MAX)
         self._probes = asyncio.Semaphore(PROBES_MAX)
+        self._silent_at_s: Lru[str, float] = Lru(RELAYS_MAX)
+        """When each relay that does not respond was last tried."""
 
     def start(self, owner: Address) -> None:
         """Look for a session that may have mail here, if its twin has several relays."""
@@ -114,14 +120,26 @@ class SessionSearch:
         twin = await self._lookup.get(owner.twin)
         if twin is None or len(twin.relays) < 2:
             return True
-        for name in self._candidates.permitted(twin):
+        for name in sorted(self._candidates.permitted(twin), key=self._is_silent):
             if not self._rests(owner) and await self._is_at(name, owner):
                 return await self._migrator.move(owner, twin, name, self._rests)
         return False
 
+    def _is_silent(self, name: str) -> bool:
+        return self._silent_at_s.get(name) is not None
+
     async def _is_at(self, name: str, owner: Address) -> bool:
         async with self._probes:
+            if (tried_s := self._silent_at_s.get(name)) is not None:
+                if 0 <= self._now_s() - tried_s < SILENT_S:
+                    return False
+                self._silent_at_s.put(name, self._now_s())
             probe = relay_error(PROBE_UID, secrets.token_hex(8), int(self._now_s()), owner)  # posts are deduplicated
             probe.tags = FAIL_FAST
             queued = QueuedEnvelope("", probe.SerializeToString(), probe.timestamp + probe.expiration)
-            return isinstance(await self._post(name, queued), Accepted)
+            result = await self._post(name, queued)
+            if isinstance(result, TryAgain) and result.reason in ("unreachable", "timeout"):
+                self._silent_at_s.put(name, self._now_s())
+            else:
+                self._silent_at_s.drop(name)
+            return isinstance(result, Accepted)
