@@ -16,10 +16,9 @@ from rmb_peer.remaphore.core import durations, subjects
 from rmb_peer.remaphore.core.envelopes import CannotSign, MessageDraft, Refused, check_draft, open_reply, sign
 from rmb_peer.remaphore.core.settings import ANY_VERB, Settings
 from rmb_peer.remaphore.core.text import to_bytes, to_text, without_controls
-from rmb_peer.remaphore.durable import JETSTREAM_S, ask_if_permitted
+from rmb_peer.remaphore.durable import JETSTREAM_S, REPLICAS, ask_if_permitted
 from rmb_peer.remaphore.intake import CLOCK_DESTINATION
 from rmb_peer.remaphore.links import Connection, Denied, Dialer, LinkError, Lost
-from rmb_peer.remaphore.locking import REPLICAS
 from rmb_peer.remaphore.timeouts import UNREACHABLE_S
 
 ANSWER_S = 1.5

@@ -39,6 +39,8 @@ BUCKET_BYTES_MAX = 256 * 1024 * 1024
 The value is an estimate. A full bucket rejects new messages rather than dropping old ones.
 """
 JETSTREAM_S = 5.0
+REPLICAS = 3
+"""The fewest servers of a cluster that must store a bucket so that one of them can stop."""
 
 T = TypeVar("T")
 
@@ -211,6 +213,7 @@ class DurableMessages:
             history=1,
             ttl=durations.seconds(wanted_ns if sends else max(wanted_ns, DEFAULT_RETENTION_NS)),
             max_bytes=BUCKET_BYTES_MAX,
+            replicas=REPLICAS,
         )
         age_s_min = durations.seconds(wanted_ns) if sends else 0
         return cls(connection, await open_bucket(connection, config, age_s_min=age_s_min), retention_ns)
@@ -270,24 +273,26 @@ class DurableMessages:
         Raises:
             LinkError, Lost: see `ask`.
         """
+        return await self.rival_claim(scope, encoded, mark) is None
+
+    async def rival_claim(self, scope: bytes, encoded: bytes, mark: bytes) -> bytes | None:
+        """Like `claim`, but return `None` on success, and otherwise the mark of the earlier claim."""
         key = subjects.claim_key(scope, encoded)
-        try:
-            await ask(self._connection, self._bucket.create(key, mark))
-        except nats.js.errors.KeyWrongLastSequenceError:
-            return bool(mark and await self._revision_with(key, mark))
-        return True
+        while True:
+            with suppress(nats.js.errors.KeyWrongLastSequenceError):
+                await ask(self._connection, self._bucket.create(key, mark))
+                return None
+            with suppress(nats.js.errors.KeyNotFoundError):  # released meanwhile, or not yet replicated
+                earlier = (await ask(self._connection, self._bucket.get(key))).value or b""
+                return None if mark and earlier == mark else earlier
 
     async def release(self, scope: bytes, encoded: bytes, mark: bytes) -> None:
         """Undo the `claim` with these arguments, if it succeeded. Raises the same errors."""
         key = subjects.claim_key(scope, encoded)
-        if revision := await self._revision_with(key, mark):
-            await ask(self._connection, self._bucket.delete(key, last=revision))
-
-    async def _revision_with(self, key: str, mark: bytes) -> int | None:
         with suppress(nats.js.errors.KeyNotFoundError):
             entry = await ask(self._connection, self._bucket.get(key))
-            return entry.revision if entry.value == mark else None
-        return None
+            if entry.value == mark:
+                await ask(self._connection, self._bucket.delete(key, last=entry.revision))
 
     async def follow(
         self, on_subject: str, uuid: bytes, handle: Callable[[bytes, int], None], caught_up: asyncio.Event

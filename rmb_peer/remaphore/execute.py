@@ -5,6 +5,7 @@ import errno
 import os
 import shutil
 import signal
+from asyncio.subprocess import DEVNULL
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
@@ -38,7 +39,12 @@ class ProgramResult:
 
 
 async def run(
-    argv: Sequence[bytes], environment: Mapping[bytes, bytes], keep_bytes: int, stop: asyncio.Event
+    argv: Sequence[bytes],
+    environment: Mapping[bytes, bytes],
+    keep_bytes: int,
+    stop: asyncio.Event,
+    *,
+    captures: bool = True,
 ) -> ProgramResult:
     """Run a command in a new session with empty stdin, and capture its output.
 
@@ -49,6 +55,7 @@ async def run(
         environment: the command's complete environment.
         keep_bytes: the maximum output to keep.
         stop: when set, the command and its descendants are killed.
+        captures: if false, discard the output, and return as soon as the command exits.
 
     Returns:
         the result, also if the command could not be started.
@@ -69,7 +76,12 @@ async def run(
         left_out += max(0, len(data) - room)
 
     try:
-        code = await programs.run(argv, environment, keep, stop=stop, executable=executable, may_leave_children=True)
+        if captures:
+            code = await programs.run(
+                argv, environment, keep, stop=stop, executable=executable, may_leave_children=True
+            )
+        else:
+            code = await _run_without_output(argv, environment, executable, stop)
     except ValueError:
         return ProgramResult(NOT_RUN, failure="exec: environment variable contains NUL")
     except OSError as error:
@@ -77,6 +89,31 @@ async def run(
         text = (error.strerror or str(error)).lower() + (f" ({reason})" if reason else "")
         return ProgramResult(NOT_RUN, failure=f"fork/exec {name}: {text}", may_start_later=error.errno != errno.E2BIG)
     return ProgramResult(code if code >= 0 else NOT_RUN, bytes(kept), left_out, _failure(code))
+
+
+async def _run_without_output(
+    argv: Sequence[bytes], environment: Mapping[bytes, bytes], executable: bytes, stop: asyncio.Event
+) -> int:
+    """Run a command with no pipe, which a background process would hold open, or die of when it is closed."""
+    process = await asyncio.create_subprocess_exec(
+        *argv,
+        executable=executable,
+        env=environment,
+        stdin=DEVNULL,
+        stdout=DEVNULL,
+        stderr=DEVNULL,
+        start_new_session=True,
+    )
+    exited = asyncio.ensure_future(process.wait())
+    stopped = asyncio.ensure_future(stop.wait())
+    try:
+        await asyncio.wait({exited, stopped}, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        stopped.cancel()
+        if process.returncode is None:
+            programs.kill_group(process.pid)
+        await asyncio.wait({exited}, timeout=programs.REAP_S_MAX)
+    return -signal.SIGKILL if process.returncode is None else process.returncode
 
 
 def _failure(code: int) -> str:

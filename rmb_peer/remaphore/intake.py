@@ -4,6 +4,7 @@ Messages are checked as soon as they arrive. Otherwise a timestamp could become 
 user's program to finish with an earlier message.
 """
 
+import sys
 import time
 from collections.abc import Callable
 
@@ -39,6 +40,8 @@ class Intake:
         notes: StderrWriter,
         accept: Accept,
         asked_for_time: Accept | None = None,
+        *,
+        accept_stored: Accept | None = None,
     ) -> None:
         """Set up the verification and filtering of received messages.
 
@@ -48,15 +51,18 @@ class Intake:
             settings: provides the known peers.
             passing: selects the messages that this receiver handles.
             notes: logs rejections.
-            accept: called once with each accepted message.
+            accept: called once with each accepted message. It may raise `Refused` to drop this copy of a live one.
             asked_for_time: called with clock requests from `remaphore check`; if `None`, they are ignored.
+            accept_stored: called instead of `accept` if the stored copy of a message arrives first.
         """
         self._settings = settings
         self._passing = passing
         self._notes = notes
         self._accept = accept
         self._asked_for_time = asked_for_time
+        self._accept_stored = accept_stored or accept
         self._seen = SeenSet()
+        self._seen_stored = SeenSet(sys.maxsize)  # limited by the bucket and its retention
         self._earlier = ReplayCache(file_of_user, notes.log)
         self._subscribed_ns: int | None = None
 
@@ -102,30 +108,35 @@ class Intake:
             if message.verb == wire.REPLY_VERB:
                 raise Refused("a reply is not a message")
             until_ns = message.time_ns + retention_ns + self._settings.allow_skew_ns
-            if now_ns <= until_ns:
-                self._admit(message, encoded, until_ns, now_ns, quiet=True)
+            if now_ns > until_ns or not self._passing.passes(message):
+                return
+            signed = message.signed_bytes()
+            is_new = self._seen_stored.first_time(message.sender, signed, until_ns, now_ns)
+            if is_new and key_of(message.sender, signed) not in self._seen:
+                self._accept_stored(message, encoded)
         except Refused as error:
             self._notes.log(f"Message error (kept): {error}")
 
-    def _admit(self, message: Message, encoded: bytes, until_ns: int, now_ns: int, quiet: bool = False) -> None:
-        clock = self._asked_for_time
-        for_clock = message.wants_reply and message.destination == CLOCK_DESTINATION and not quiet
+    def _admit(self, message: Message, encoded: bytes, until_ns: int, now_ns: int) -> None:
+        for_clock = message.wants_reply and message.destination == CLOCK_DESTINATION
         if not (for_clock or self._passing.passes(message)):
             return
+        signed = message.signed_bytes()
+        key = key_of(message.sender, signed)
+        if key in self._seen_stored:
+            return
         try:
-            new = self._seen.first_time(message.sender, message.signed_bytes(), until_ns, now_ns)
+            is_new = self._seen.first_time(message.sender, signed, until_ns, now_ns)
         except Full as error:
             raise Refused(str(error)) from None
-        if new and not quiet and not for_clock:
-            new = self._first_run(key_of(message.sender, message.signed_bytes()), until_ns, now_ns)
-        if not new:
-            if not quiet:
-                raise Refused("replay")
-        elif for_clock:
-            if clock is not None:
-                clock(message, encoded)
-        else:
-            self._accept(message, encoded)
+        if not (is_new and (for_clock or self._first_run(key, until_ns, now_ns))):
+            raise Refused("replay")
+        try:
+            if accept := self._asked_for_time if for_clock else self._accept:
+                accept(message, encoded)
+        except Refused:
+            self._seen.forget(key)
+            raise
 
     def _first_run(self, key: bytes, until_ns: int, now_ns: int) -> bool:
         """Return true if the message `key` is new, false if an earlier remaphore process has handled it.

@@ -4,20 +4,19 @@ See spec remaphore 11 and 12.
 """
 
 import asyncio
-import hashlib
 import os
-import secrets
-import shutil
 import signal
 import threading
 import time
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 
 from rmb_peer.remaphore import execute
+from rmb_peer.remaphore.claimant import Claimant
 from rmb_peer.remaphore.core import program, replies, subjects, wire
-from rmb_peer.remaphore.core.envelopes import CannotSign, sign_reply
+from rmb_peer.remaphore.core.envelopes import CannotSign, Refused, sign_reply
 from rmb_peer.remaphore.core.filters import Filter
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.core.wire import Message
@@ -35,10 +34,10 @@ keep_former_names(__name__)
 
 WAITING_MAX = 10_000
 WAITING_BYTES_MAX = 64 * 1024 * 1024
-"""Limits on the queue of received messages: `WAITING_MAX` messages and `WAITING_BYTES_MAX` bytes in total.
+"""Limits on the queue of live messages: `WAITING_MAX` messages and `WAITING_BYTES_MAX` bytes in total.
 
 Messages wait there while the user's command runs for an earlier message. Both limits are estimates. The Go library also
-buffers 64 MiB.
+buffers 64 MiB. Stored messages do not count: their bucket and its retention limit them.
 """
 
 PAYLOAD_BYTES_MAX = 1024 * 1024
@@ -81,22 +80,50 @@ class Receiver:
         self._what = what
         self._notes = notes
         self._command = [os.fsencode(word) for word in what.command]
-        self._waiting: asyncio.Queue[tuple[Message, bytes]] = asyncio.Queue(WAITING_MAX)
-        self._waiting_bytes = 0
+        self._claimant = Claimant(what.settings.destination, what.subject, what.passing, self._command, notes)
+        self._waiting: deque[tuple[bytes, bool]] = deque()
+        """Each message's wire bytes, and whether it is live."""
+        self._has_waiting = asyncio.Event()
+        self._live_count = 0
+        self._live_bytes = 0
         self._reply_tasks: TaskSet[asyncio.Task[None]] = TaskSet()
         self._claims = what.retention_ns is not None and not what.once  # every run with `once` gets it
         self._is_terminating = False
+        self.must_finish = False
+        """A command is running that `stop` does not kill."""
         self.handled = 0
         self.stop = asyncio.Event()
-        intake = Intake(what.settings, what.passing, notes, self._accept, self._reply_with_time)
+        intake = Intake(
+            what.settings, what.passing, notes, self._accept, self._reply_with_time, accept_stored=self._accept_stored
+        )
         self.listener = Listener(what.settings, dialer, what.subject, what.passing, intake, notes, what.retention_ns)
 
     def _accept(self, message: Message, encoded: bytes) -> None:
-        if self._waiting.full() or self._waiting_bytes + len(encoded) > WAITING_BYTES_MAX:
-            self._notes.log("Message error: too many messages wait for the command, this one is dropped")
-            return
-        self._waiting_bytes += len(encoded)
-        self._waiting.put_nowait((message, encoded))
+        if self._live_count >= WAITING_MAX or self._live_bytes + len(encoded) > WAITING_BYTES_MAX:
+            raise Refused("too many messages wait for the command, this one is dropped")
+        self._live_count += 1
+        self._live_bytes += len(encoded)
+        self._waiting.append((encoded, True))
+        self._has_waiting.set()
+
+    def _accept_stored(self, message: Message, encoded: bytes) -> None:
+        """Queue a stored message. Drop expired ones from a long queue, which a stuck command would let grow forever."""
+        assert self.listener.kept is not None
+        oldest_ns = time.time_ns() - self.listener.kept.retention_ns - self._what.settings.allow_skew_ns
+        while len(self._waiting) >= WAITING_MAX and wire.parse(self._waiting[0][0]).time_ns < oldest_ns:
+            self._take()
+            self._notes.log("Message error: a message expired while it waited for the command, and is dropped")
+        self._waiting.append((encoded, False))
+        self._has_waiting.set()
+
+    def _take(self) -> bytes:
+        encoded, is_live = self._waiting.popleft()
+        if is_live:
+            self._live_count -= 1
+            self._live_bytes -= len(encoded)
+        if not self._waiting:
+            self._has_waiting.clear()
+        return encoded
 
     def _reply_with_time(self, message: Message, encoded: bytes) -> None:
         if len(self._reply_tasks) < WAITING_MAX:
@@ -114,18 +141,17 @@ class Receiver:
             await (self._handle_once(*taken) if self._claims else self._handle(*taken))
 
     async def _next(self) -> tuple[Message, bytes] | None:
-        getting = asyncio.ensure_future(self._waiting.get())
+        arrived = asyncio.ensure_future(self._has_waiting.wait())
         stopped = asyncio.ensure_future(self.stop.wait())
         try:
-            await asyncio.wait({getting, stopped}, return_when=asyncio.FIRST_COMPLETED)
-            if not getting.done():
-                return None
-            taken = getting.result()
+            await asyncio.wait({arrived, stopped}, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            getting.cancel()
+            arrived.cancel()
             stopped.cancel()
-        self._waiting_bytes -= len(taken[1])
-        return taken
+        if not self._waiting:
+            return None
+        encoded = self._take()
+        return wire.parse(encoded), encoded
 
     async def _handle_once(self, message: Message, encoded: bytes) -> None:
         """Handle a message unless this receiver has claimed it in JetStream before.
@@ -134,30 +160,27 @@ class Receiver:
         """
         await self.listener.ready.wait()
         while not self.stop.is_set():
-            mark = secrets.token_hex(8).encode()
-            scopes = self._scopes(message)
+            mark = self._claimant.new_mark()
+            scopes = self._claimant.scopes(message.verb)
             with self._sigterm_postponed():
-                for scope in scopes:
-                    if not await self._record(DurableMessages.claim, scope, encoded, mark):
-                        return
+                if not await self._claim(*scopes, encoded, mark):
+                    return
                 if not self.stop.is_set() and await self._handle(message, encoded):
                     return
                 for scope in reversed(scopes):
                     await self._record(DurableMessages.release, scope, encoded, mark)
             await is_set_within(self.stop, AGAIN_S)
 
-    def _scopes(self, message: Message) -> list[bytes]:
-        """Return this receiver's identities, in the order in which it claims a message under each.
-
-        The first outlasts an edit of `-v`, or of how the program's path is written. The second outlasts a change of
-        directory or `PATH`, and is the only one up to version 0.5.
-        """
-        what = self._what
-        path = [os.path.abspath(shutil.which(name) or name) for name in self._command[:1]]  # noqa: PTH100 - keeps links
-        place = [what.settings.destination, what.passing.other_name, what.subject.encode()]
-        resolved = b"\0".join([*place, message.verb, b"", *path, *self._command[1:]])
-        typed = b"\0".join([*place, *what.passing.verbs, b"", *self._command])
-        return [hashlib.sha256(words).digest() for words in dict.fromkeys([resolved, typed])]
+    async def _claim(self, resolved: bytes, typed: bytes, encoded: bytes, mark: bytes) -> bool:
+        """Claim a message under both scopes, and return whether this receiver has yet to handle it."""
+        rival = await self._record(DurableMessages.rival_claim, resolved, encoded, mark)
+        if rival is None and typed != resolved:
+            rival = await self._record(DurableMessages.rival_claim, typed, encoded, mark)
+            if rival and self._claimant.is_of_other_script(rival):
+                return True
+        if rival:
+            self._claimant.report_skip(rival)
+        return rival is None
 
     async def _record(self, change: Callable[..., Awaitable[T]], *arguments: bytes) -> T:
         """Call a method of `DurableMessages` until the server confirms it. Raise `LinkError` if stopped before."""
@@ -211,7 +234,11 @@ class Receiver:
         argv = program.arguments(self._command, message)
         matched = self._what.passing.matched_name(message.destination)
         limit = self._reply_bytes_max() if message.wants_reply else 0
-        outcome = await execute.run(argv, program.environment(message, matched), limit, self.stop)
+        environment = program.environment(message, matched)
+        kill = asyncio.Event() if self._claims else self.stop  # a claimed message would not run again
+        self.must_finish = self._claims
+        outcome = await execute.run(argv, environment, limit, kill, captures=message.wants_reply or self._what.once)
+        self.must_finish = False
         self._notes.log(program.log_line(outcome.exit_code, argv))
         if outcome.failure:
             self._notes.log(f"ERROR: {outcome.failure}")
@@ -272,10 +299,15 @@ async def receive(what: ReceiveOptions, dialer: Dialer, notes: StderrWriter) -> 
             return 1
         left_s = None if deadlines.end_s is None else max(0.0, deadlines.end_s - asyncio.get_running_loop().time())
         await asyncio.wait({listening, working}, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
-        if listening.done() and not working.done():
+        has_failed = listening.done() and not working.done()
+        if receiver.must_finish:
+            notes.log("Stopping after this message")
+        elif has_failed:
             listening.result()
-        receiver.stop.set()  # kills a running command; its output so far is the reply
+        receiver.stop.set()  # kills any other running command; its output so far is the reply
         await working
+        if has_failed:
+            listening.result()
     finally:
         for task in (working, listening):
             task.cancel()

@@ -58,6 +58,10 @@ async def test_locks_outlast_a_server_and_check_names_a_bucket_that_does_not(tmp
 
             assert (await lock()).code == 0
             assert (await retried(lambda: streams.stream_info(LOCKS))).config.num_replicas == 3
+            connection = await links.Dialer([server.url], "").dial()
+            await durable.DurableMessages.open(connection, replace(nodes.settings("a"), subject="new"), 0)
+            await connection.close()
+            assert (await retried(lambda: streams.stream_info("KV_remaphore-new-kept"))).config.num_replicas == 3
         code, out = await check(nodes.settings("a"))
         assert code == 0 and f"nats stream edit {KEPT} --replicas 3" in out and LOCKS not in out
 

@@ -1,20 +1,27 @@
 """A `--durable` receiver runs each message once, through edits, stops, outages and a server's wrong clock."""
 
+import asyncio
 import hashlib
+import os
+import shutil
 import signal
 import time
+from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import nats as nats_library
 import pytest
 from nats.js.client import JetStreamContext
 from nats.js.kv import KeyValue
 
-from rmb_peer.remaphore import listening, receiving, sending
-from rmb_peer.remaphore.core import subjects
-from rmb_peer.remaphore.core.envelopes import MessageDraft
+from rmb_peer.remaphore import intake, listening, receiving, sending
+from rmb_peer.remaphore.core import subjects, wire
+from rmb_peer.remaphore.core.envelopes import MessageDraft, Refused
 from rmb_peer.remaphore.core.filters import Filter
-from rmb_peer.remaphore.links import Dialer, LinkError
+from rmb_peer.remaphore.core.seen import SeenSet
+from rmb_peer.remaphore.durable import DEFAULT_RETENTION_NS
+from rmb_peer.remaphore.links import Connection, Dialer, LinkError
 from tests.support.remaphore import Nodes, nats
 from tests.support.waiting import PATIENCE_S, until
 
@@ -51,10 +58,10 @@ class Site:
             outgoing = sending.Outgoing(self.nodes.settings("a"), self.nodes.identities["a"], draft, "remaphore.all", 0)
             await sending.send(outgoing, Dialer([self.url], ""), PATIENCE_NS, self.notes)
 
-    async def receive_one(self, command=("./deploy",), verbs=(b"deploy",), *, once=False):
+    async def receive_one(self, command=("./deploy",), verbs=(b"deploy",), *, once=False, timeout_ns=PATIENCE_NS):
         passing = Filter(b"b", verbs=verbs)
         what = receiving.ReceiveOptions(
-            self.nodes.settings("b"), passing, "remaphore.all", once, command, PATIENCE_NS, 0
+            self.nodes.settings("b"), passing, "remaphore.all", once, command, timeout_ns, 0
         )
         assert await receiving.receive(what, Dialer([self.url], ""), self.notes) == 0
 
@@ -76,6 +83,122 @@ async def test_other_verbs_or_another_spelling_repeat_nothing(site):
     await site.receive_one([str(site.script)])
     await site.receive_one(["sh", "deploy"])  # another command is another receiver
     assert site.ran() == ["1", "2", "3", "1"]
+
+
+@pytest.mark.parametrize("command", [["./deploy"], ["sh", "deploy"]])
+async def test_scripts_of_one_name_in_two_directories_each_get_every_message(site, monkeypatch, tmp_path, command):
+    await site.send("1", "2")
+    (other := tmp_path / "other").mkdir()
+    shutil.copy(site.script, other)
+    for directory in (tmp_path, other, other, tmp_path):
+        monkeypatch.chdir(directory)
+        await site.receive_one(command)
+        assert site.ran() == ["1", "1", "2", "2"][: len(site.ran())]
+
+
+async def test_a_missing_script_is_not_taken_for_that_of_another_directory(site, monkeypatch, tmp_path):
+    await site.send("1")
+    await site.receive_one()
+    (other := tmp_path / "other").mkdir()
+    monkeypatch.chdir(other)
+    receiver = asyncio.ensure_future(site.receive_one())
+    await until(lambda: "no such file" in str(site.log))
+    shutil.copy(site.script, other)
+    await receiver
+    assert site.ran() == ["1", "1"]
+
+
+async def test_a_moved_directory_repeats_nothing_and_is_reported(site, monkeypatch, tmp_path):
+    await site.send("1", "2")
+    (old := tmp_path / "old").mkdir()
+    shutil.copy(site.script, old)
+    monkeypatch.chdir(old)
+    await site.receive_one()
+    old.rename(tmp_path / "new")
+    await site.receive_one()
+    assert site.ran() == ["1", "2"]
+    assert str(old) in str(site.log)
+
+
+@pytest.mark.parametrize("limit", ["WAITING_MAX", "WAITING_BYTES_MAX", "SeenSet"])
+async def test_the_limits_for_live_messages_drop_no_stored_one(site, monkeypatch, limit):
+    await site.send("1", "2", "3")
+    await site.receive_one()
+    await site.receive_one()
+    if limit == "SeenSet":
+        monkeypatch.setattr(intake, limit, lambda limit=1: SeenSet(limit))
+    else:
+        monkeypatch.setattr(receiving, limit, 1)
+    await site.receive_one()
+    assert site.ran() == ["1", "2", "3"]
+
+
+async def test_a_full_queue_makes_room_only_by_dropping_expired_messages(site, monkeypatch):
+    monkeypatch.setattr(receiving, "WAITING_MAX", 1)
+    await site.send("1", "2", "3")
+    site.script.chmod(0o644)
+    receiver = asyncio.ensure_future(site.receive_one())
+    await until(lambda: "chmod +x" in str(site.log))
+    assert "dropped" not in str(site.log)
+    time_ns = time.time_ns
+    monkeypatch.setattr(time, "time_ns", lambda: time_ns() + 2 * DEFAULT_RETENTION_NS)
+    monkeypatch.setattr(intake, "open_message", lambda _, encoded, __: wire.parse(encoded))
+    monkeypatch.setattr(Connection, "publish", AsyncMock())  # only the stored copy arrives
+    await site.send("4")
+    await until(lambda: "expired" in str(site.log))
+    site.script.chmod(0o755)
+    await receiver
+
+
+def test_the_stored_copy_of_a_dropped_live_message_is_accepted_once(tmp_path):
+    nodes = Nodes(tmp_path, "nats://unused", ["a", "b"])
+    log = []
+    accepted = []
+    notes = SimpleNamespace(log=log.append)
+
+    def drop(*_):
+        raise Refused("full")
+
+    draft = MessageDraft(b"b", b"deploy", b"", False, b"id")
+    outgoing = sending.Outgoing(nodes.settings("a"), nodes.identities["a"], draft, "remaphore.all", 0)
+    encoded = sending.PendingPublish(outgoing, notes).sign()
+    settings = replace(nodes.settings("b"), allow_skew_ns=PATIENCE_NS)
+    checks = intake.Intake(settings, Filter(b"b"), notes, drop, accept_stored=lambda *both: accepted.append(both))
+    for _ in range(2):
+        checks.arrived(encoded)
+        checks.kept(encoded, time.time_ns(), DEFAULT_RETENTION_NS)
+    assert (len(accepted), log) == (1, ["Message error: full"])
+
+
+async def test_the_timeout_lets_the_command_finish(site, monkeypatch):
+    await site.send("1", "2")
+    site.script.write_text(
+        site.script.read_text().replace("echo", "touch begun; until [ -e go ]; do sleep 0.01; done; echo")
+    )
+    until_ready = receiving.until_ready
+
+    async def until_begun(listener, running, _):
+        await until(site.script.with_name("begun").exists)
+        return await until_ready(listener, running, None)
+
+    monkeypatch.setattr(receiving, "until_ready", until_begun)
+    receiver = asyncio.ensure_future(site.receive_one(timeout_ns=1))
+    await until(lambda: receiver.done() or "Stopping after this message" in site.log)
+    site.script.with_name("go").touch()
+    await receiver
+    assert site.ran() == ["1"]
+
+
+async def test_a_background_process_does_not_hold_up_the_receiver(site):
+    await site.send("1")
+    site.script.write_text(site.script.read_text().replace('echo "$2"', "sleep 600 & echo $!"))
+    receiver = asyncio.ensure_future(site.receive_one(timeout_ns=0))
+    await until(site.ran)
+    try:
+        await until(receiver.done)
+    finally:
+        os.kill(int(site.ran()[0]), signal.SIGKILL)
+        await receiver
 
 
 async def test_waiting_for_one_message_uses_nothing_up(site):

@@ -34,6 +34,13 @@ class SeenSet:
     def __len__(self) -> int:
         return len(self._keys)
 
+    def __contains__(self, key: bytes) -> bool:
+        return key in self._keys
+
+    def forget(self, key: bytes) -> None:
+        """Remove the message with this `key_of`, so that another copy of it counts as new."""
+        self._keys.discard(key)
+
     def first_time(self, sender: bytes, signed: bytes, until_ns: int, now_ns: int) -> bool:
         """Record a received message for replay detection, and return true if this is the first time it was seen.
 

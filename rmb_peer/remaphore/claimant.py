@@ -1,0 +1,65 @@
+"""The identity under which a `--durable` receiver claims messages."""
+
+import hashlib
+import os
+import secrets
+import shutil
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from rmb_peer.remaphore.core.filters import Filter
+from rmb_peer.remaphore.diagnostics import StderrWriter
+
+
+class Claimant:
+    """Names a receiver's claims, and distinguishes them from those of a script of the same name elsewhere."""
+
+    def __init__(
+        self, name: bytes, subject: str, passing: Filter, command: Sequence[bytes], notes: StderrWriter
+    ) -> None:
+        self._place = [name, passing.other_name, subject.encode()]
+        self._verbs = passing.verbs
+        self._command = command
+        self._notes = notes
+        self._directory = b""
+        with suppress(FileNotFoundError):
+            self._directory = bytes(Path.cwd())
+        self._reported = {b"", self._directory}
+
+    def new_mark(self) -> bytes:
+        """Return the value of a claim: a random word, by which a retry knows its own, and the working directory."""
+        return secrets.token_hex(8).encode() + b" " + self._directory
+
+    def scopes(self, verb: bytes) -> tuple[bytes, bytes]:
+        """Return the two scopes under which to claim a message, in that order.
+
+        The first outlasts an edit of `-v`, or of how a path is written. The second outlasts a change of directory or
+        `PATH`, and is the only one up to version 0.5.
+        """
+        program = [os.path.abspath(shutil.which(name) or name) for name in self._command[:1]]  # noqa: PTH100 - keeps links
+        arguments = [os.path.abspath(word) if os.path.isfile(word) else word for word in self._command[1:]]  # noqa: PTH100, PTH113
+        resolved = b"\0".join([*self._place, verb, b"", *program, *arguments])
+        typed = b"\0".join([*self._place, *self._verbs, b"", *self._command])
+        return hashlib.sha256(resolved).digest(), hashlib.sha256(typed).digest()
+
+    def is_of_other_script(self, mark: bytes) -> bool:
+        """Return whether the command, as typed, names another existing file in the directory of the claim `mark`."""
+        directory = os.fsdecode(mark.partition(b" ")[2])
+        for index, word in enumerate(map(os.fsdecode, self._command)):
+            ours = Path(word)
+            theirs = Path(directory, word)
+            with suppress(OSError, ValueError):
+                is_missing_program = index == 0 and "/" in word and not ours.exists()
+                if theirs.is_file() and (is_missing_program or not theirs.samefile(ours)):
+                    return True
+        return False
+
+    def report_skip(self, mark: bytes) -> None:
+        """Log, once per directory, that messages are skipped because of claims that were made elsewhere."""
+        if (directory := mark.partition(b" ")[2]) not in self._reported:
+            self._reported.add(directory)
+            self._notes.log(
+                f"Skipping the messages that this command has handled in {os.fsdecode(directory)!r}: "
+                "if that is another receiver, give each its own script"
+            )
