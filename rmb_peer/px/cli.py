@@ -286,6 +286,7 @@ def _print_new_cluster(name: str, cluster: str, last: int) -> int:
         f"{name} created the cluster {cluster} with {last} messages. Start it, and the others with empty directories."
     )
     print("Move their old directories aside; do not delete them, as they may hold later messages.")
+    print("If one has an uncommitted.json, copy that into the member's empty directory: it holds unsent input lines.")
     print("Each becomes a voter when it has caught up; until then, new messages are on one disk only.")
     return OK
 

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 import pytest
 
+from rmb_peer.px import cli
 from rmb_peer.px.api import pipes
 from rmb_peer.px.api.clients import Window
 from rmb_peer.px.api.pipe_ends import Output
@@ -182,6 +183,52 @@ async def test_a_stop_fails_if_input_lines_cannot_be_saved(members, monkeypatch)
     (members.settings("a").data / "uncommitted.json").mkdir()
     with pytest.raises(NodeError, match="may be lost"):
         await members.stop("a")
+
+
+@pytest.mark.parametrize("writer_stays", [False, True])
+async def test_a_line_that_spans_a_restart_is_neither_cut_nor_joined_to_another(
+    members, monkeypatch, writer_stays
+) -> None:
+    monkeypatch.setattr("rmb_peer.px.node.DRAIN_S", 0)
+    members.make("a", **{"in": ["fifo:lines"]})
+    members.start("a")
+    path = members.folder / "lines"
+    with path.open("wb", buffering=0) as writer:
+        writer.write(b"one\ntw")
+        await until(lambda: members.words["a"].words == ["one"])
+        source, _ = members["a"]._pipes._inputs[0]
+        await members.stop("a")
+        await until(lambda: source._file < 0)
+        if not writer_stays:
+            writer.close()
+        members.start("a")
+        path.write_text("o\n")
+        await until(lambda: len(members.words["a"].words) == 2)
+    assert members.words["a"].words == ["one", "two" if writer_stays else "o"]
+
+
+@pytest.mark.parametrize(("before", "after"), [("one\ntw", "one\n"), ("tw", ""), ("on", "on\n"), ("one\n", "one\n")])
+def test_an_unfinished_last_line_of_a_file_is_completed_or_ended(tmp_path, before, after) -> None:
+    (path := tmp_path / "agreed").write_text(before)
+    with closing(Output(str(path))) as output:
+        while output.write(b"two\nthree\n") < 10:
+            pass
+    assert path.read_text() == after + "two\nthree\n"
+
+
+@pytest.mark.slow
+async def test_stored_lines_can_be_carried_over_a_recovery(members, monkeypatch, capsys) -> None:
+    await without_majority(members, monkeypatch)
+    await members.stop("a")
+    data = members.settings("a").data
+    assert cli.main(["recover", str(members.settings("b").data), "--yes"]) == 0
+    assert "uncommitted.json" in capsys.readouterr().out
+    old = data.rename(data.with_name("old"))
+    data.mkdir()
+    shutil.copy(old / "uncommitted.json", data)
+    members.start("ab")
+    await until(lambda: not (data / "uncommitted.json").exists())
+    assert members.words["a"].words == ["one"]
 
 
 async def print_and_stop(members, word: str) -> list[str]:

@@ -17,6 +17,10 @@ class LineSplitter:
         """Return whether an incomplete line is buffered."""
         return bool(self._rest)
 
+    def rest(self) -> bytes:
+        """Return the incomplete line."""
+        return bytes(self._rest)
+
     def feed(self, chunk: bytes) -> list[bytes]:
         """Return the lines that `chunk` completes. An empty chunk means EOF and flushes an unterminated last line."""
         *lines, rest = (chunk or b"\n" * bool(self._rest)).split(b"\n")

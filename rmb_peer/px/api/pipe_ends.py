@@ -17,6 +17,7 @@ from pathlib import Path
 
 from rmb_peer.runtime.logs import event, get_logger
 
+PIPE_BYTES_MAX = 1 << 20
 STEP_S = 0.1
 """Seconds after which a write to a slow pipe returns to report how many bytes it has delivered."""
 
@@ -84,13 +85,28 @@ class Input(_End):
                 return True
         return bool(self._poll(select.POLLIN, timeout_s))
 
-    def read(self, size: int) -> bytes:
-        """Read up to `size` bytes. Return empty bytes at EOF or after an error."""
+    def read(self, size: int) -> bytes | None:
+        """Read up to `size` bytes. Return empty bytes at EOF or after an error, and None if there are none yet."""
         try:
             return os.read(self._file, size)
+        except BlockingIOError:
+            return None
         except OSError as error:
             self._report(f"cannot read {self.path or 'standard input'} ({error.strerror}); restart the member")
             return b""
+
+    def put_back(self, data: bytes) -> bool:
+        """Return `data` to the front of a named pipe, without blocking, and return whether that succeeded.
+
+        The kernel keeps it for as long as a writer holds the pipe open, so it is not joined to a later writer's line.
+        """
+        data += self.read(PIPE_BYTES_MAX) or b""
+        with suppress(OSError, AttributeError):  # only Linux can enlarge a pipe
+            fcntl.fcntl(self._file, fcntl.F_SETPIPE_SZ, PIPE_BYTES_MAX)
+        try:
+            return os.write(self._file, data) == len(data) == _bytes_in_pipe(self._file)  # no other write came between
+        except OSError:
+            return False
 
     def reopen(self) -> bool:
         """Reopen the input's named pipe if its path now leads to another file and the open pipe has no unread data.
@@ -128,7 +144,7 @@ class Output(_End):
         super().__init__(way)
         self._data = b""
         self._written = 0
-        self._is_pipe = self._is_linked_file = False
+        self._is_pipe = self._is_linked_file = self._is_end_unchecked = False
         if self.path is None:
             self._use(sys.stdout.fileno())
             return
@@ -189,6 +205,9 @@ class Output(_End):
         return bool(self.problem) and _NO_READER not in self.problem
 
     def _advance(self, deadline_s: float) -> None:
+        if self._is_end_unchecked:
+            self._continue_last_line()
+            self._is_end_unchecked = False
         while self._written < len(self._data) and (left_s := deadline_s - time.monotonic()) > 0:
             try:
                 self._written += os.write(self._file, memoryview(self._data)[self._written :])
@@ -202,6 +221,20 @@ class Output(_End):
         self._verify()
         self._report("")
 
+    def _continue_last_line(self) -> None:
+        """Complete a file's unfinished last line if it is the start of the next one to write, and otherwise end it."""
+        line = self._data[self._written :].partition(b"\n")[0]
+        begun = b""
+        with suppress(OSError), (self.path or Path(f"/dev/fd/{self._file}")).open("rb") as file:
+            file.seek(max(0, os.fstat(self._file).st_size - len(line) - 1))
+            begun = file.read().rpartition(b"\n")[2]
+        if line.startswith(begun):
+            self._written += len(begun)
+        else:
+            os.write(self._file, b"\n")
+            text = "the output file ended within a line, which stays incomplete; the output continues on a new line"
+            event(_log, logging.WARNING, text, file=str(self.path or "standard output"))
+
     def _verify(self) -> None:
         if self._is_pipe and self._poll(0, 0):
             raise BrokenPipeError(errno.EPIPE, _NO_READER)
@@ -214,7 +247,7 @@ class Output(_End):
     def _unread(self) -> int:
         if not self._is_pipe or self._file < 0:
             return 0
-        return int.from_bytes(fcntl.ioctl(self._file, termios.FIONREAD, bytes(4)), sys.byteorder)
+        return _bytes_in_pipe(self._file)
 
     def _has_reader_left_within_line(self) -> bool:
         """Return whether the reader of the output pipe has disconnected in the middle of a line.
@@ -248,6 +281,7 @@ class Output(_End):
         status = os.fstat(file)
         self._is_pipe = stat.S_ISFIFO(status.st_mode)
         self._is_linked_file = stat.S_ISREG(status.st_mode) and status.st_nlink > 0
+        self._is_end_unchecked = self._is_linked_file
 
 
 def check_fifo(path: Path) -> None:
@@ -260,8 +294,12 @@ def check_fifo(path: Path) -> None:
         raise ValueError(f"{path} is not a FIFO; remove it, or choose another path")
 
 
+def _bytes_in_pipe(file: int) -> int:
+    return int.from_bytes(fcntl.ioctl(file, termios.FIONREAD, bytes(4)), sys.byteorder)
+
+
 def _open_fifo(path: Path) -> int:
     with suppress(FileExistsError):
         os.mkfifo(path, 0o600)
     check_fifo(path)
-    return os.open(path, os.O_RDWR)
+    return os.open(path, os.O_RDWR | os.O_NONBLOCK)

@@ -18,7 +18,7 @@ from typing import Any
 from rmb_peer.px.api.bookmark import Bookmark
 from rmb_peer.px.api.clients import Clients, Lines
 from rmb_peer.px.api.formats import FORMS, LineSplitter
-from rmb_peer.px.api.pipe_ends import Input, Output
+from rmb_peer.px.api.pipe_ends import PIPE_BYTES_MAX, Input, Output
 from rmb_peer.px.core.events import Deliver
 from rmb_peer.px.core.state import CLUSTER_ID_BYTES, Era
 from rmb_peer.px.settings import Settings
@@ -29,7 +29,6 @@ from rmb_peer.runtime.problems import Problem, Severity
 from rmb_peer.runtime.tasks import TaskGroup
 
 READ_BYTES = 1 << 16
-PIPE_BYTES_MAX = 1 << 20
 AGAIN_S = 1.0
 RETRY_WRITE_S = 0.05
 GATHER_S = 0.01
@@ -71,6 +70,7 @@ class Pipes:
         if settings.first:
             self._printed = settings.first - 1
         self._draining = False
+        self._has_cut_line = False
         self._journal_problem = ""
         self._within_line: set[Input] = set()
         self._moved = asyncio.Event()
@@ -120,7 +120,7 @@ class Pipes:
             printing.cancel()
 
     def save_uncommitted(self) -> bool:
-        """Store the uncommitted input lines for the next start. Return False if that fails."""
+        """Store the uncommitted input lines for the next start. Return False if that fails, or a line was cut."""
         clients = [client for lines in self._submitters if (client := lines.uncommitted())["batches"]]
         if count := sum(len(batch) for client in clients for batch in client["batches"].values()):
             try:
@@ -129,8 +129,9 @@ class Pipes:
             except (OSError, ValueError) as error:
                 event(_log, logging.ERROR, "cannot store uncommitted input lines", lines=count, reason=str(error))
                 return False
-            event(_log, logging.WARNING, "uncommitted input lines are stored for the next start", lines=count)
-        return True
+            text = "uncommitted input lines are stored for the next start; keep this file if you replace its directory"
+            event(_log, logging.WARNING, text, lines=count, file=str(self._uncommitted_file))
+        return not self._has_cut_line
 
     def _resubmit(self) -> list[Lines]:
         try:
@@ -169,10 +170,10 @@ class Pipes:
         bytes_max = self._settings.message_bytes_max
         splitter = LineSplitter(bytes_max)
         chunk = b"begin"
-        with _thread("input", source.close) as call:
+        with _thread("input", source.close) as call, self._keeping_begun_line(source, splitter):
             while chunk:
                 is_last = self._draining
-                if (read := await call(partial(self._read_some, source, splitter))) is None:
+                if (read := await self._next_bytes(call, source, splitter)) is None:
                     continue
                 chunk = read
                 if is_last or not chunk:
@@ -194,14 +195,34 @@ class Pipes:
                         return
                 await lines.window.wait_below()
 
+    @contextmanager
+    def _keeping_begun_line(self, source: Input, splitter: LineSplitter) -> Iterator[None]:
+        """After the block, leave an unfinished line in its named pipe for the next start, or report its loss."""
+        try:
+            yield
+        finally:
+            if begun := splitter.rest():
+                if source.path and source.put_back(begun):
+                    text = "an unfinished input line stays in its pipe for as long as the writer keeps that open"
+                else:
+                    text = "the start of an unfinished input line is lost; send that line again"
+                    self._has_cut_line |= source.path is not None
+                event(_log, logging.WARNING, text, input=str(source.path or "standard input"), bytes=len(begun))
+
+    async def _next_bytes(self, call: Call, source: Input, splitter: LineSplitter) -> bytes | None:
+        """Return the next bytes of an input, or None if there are none yet."""
+        if source.path is None:
+            return await call(lambda: self._read_some(source, splitter) if source.wait(AGAIN_S) else None)
+        if await call(partial(source.wait, AGAIN_S)):
+            return self._read_some(source, splitter)  # not in the thread, whose result a stop would discard
+        return b"\n" if await call(source.reopen) and splitter.is_within_line() else None
+
     def _read_some(self, source: Input, splitter: LineSplitter) -> bytes | None:
-        """Return the next bytes of an input, or None if there are none yet.
+        """Read from an input that is ready.
 
         During shutdown, read only to the end of the current line, so that the next reader of this input does not get a
         partial line. A named pipe is emptied first, because closing it may discard its content.
         """
-        if not source.wait(AGAIN_S):
-            return b"\n" if source.reopen() and splitter.is_within_line() else None
         self._within_line.add(source)
         if self._draining and source in self._fifos_to_empty:
             return source.read(PIPE_BYTES_MAX)
