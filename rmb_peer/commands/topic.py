@@ -316,7 +316,10 @@ def _peers(store: "StoreReader", arguments: argparse.Namespace) -> int:
     if any(topic["neighbors"] for topic in topics):
         return EXIT_OK
     if topics:
-        complain(PROG, "no neighbors; for those behind a relay that cannot sign, your relay needs --federation-from")
+        complain(
+            PROG, "no neighbors; another site must subscribe, with the same ticket and this site in any member list"
+        )
+        complain(PROG, "for sites behind another relay that cannot sign, your relay needs --federation-from")
     return EXIT_FAILED
 
 
