@@ -41,6 +41,9 @@ The value is an estimate. A full bucket rejects new messages rather than droppin
 JETSTREAM_S = 5.0
 REPLICAS = 3
 """The fewest servers of a cluster that must store a bucket so that one of them can stop."""
+ELECTION_S = 30.0
+"""Seconds for which a process retries a replicated bucket, whose servers may be electing a leader."""
+_ELECTION_RETRY_S = 0.2
 
 T = TypeVar("T")
 
@@ -73,6 +76,18 @@ async def ask(connection: Connection, call: Awaitable[T]) -> T:
         raise LinkError(f"JetStream: {error.description or error}") from None
     except nats.errors.Error as error:
         raise LinkError(f"JetStream: {error}") from None
+
+
+async def despite_election(connection: Connection, attempt: Callable[[], Awaitable[T]]) -> T:
+    """Await `attempt()`. In a cluster, retry for `ELECTION_S`: a new bucket has no leader at first."""
+    give_up_s = time.monotonic() + ELECTION_S
+    while True:
+        try:
+            return await attempt()
+        except LinkError as error:
+            if isinstance(error, Denied) or not connection.is_clustered or time.monotonic() > give_up_s:
+                raise
+        await asyncio.sleep(_ELECTION_RETRY_S)
 
 
 @dataclass(frozen=True, slots=True)
@@ -237,7 +252,7 @@ class DurableMessages:
         if self._wanted_ns > self._kept_ns:
             wanted = durations.show(wanted_ns)
             has = durations.show(self._kept_ns)
-            raise LinkError(
+            raise Denied(
                 f"cannot keep for {wanted}: the bucket {self._has.name} was made for {has}; ask for less, or delete it "
                 f"({self._has.why_not_changed})"
             )

@@ -4,12 +4,13 @@ With `--durable`, the receiver also gets the messages that senders stored in Jet
 """
 
 import asyncio
+from functools import partial
 from typing import Any
 
 from rmb_peer.remaphore.core.filters import Filter
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.diagnostics import StderrWriter
-from rmb_peer.remaphore.durable import DurableMessages
+from rmb_peer.remaphore.durable import DurableMessages, despite_election
 from rmb_peer.remaphore.intake import Intake
 from rmb_peer.remaphore.links import Connection, Denied, Dialer, LinkError, Lost
 
@@ -84,7 +85,8 @@ class Listener:
         following = None
         try:
             if self._retention_ns is not None:
-                following = await self._follow(connection, self._retention_ns)
+                follow = partial(self._follow, connection, self._retention_ns)
+                following = await (follow() if self.ready.is_set() else despite_election(connection, follow))
             self._connection = connection
             self._up.set()
             self._notes.log("Connected again" if self.ready.is_set() else "Ready")

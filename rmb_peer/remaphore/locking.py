@@ -27,7 +27,7 @@ from rmb_peer.remaphore.core.lease import Lease
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.core.text import to_text
 from rmb_peer.remaphore.diagnostics import StderrWriter
-from rmb_peer.remaphore.durable import JETSTREAM_S, REPLICAS, ask, knows_message_ttl, open_bucket
+from rmb_peer.remaphore.durable import ELECTION_S, JETSTREAM_S, REPLICAS, ask, knows_message_ttl, open_bucket
 from rmb_peer.remaphore.links import Connection, Denied, Dialer, LinkError, Lost
 from rmb_peer.remaphore.supervised import Supervised
 from rmb_peer.remaphore.timeouts import RunDeadlines
@@ -46,8 +46,6 @@ A release is noticed at once, but the expiry of the holder's lease only by this 
 """
 RELEASE_S = 2.0
 """Seconds allowed for releasing a lock in NATS; after that, the lock is left to expire by itself."""
-ELECTION_S = 30.0
-"""Seconds for which a waiting process retries a replicated bucket, whose servers may be electing a leader."""
 _WRONG_LAST_SEQUENCE = (10071, 10164)  # the server's error codes for a failed compare-and-set
 _NOT_RENEWED = "no renewal was confirmed in time"
 

@@ -8,7 +8,7 @@ from rmb_peer.remaphore.core import durations, envelopes, wire
 from rmb_peer.remaphore.core.envelopes import MessageDraft
 from rmb_peer.remaphore.core.settings import Identity, Settings
 from rmb_peer.remaphore.diagnostics import StderrWriter
-from rmb_peer.remaphore.durable import DEFAULT_RETENTION_NS, DurableMessages
+from rmb_peer.remaphore.durable import DEFAULT_RETENTION_NS, DurableMessages, despite_election
 from rmb_peer.remaphore.links import Connection, Dialer, LinkError, Lost
 from rmb_peer.remaphore.timeouts import RunDeadlines
 from rmb_peer.runtime.former_names import keep_former_names
@@ -72,20 +72,27 @@ class PendingPublish:
             Lost: the outcome is unknown; it may be retried on another connection.
         """
         out = self._outgoing
-        encoded = self.sign()
-        if out.retention_ns is not None:
-            kept = await DurableMessages.open(connection, out.settings, out.retention_ns, sends=True)
-            if (apart_ns := abs(await kept.server_behind_ns())) > out.settings.allow_skew_ns:
-                self._notes.say(
-                    f"this clock and the NATS server's are {durations.seconds(apart_ns):.0f}s apart, "
-                    "so receivers may reject the message: synchronize them"
-                )
-            lasts_ns = await kept.keep(out.subject, wire.parse(encoded), encoded)
-            if lasts_ns < (out.retention_ns or DEFAULT_RETENTION_NS):
-                self._notes.say(f"the message is kept for {durations.show(lasts_ns)} only: its bucket is made for that")
+        if (retention_ns := out.retention_ns) is None:
+            encoded = self.sign()
+        else:
+            encoded = await despite_election(connection, lambda: self._store(connection, retention_ns))
         await connection.publish(out.subject, encoded)
         await connection.flush()
         self.published = True
+
+    async def _store(self, connection: Connection, retention_ns: int) -> bytes:
+        out = self._outgoing
+        kept = await DurableMessages.open(connection, out.settings, retention_ns, sends=True)
+        if (apart_ns := abs(await kept.server_behind_ns())) > out.settings.allow_skew_ns:
+            self._notes.say(
+                f"this clock and the NATS server's are {durations.seconds(apart_ns):.0f}s apart, "
+                "so receivers may reject the message: synchronize them"
+            )
+        encoded = self.sign()  # only now, because its timestamp must match the time of storage
+        lasts_ns = await kept.keep(out.subject, wire.parse(encoded), encoded)
+        if lasts_ns < (retention_ns or DEFAULT_RETENTION_NS):
+            self._notes.say(f"the message is kept for {durations.show(lasts_ns)} only: its bucket is made for that")
+        return encoded
 
 
 async def send(outgoing: Outgoing, dialer: Dialer, timeout_ns: int, notes: StderrWriter) -> int:

@@ -264,6 +264,20 @@ async def test_an_unconfirmed_claim_and_an_offline_bucket_lose_nothing(site, mon
     assert "stream is offline" in str(site.log)
 
 
+async def test_senders_and_receivers_in_a_cluster_wait_for_a_new_buckets_leader(site, monkeypatch):
+    key_value = JetStreamContext.key_value
+
+    async def electing(*_):
+        monkeypatch.setattr(JetStreamContext, "key_value", key_value)
+        raise nats_library.errors.NoRespondersError
+
+    monkeypatch.setattr(Connection, "is_clustered", True)
+    for act in (lambda: site.send("1"), site.receive_one):
+        monkeypatch.setattr(JetStreamContext, "key_value", electing)
+        await act()
+    assert site.ran() == ["1"]
+
+
 async def test_a_full_bucket_is_no_outage(site):
     await site.send("1")
     async with await nats_library.connect(site.url) as client:
