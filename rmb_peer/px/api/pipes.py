@@ -212,7 +212,8 @@ class Pipes:
     async def _next_bytes(self, call: Call, source: Input, splitter: LineSplitter) -> bytes | None:
         """Return the next bytes of an input, or None if there are none yet."""
         if source.path is None:
-            return await call(lambda: self._read_some(source, splitter) if source.wait(AGAIN_S) else None)
+            read: bytes | None = await call(lambda: self._read_some(source, splitter) if source.wait(AGAIN_S) else None)
+            return read
         if await call(partial(source.wait, AGAIN_S)):
             return self._read_some(source, splitter)  # not in the thread, whose result a stop would discard
         return b"\n" if await call(source.reopen) and splitter.is_within_line() else None
