@@ -51,7 +51,8 @@ A failed signature check triggers such a query, so without a limit bad signature
 HURRY_S = 2.0
 """Seconds to wait for the registry to refresh an expired twin record. After that, the expired record is used.
 
-This is several times a normal response time, and far less than `lookup_queue.LOOKUP_S_MAX`.
+This is several times a normal response time, and far less than `lookup_queue.LOOKUP_S_MAX`. A record that is older
+than `STALE_S` needs evidence of an outage instead: a failed query, or a problem that the registry reports.
 """
 
 STALE_S = 24 * 3600.0
@@ -378,7 +379,7 @@ class CachedRegistry(Registry):
         Return the expired record instead if the query takes longer than `hurry_s`, or too many queries are in flight.
         """
         try:
-            async with asyncio.timeout(self._hurry_s):
+            async with asyncio.timeout(self._hurry_s if self._may_hurry(self._clock() - old.confirmed_at) else None):
                 return await self._look_up(old.twin.id)
         except _TooManyLookups:  # a flood of unknown ids must not affect a known twin
             return old.twin
@@ -395,7 +396,7 @@ class CachedRegistry(Registry):
             async with asyncio.timeout(self._hurry_s):
                 return await self._look_up_unless_failed(twin_id)
         except TimeoutError:
-            reason = f"no answer within {self._hurry_s:g} s"
+            reason = None
         except TwinChanged:
             raise
         except RegistryUnavailable as error:
@@ -409,10 +410,18 @@ class CachedRegistry(Registry):
             return await self._look_up_unless_failed(twin_id)
         twin, age_s = found
         now = self._clock()
-        self._known.put(twin_id, _Known(twin, now - age_s, now + self._failure_s))
+        old = _Known(twin, now - age_s, now)
+        self._known.put(twin_id, old)
         self._failed.drop(twin_id)
-        self._warn_of_outage(reason)
+        if reason is None and not self._may_hurry(age_s):
+            return await self._look_up_or_use_stale(old)
+        old.fresh_until += self._failure_s
+        self._warn_of_outage(reason or f"no answer within {self._hurry_s:g} s")
         return twin
+
+    def _may_hurry(self, age_s: float) -> bool:
+        """Return whether a record of this age may be used while its query is still running."""
+        return age_s < STALE_S or (hasattr(self._inner, "problems") and any(self._inner.problems()))
 
     def _drop(self, twin_ids: Iterable[int]) -> None:
         """Expire all records, and never use those of these twins again, not even during an outage."""

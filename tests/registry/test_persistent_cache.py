@@ -11,6 +11,7 @@ from rmb_peer.registry.cached import STALE_S, CachedRegistry
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.persistent_cache import WRITE_AGAIN_S, PersistentTwinCache, decode_twin, encode_twin
 from tests.support.hosted_registry import signer
+from tests.support.waiting import until
 
 KEY = bytes([2]) * 33
 TWIN = Twin(7, bytes(range(32)), frozenset({"a.test", "b.test:81"}), KEY, 3)
@@ -174,3 +175,34 @@ async def test_a_record_stays_dropped_although_redis_was_away(store: Store, cloc
 def test_lists_of_chain_nodes_that_overlap_share_their_records() -> None:
     assert decode_twin(encode_twin(TWIN, "ws://x wss://y"), "wss://y wss://z") == TWIN
     assert decode_twin(encode_twin(TWIN, "guest 01 network:x"), "network:x") is None
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("state", ["slow", "fails", "outage"])
+async def test_a_record_of_many_days_serves_only_in_an_outage(store, clock, monkeypatch, state, restarts) -> None:
+    registry = MemoryRegistry()
+    registry.stale_s = 30 * STALE_S
+
+    def started(keep_s: float) -> CachedRegistry:
+        kept = PersistentTwinCache(store.call, str, "chain", keep_s=keep_s, wall_clock=clock)
+        return CachedRegistry(registry, kept=kept, clock=clock, hurry_s=0)
+
+    cached = started(STALE_S)
+    old = await cached.put(signer("a"), frozenset({"a.test"}), None)
+    await until(lambda: cached._kept._writing is None)
+    if restarts:
+        cached = started(registry.stale_s)
+    clock.now += 20 * STALE_S
+    new = await registry.put(signer("a"), frozenset({"b.test"}), None)
+
+    async def slow_get(_):
+        for _ in range(100):
+            await asyncio.sleep(0)
+        if state == "fails":
+            raise RegistryUnavailable("nobody there")
+        return new
+
+    monkeypatch.setattr(registry, "get", slow_get)
+    monkeypatch.setattr(registry, "problems", lambda: ["no node responds"] * (state == "outage"))
+    assert await cached.get(old.id) == (new if state == "slow" else old)
+    await cached.close()
