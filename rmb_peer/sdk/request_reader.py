@@ -33,7 +33,10 @@ It bounds how long a dead connection goes undetected.
 """
 
 TAKE_ASLEEP_S_MAX = 1
-"""Timeout of that BLMOVE if the Redis user may not run CLIENT UNBLOCK, so that shutdown must wait for it."""
+"""Timeout of that BLMOVE if something has to wait for its end.
+
+Shutdown does if the Redis user may not run CLIENT UNBLOCK. So does a request that a replaced connection's BLMOVE takes.
+"""
 
 RECHECK_S = 5.0
 """Minimum seconds between looks at a free lease list whose move got no reply. Redis may still run that move."""
@@ -42,6 +45,11 @@ _UNBLOCK_S = 0.05  # CLIENT UNBLOCK is retried, because it may arrive just befor
 _PAUSE_S = 0.5
 _IS_STOPPING = pack(("EXISTS", keys.STOPPING))
 _TAKE_WHEN_FULL = KeyedScript(DESPITE_FULL + script_source("take_when_full.lua"))
+_KEEP_OLDEST = KeyedScript(f"""{DESPITE_FULL}
+-- KEYS: lease list, queue. A Redis user without LMOVE keeps the newer requests too, and runs them next.
+for _ = 2, redis.call("LLEN", KEYS[1]) do redis.pcall("LMOVE", KEYS[1], KEYS[2], "LEFT", "RIGHT") end
+return redis.call("LINDEX", KEYS[1], -1)
+""")
 _LOG = get_logger("serve")
 
 
@@ -163,7 +171,9 @@ class RequestReader(ABC):
         return [name for name, at_s in self._check_at_s.items() if at_s <= now_s and name in self._free]
 
     async def _held(self, names: list[str]) -> list[bytes | None]:
-        return [await self._store.call(("LINDEX", name, -1)) for name in names]
+        """Return the oldest request of each lease list, and put any newer ones back in order."""
+        calls = [_KEEP_OLDEST.packed((name, self._queue), ()) for name in reversed(names)]
+        return [await self._store.run_packed(call, _KEEP_OLDEST.load) for call in calls][::-1]
 
     def _give(self, name: str, entry: bytes | None) -> None:
         if not (taken := self._free.pop(name)).done():
@@ -180,6 +190,7 @@ class OrderedReader(RequestReader):
         self._redis = StoreClient(store.address, answer_s_max=TAKE_S_MAX + ANSWER_S_MAX)
         self._identified: StoreConnection | None = None
         self._client_id = 0  # of `_identified`; 0 if CLIENT UNBLOCK is not permitted
+        self._old_wait_ends_s = -math.inf  # until then, Redis may serve the BLMOVE of a replaced connection first
         self._is_moving = self._is_unblocking = False
         self._may_batch = True
 
@@ -205,26 +216,31 @@ class OrderedReader(RequestReader):
         self._batch = 1
         connection = await self._redis.connect()
         if connection is not self._identified:
+            if self._identified is not None:
+                self._old_wait_ends_s = time.monotonic() + TAKE_S_MAX
             self._client_id = await _client_id(connection)
             self._identified = connection
         if self._stopping.is_set():
             return [None] * len(names)
         if len(names) == 1:
-            wait_s = TAKE_S_MAX if self._client_id else TAKE_ASLEEP_S_MAX
+            wait_s = TAKE_S_MAX if self._client_id and time.monotonic() > self._old_wait_ends_s else TAKE_ASLEEP_S_MAX
             moves = [pack(("BLMOVE", self._queue, names[0], "RIGHT", "LEFT", wait_s))]
         else:
             moves = [pack(("LMOVE", self._queue, name, "RIGHT", "LEFT")) for name in names]
+        lengths = [pack(("LLEN", name)) for name in (*names, self._queue)]
         self._is_moving = True
         try:
-            replies = await connection.send_many([*moves, pack(("LLEN", self._queue)), _IS_STOPPING])
+            replies = await connection.send_many([*moves, *lengths, _IS_STOPPING])
         finally:
             self._is_moving = False
         self._gateway_stops = replies.pop() == 1
-        entries = [reply if isinstance(reply, bytes) else None for reply in replies[:-1]]
+        entries = [reply if isinstance(reply, bytes) else None for reply in replies[: len(names)]]
         if len(names) > 1 and isinstance(replies[0], NoPermissionError):  # this Redis user may have only BLMOVE
             self._may_batch = False
             return entries
         raise_unless_full(replies)
+        if replies[len(names) : -1] != [int(entry is not None) for entry in entries]:  # a replaced connection moved one
+            return await self._held(names)
         if isinstance(replies[0], OutOfMemoryError) and not any(entries):
             entries[0] = await self._move_when_full(names[0])
         elif self._may_batch:

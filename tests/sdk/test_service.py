@@ -303,6 +303,7 @@ async def test_an_entry_whose_arrival_was_not_heard_of_is_worked_on(redis_url: s
 async def test_redis_may_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """An answer that was made meanwhile is pushed afterwards, once; a stop still wakes the workers."""
     monkeypatch.setattr(request_reader, "TAKE_S_MAX", 10_000)  # a worker that nobody wakes waits for so long
+    monkeypatch.setattr(request_reader, "TAKE_ASLEEP_S_MAX", 10_000)
     server = await EmbeddedValkey.start(tmp_path, port=0, fsync="always")
     port = server.port
     service = Service(server.url)

@@ -18,7 +18,7 @@ from tests.sdk.test_service import serving
 from tests.support.proxy import Proxy
 from tests.support.requests import answered, entry
 from tests.support.services import valkey
-from tests.support.waiting import PATIENCE_S, until
+from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
 UIDS = [f"u-{number:03}" for number in range(100)]
 
@@ -58,10 +58,10 @@ async def blocked(redis):
     return [client["id"] for client in await redis.client_list() if "b" in client["flags"]]
 
 
-def recording(url, runs):
+def recording(url, runs, concurrency=32):
     service = Service(url)
 
-    @service.command("x", concurrency=32)
+    @service.command("x", concurrency=concurrency)
     async def record(request):
         runs.append(request.uid)
 
@@ -92,15 +92,37 @@ async def test_requests_run_once_and_in_order_despite_a_broken_connection(redis_
 
 async def test_a_request_that_a_replaced_connection_moves_late_is_run(redis_url, redis, monkeypatch):
     monkeypatch.setattr(request_reader, "RECHECK_S", 0)
+    monkeypatch.setattr(request_reader, "TAKE_ASLEEP_S_MAX", 0.1)
     runs = []
     async with Breaking(redis_url, b"BLMOVE") as door, serving(recording(door.url, runs)):
         await until(lambda: blocked(redis))
-        (lease_list,) = (word for word in door.lost.split() if word.startswith(keys.LEASE_PREFIX.encode()))
+        (lease_list,) = {word for word in door.lost.split() if word.startswith(keys.LEASE_PREFIX.encode())}
         await redis.lpush(lease_list, entry(ref="late"))
-        await redis.client_unblock(*await blocked(redis))  # as its timeout would
         assert (await answered(redis))["ref"] == "late"
         await ask_all(redis)
     assert runs == ["late", *UIDS]
+
+
+@pytest.mark.parametrize("count", [1, 5])
+async def test_a_wait_that_outlives_its_connection_delays_and_reorders_nothing(redis_url, redis, monkeypatch, count):
+    monkeypatch.setattr(request_reader, "TAKE_S_MAX", NEVER_S)
+    monkeypatch.setattr(request_reader, "RECHECK_S", NEVER_S)
+    monkeypatch.setattr(request_reader, "TAKE_ASLEEP_S_MAX", 0.1)
+    runs = []
+
+    async def both_wait():
+        return len(await blocked(redis)) == 2
+
+    async with Breaking(redis_url, b"BLMOVE") as door, serving(recording(door.url, runs, concurrency=1)):
+        (new_wait,) = await until(lambda: blocked(redis))
+        old_wait = asyncio.create_task(door.deliver_late())
+        await until(both_wait)
+        await redis.client_unblock(new_wait)  # Redis serves the longest wait first
+        await until(both_wait)
+        await redis.lpush("msgbus.x", *(entry(ref=uid) for uid in UIDS[:count]))
+        await old_wait
+        await until(lambda: redis.llen(keys.LOCAL_REPLIES), equals=count)
+    assert runs == UIDS[:count]
 
 
 async def test_a_rejected_response_delays_no_other(redis_url, redis):
