@@ -10,6 +10,8 @@ from collections.abc import Awaitable, Coroutine
 from contextvars import ContextVar
 from typing import Any, TypeVar
 
+from rmb_peer.sdk.child_signals import can_ctrl_c_raise
+
 T = TypeVar("T")
 
 _IN_HANDLER = ContextVar("rmb_in_handler", default=False)
@@ -57,3 +59,7 @@ async def _without_exit(work: Coroutine[Any, Any, T]) -> T:
         return await work
     except SystemExit as error:
         raise TaskExited(f"a task of a handler called sys.exit({error.code!r})") from error
+    except KeyboardInterrupt as error:  # asyncio propagates it in the same way
+        if can_ctrl_c_raise():
+            raise
+        raise RuntimeError("a task of a handler was interrupted") from error

@@ -14,6 +14,7 @@ from rmb_peer.protocol.errors import CommandRefused
 from rmb_peer.protocol.names import BUILTIN_PREFIX, check_command
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.sdk.child_signals import can_ctrl_c_raise
 from rmb_peer.sdk.errors import BAD_REQUEST, FAILED, TOOK_TOO_LONG, ServiceError
 from rmb_peer.sdk.exits import TaskExited, containing_exits
 from rmb_peer.sdk.payloads import Payload, decode_json, encode
@@ -199,9 +200,9 @@ class Command:
                 raise
             _LOG.exception("a handler failed", extra=self._log_fields(request))
             return _internal_error("CancelledError")  # something that the handler awaited was cancelled, not this task
-        except (KeyboardInterrupt, GeneratorExit):
-            raise
-        except BaseException as error:  # noqa: BLE001 - logged, and reported to the caller
+        except BaseException as error:
+            if isinstance(error, GeneratorExit) or (isinstance(error, KeyboardInterrupt) and can_ctrl_c_raise()):
+                raise
             if isinstance(error, TimeoutError) and limit.expired():
                 request._interrupted.append(True)
                 return HandlerResult(Payload(b""), (TOOK_TOO_LONG, "the service took too long"))

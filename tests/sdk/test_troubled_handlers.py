@@ -18,6 +18,7 @@ from rmb_peer.durable.keys import OWED_PREFIX
 from rmb_peer.queues import keys
 from rmb_peer.queues.janitor import Janitor
 from rmb_peer.sdk import Request, Service, leasing
+from rmb_peer.sdk.handling import Command
 from tests.sdk.test_crashes import hearts_end
 from tests.sdk.test_service import ask, serving
 from tests.support.processes import background, environment
@@ -55,6 +56,57 @@ async def test_a_signal_for_a_child_ends_only_the_child(redis_url: str, redis: A
         process.terminate()
         _, log = await asyncio.wait_for(process.communicate(), PATIENCE_S)
     assert log.count(b"stopping signal=SIGTERM") == log.count(b"create a new Service") == 1
+
+
+POOLED = """
+import asyncio, multiprocessing, os, signal, sys
+from concurrent.futures import ProcessPoolExecutor
+from rmb_peer.sdk import Service
+
+def press_ctrl_c():
+    os.killpg(0, signal.SIGINT)
+    return 7
+
+def interrupt():
+    raise KeyboardInterrupt  # as Ctrl-C does in a child that was spawned
+
+def in_a_child(work):
+    with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
+        return pool.submit(work).result()
+
+async def in_a_task(request):
+    await asyncio.create_task(asyncio.to_thread(in_a_child, interrupt))
+
+service = Service(sys.argv[1])
+service.add("thread", lambda _: in_a_child(interrupt))
+service.add("task", in_a_task)
+service.add("x", lambda _: in_a_child(press_ctrl_c))
+service.run()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("interrupted", [None, "thread", "task"])
+async def test_ctrl_c_lets_a_process_pool_finish(redis_url: str, redis: Any, interrupted: str | None) -> None:
+    """A child that is interrupted all the same fails only its own request."""
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", POOLED, redis_url, env=environment(), start_new_session=True
+    )
+    async with background(process):
+        if interrupted:
+            await redis.lpush(f"msgbus.{interrupted}", entry(cmd=interrupted))
+            assert (await answered(redis, PATIENCE_S))["err"]["code"] == 500
+        await redis.lpush("msgbus.x", entry())
+        assert await asyncio.wait_for(process.wait(), PATIENCE_S) == 0
+    assert value(await answered(redis)) == 7
+
+
+async def test_ctrl_c_passes_through_a_handler_unless_the_service_handles_signals() -> None:
+    async def work(request: Request) -> None:
+        raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        await Command("x", work).answer(Request("7", "x", b"", None, None, "u-1", 0))
 
 
 @pytest.mark.parametrize("in_parts", [False, True])
