@@ -1,5 +1,6 @@
 // Calls commands at other sites. Share one object between all threads.
 import java.net.URI;
+import java.nio.charset.StandardCharsets;
 import java.util.*;
 import java.util.concurrent.*;
 import java.util.concurrent.locks.LockSupport;
@@ -31,7 +32,7 @@ public class Client implements AutoCloseable {
     public CompletableFuture<Object> call(String site, String command, Object payload, int exp) {
         if (threads.isShutdown()) throw new IllegalStateException("the client is closed");
         String ref = UUID.randomUUID().toString();
-        var fields = Map.of("ref", ref, "cmd", command, "dst", site, "ret", ret, "exp", exp, "json", payload);
+        var fields = Map.of("ref", ref, "cmd", command, "dst", site, "ret", ret, "exp", exp, "json", payload == null ? JSONObject.NULL : payload);
         String request = new JSONObject(fields).toString(0);
         var response = new CompletableFuture<String>().completeOnTimeout(null, exp + 10, TimeUnit.SECONDS);
         calls.put(ref, response);
@@ -50,8 +51,10 @@ public class Client implements AutoCloseable {
         var response = new JSONObject(entry);
         var error = response.optJSONObject("err");
         if (error != null) throw new RuntimeException("error " + error.get("code") + ": " + error.get("message"));
-        if (!response.has("json")) throw new RuntimeException("the result is not in `json`: decode `dat`");
-        return response.get("json");
+        if (response.has("json")) return response.get("json");
+        if (!response.optString("shm").equals("application/json")) throw new RuntimeException("the result is not JSON");
+        String text = new String(Base64.getDecoder().decode(response.getString("dat")), StandardCharsets.UTF_8); // a large result
+        return new JSONTokener(text).nextValue();
     }
 
     // The gateway's time, because this machine's clock may be wrong. It is read at most once a second.
@@ -76,6 +79,7 @@ public class Client implements AutoCloseable {
                 var entries = batch.stream().map(one -> start + one.request.substring(1)).toArray(String[]::new);
                 if (entries.length > 0) redis.lpush("msgbus.system.local", entries);
             } catch (RuntimeException error) { // no retry: a repeated LPUSH is a second request
+                redis.getPool().clear(); // reconnects: the primary may have changed
                 batch.forEach(one -> one.response.completeExceptionally(error));
             }
         }

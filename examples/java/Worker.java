@@ -44,6 +44,7 @@ public class Worker {
             } catch (JedisException error) {
                 System.err.println(error.getMessage());
                 sha = null;
+                redis.getPool().clear(); // reconnects: the primary may have changed
                 if (stopping && entry.isEmpty()) return "";
                 LockSupport.parkNanos(1_000_000_000);
             }

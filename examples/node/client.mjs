@@ -7,7 +7,9 @@ import Redis from "ioredis";
 
 function connect(url) {
   const options = { maxRetriesPerRequest: 0, keepAlive: 10_000 }; // a repeated LPUSH is a second request
-  const redis = new Redis(url.replace(/^unix:\/\/([^/]*)([^?]*)\??/, "redis://$1localhost?path=$2&"), options);
+  options.reconnectOnError = (error) => /^(READONLY|MASTERDOWN)/.test(error.message); // a former primary
+  url = url.replace(/^unix:\/\/([^/]*)([^?]*)\??/, (_, login, path) => `redis://${login}localhost?path=${path.replaceAll("+", "%2B")}&`);
+  const redis = new Redis(url, options);
   return redis.on("error", (error) => console.error(error.message)).on("connect", () => {
     let silent = 0; // seconds; `socketTimeout` would discard responses after a pause of this process
     const timer = setInterval(() => redis.commandQueue.length && ++silent > 8 && redis.stream.destroy(new Error("Redis is silent")), 1000);
@@ -42,8 +44,7 @@ export class Client {
       this.#calls.delete(ref);
     });
     if (response.err) throw new Error(`error ${response.err.code}: ${response.err.message}`);
-    if (!("json" in response)) throw new Error("the result is not in `json`: decode `dat`");
-    return response.json;
+    return "json" in response ? response.json : JSON.parse(Buffer.from(response.dat, "base64"));
   }
 
   close() {

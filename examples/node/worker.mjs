@@ -10,7 +10,7 @@ async function handle(job) {
 }
 
 if (!process.env.RMB_REDIS) throw new Error("set RMB_REDIS to the URL from `rmb-peer app add`");
-const url = process.env.RMB_REDIS.replace(/^unix:\/\/([^/]*)([^?]*)\??/, "redis://$1localhost?path=$2&");
+const url = process.env.RMB_REDIS.replace(/^unix:\/\/([^/]*)([^?]*)\??/, (_, login, path) => `redis://${login}localhost?path=${path.replaceAll("+", "%2B")}&`);
 const redis = new Redis(url, { maxRetriesPerRequest: 0, socketTimeout: 8000 });
 redis.on("close", () => (redis.socketTimeoutTimer = clearTimeout(redis.socketTimeoutTimer))); // ioredis leaves it running
 redis.on("error", (error) => console.error(error.message));
@@ -34,6 +34,7 @@ async function step(...args) {
     } catch (error) {
       console.error(error.message);
       sha = null;
+      if (redis.status === "ready") redis.disconnect(true); // reconnects: the primary may have changed
       if (stopping && !entry.length) return "";
       await sleep(1000);
     }

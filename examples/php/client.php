@@ -12,6 +12,7 @@ function call(string $dst, string $cmd, mixed $json, int $exp = 30): mixed {
     for ($deadline = time() + $exp + 10; time() < $deadline; ) {
         try {
             $popped = ($redis ??= connect())->brPop([$ret], 2);
+            if ($popped === false) throw new RedisException(); // an error reply, as from a former primary
         } catch (RedisException) {
             $popped = $redis = null;
             sleep(1);
@@ -19,8 +20,8 @@ function call(string $dst, string $cmd, mixed $json, int $exp = 30): mixed {
         if (!$popped) continue;
         $response = json_decode($popped[1], flags: JSON_THROW_ON_ERROR);
         if ($response->err) throw new Exception("error {$response->err->code}: {$response->err->message}");
-        if (!property_exists($response, 'json')) throw new Exception('the result is not in `json`: decode `dat`');
-        return $response->json;
+        if (property_exists($response, 'json')) return $response->json;
+        return json_decode(base64_decode($response->dat), flags: JSON_THROW_ON_ERROR); // a large result
     }
     throw new Exception('no response: is the gateway running?');
 }

@@ -41,6 +41,22 @@ async def silent_connection(site):
     await site.expect("silent")
 
 
+async def demoted_primary(site):
+    site.line.demoted_at = b"demoted-job"
+    await site.send("demoted-job")
+    await site.expect("demoted-job")
+    assert site.line.demoted_at is None, "no connection was demoted"
+
+
+async def slow_link(site):
+    await site.kill_worker()
+    site.line.slow_with = b"slow-job"
+    await site.send("slow-job")
+    await until(lambda: site.redis.llen(QUEUE))
+    await site.start_worker()
+    await site.expect("slow-job")
+
+
 async def large_json_value(site):
     text = 'a "line" for 5 € 🙂\n' * 100_000  # 3.7 MiB as JSON, with escapes
     await site.send("large", text=text)
@@ -173,6 +189,8 @@ CHECKS = (
     lost_reply_with_the_request,
     lost_reply_to_the_response,
     silent_connection,
+    demoted_primary,
+    slow_link,
     large_json_value,
     failing_handler,
     odd_payloads,

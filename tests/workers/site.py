@@ -11,6 +11,7 @@ from collections import defaultdict
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from itertools import count
 
+from hiredis import Reader
 from redis.asyncio import Redis
 
 from rmb_peer.embedded.valkey import url_in
@@ -38,19 +39,22 @@ class FaultyLine(TcpProxy):
         lose_reply_to: Redis runs the next command that has it, and the connection breaks instead of the reply.
         down_at: the line goes `down` instead of delivering the next command that has it.
         silent_at: the next connection that sends it stays open, but delivers no further command.
+        demoted_at: the next connection that sends it leads to a replica from then on, which rejects every command.
+        slow_with: each reply that has it arrives in pieces, over four seconds.
+        hides_json: responses lack the field `json`, as large ones do.
         unknown: a command that Redis does not know, because the line changes its name.
         sent: what each connection has sent since the last repair, in lower case.
     """
 
     def __init__(self, target):
         super().__init__(target)
-        self.silent = set()
+        self.silent, self._demoted = set(), {}
         self.repair()
 
     def repair(self):
         self.lose_replies_with, self.lose_reply_to, self.down_at, self.down = [], None, None, False
-        self.lost, self._doomed = 0, None
-        self.unknown = self.silent_at = None
+        self.lost, self._doomed, self.hides_json = 0, None, False
+        self.unknown = self.silent_at = self.demoted_at = self.slow_with = None
         self.sent = defaultdict(bytearray)
 
     async def to_server(self, data, connection):
@@ -60,6 +64,15 @@ class FaultyLine(TcpProxy):
             self.silent.add(connection)
             self.silent_at = None
         if connection in self.silent:
+            return b""
+        if self.demoted_at and self.demoted_at in data.lower():
+            self._demoted[connection] = Reader()
+            self.demoted_at = None
+        if commands := self._demoted.get(connection):
+            commands.feed(data)
+            while command := commands.gets():  # Redis 6.2 wraps the error of a script
+                wrapper = b"ERR Error running script: -" if command[0].lower() == b"evalsha" else b""
+                connection.client.write(b"-%bREADONLY You can't write against a read only replica.\r\n" % wrapper)
             return b""
         if self.down_at and self.down_at in data.lower():
             self.down, self.down_at = True, None
@@ -73,6 +86,13 @@ class FaultyLine(TcpProxy):
         return data
 
     async def to_client(self, data, connection):
+        if self.hides_json and b'"err":' in data:
+            data = data.replace(b',"json":', b',"gone":')
+        if self.slow_with and self.slow_with in data.lower():
+            for index in range(8):
+                connection.client.write(data[index : index + 1])
+                await asyncio.sleep(0.5)
+            return data[8:]
         if self.lose_replies_with and self.lose_replies_with[-1] in data.lower():
             self.lose_replies_with.pop()
         elif connection is not self._doomed:
@@ -154,7 +174,7 @@ class Site:
         return terminal
 
     async def add_socket_login(self):
-        path = shlex.quote(str(self.directory / "r.sock"))
+        path = shlex.quote(str(self.directory / "r+.sock"))
         group = 65534 if OTHER_USER else os.getgid()
         output = await _run(f"rmb_peer app add web --socket {path} --group {group}", self.home)
         return re.search(r"unix://\S+", output)[0]

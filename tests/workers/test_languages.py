@@ -181,6 +181,19 @@ async def client_leaves_a_silent_connection(client, site):
     assert await terminal.end() == 0 and site.line.silent_at is None, str(terminal)
 
 
+async def client_leaves_a_demoted_primary(client, site):
+    site.line.demoted_at = b"blmpop" if site.name in CONCURRENT else b"brpop\r"
+    terminal = await call(client, site, "moved")
+    assert await terminal.end() == 0 and site.line.demoted_at is None, str(terminal)
+
+
+async def client_decodes_a_result_without_json(client, site):
+    site.line.hides_json = True
+    terminal = await call(client, site, "encoded")
+    assert await terminal.end() == 0, str(terminal)
+    assert json.loads(terminal.output.splitlines()[-1]) == "5 €"
+
+
 async def socket_login(client, site):
     await site.kill_worker()
     url = await site.add_socket_login()
@@ -205,6 +218,8 @@ CLIENT_CHECKS = (
     client_reconnects_and_prints_the_result,
     client_does_not_send_twice,
     client_leaves_a_silent_connection,
+    client_leaves_a_demoted_primary,
+    client_decodes_a_result_without_json,
     socket_login,
     client_reports_errors,
     client_needs_no_command_of_redis_7,

@@ -1,4 +1,4 @@
-// Calls commands at other sites. Copy Client, and share one object between all goroutines.
+// Calls commands at other sites. Copy Client and ../connection, and share one object between all goroutines.
 package main
 
 import (
@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"examples/connection"
 	"github.com/google/uuid"
 	"github.com/redis/go-redis/v9"
 )
@@ -31,6 +32,7 @@ type call struct {
 type response struct {
 	Ref  string
 	JSON json.RawMessage
+	Dat  []byte // a large result has no `json`
 	Err  *struct {
 		Code    int64
 		Message string
@@ -39,7 +41,7 @@ type response struct {
 
 // NewClient returns a client that works until ctx ends.
 func NewClient(ctx context.Context, url string) (*Client, error) {
-	options, err := redis.ParseURL(url)
+	options, err := connection.Options(url)
 	if err != nil {
 		return nil, err
 	}
@@ -76,10 +78,12 @@ func (c *Client) Call(ctx context.Context, site, command string, payload any, ex
 			return nil, outcome.(error)
 		case got.Err != nil:
 			return nil, fmt.Errorf("error %d: %s", got.Err.Code, got.Err.Message)
-		case got.JSON == nil:
-			return nil, errors.New("the result is not in `json`: decode `dat`")
+		case got.JSON != nil:
+			return got.JSON, nil
+		case !json.Valid(got.Dat):
+			return nil, errors.New("the result is not JSON")
 		}
-		return got.JSON, nil
+		return got.Dat, nil
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 	"syscall"
 	"time"
 
+	"examples/connection"
 	"github.com/google/uuid"
 	"github.com/redis/go-redis/v9"
 )
@@ -59,16 +60,20 @@ func respond(entry string) (response []byte) {
 	return response
 }
 
-func main() {
-	options, err := redis.ParseURL(os.Getenv("RMB_REDIS"))
+func connect() *redis.Client {
+	options, err := connection.Options(os.Getenv("RMB_REDIS"))
 	if err != nil {
 		log.Fatal("set RMB_REDIS to the URL from `rmb-peer app add`")
 	}
+	return redis.NewClient(options)
+}
+
+func main() {
 	seconds, err := strconv.Atoi(os.Getenv("LEASE_SECONDS"))
 	if err != nil {
 		seconds = 30
 	}
-	ctx, client := context.Background(), redis.NewClient(options)
+	ctx, client, waits := context.Background(), connect(), connect()
 	worker := uuid.NewString()
 	lease := "rmb:lease:" + worker + ":1:" + command
 	running, _ := signal.NotifyContext(ctx, syscall.SIGTERM, os.Interrupt)
@@ -88,7 +93,8 @@ func main() {
 			result, err = client.EvalSha(ctx, sha, []string{lease}, args...).Result()
 		}
 		if err != nil {
-			sha = ""
+			client.Close() // the primary may have changed
+			client, sha = connect(), ""
 		}
 		return result, err
 	}
@@ -114,7 +120,7 @@ func main() {
 	entry := step(running, "next", seconds).(string)
 	for entry != "" || running.Err() == nil {
 		if entry == "" {
-			if err := client.BRPopLPush(ctx, "msgbus."+command, lease, 2*time.Second).Err(); err != nil && err != redis.Nil {
+			if err := waits.BRPopLPush(ctx, "msgbus."+command, lease, 2*time.Second).Err(); err != nil && err != redis.Nil {
 				time.Sleep(time.Second)
 			}
 		} else {

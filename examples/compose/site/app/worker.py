@@ -36,6 +36,7 @@ def step(name: str, *arguments: str) -> str:
         except redis.RedisError as error:
             print(error, file=sys.stderr)
         load_script.cache_clear()
+        gateway.connection_pool.disconnect()  # the primary may have changed
         if stopping.is_set() and name != "finish":
             return ""
         time.sleep(1)
