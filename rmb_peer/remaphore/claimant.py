@@ -13,7 +13,7 @@ from rmb_peer.remaphore.diagnostics import StderrWriter
 
 
 class Claimant:
-    """Names a receiver's claims, and distinguishes them from those of a script of the same name elsewhere."""
+    """Names a receiver's claims, and reports those of the same command in another directory."""
 
     def __init__(
         self, name: bytes, subject: str, passing: Filter, command: Sequence[bytes], notes: StderrWriter
@@ -43,23 +43,11 @@ class Claimant:
         typed = b"\0".join([*self._place, *self._verbs, b"", *self._command])
         return hashlib.sha256(resolved).digest(), hashlib.sha256(typed).digest()
 
-    def is_of_other_script(self, mark: bytes) -> bool:
-        """Return whether the command, as typed, names another existing file in the directory of the claim `mark`."""
-        directory = os.fsdecode(mark.partition(b" ")[2])
-        for index, word in enumerate(map(os.fsdecode, self._command)):
-            ours = Path(word)
-            theirs = Path(directory, word)
-            with suppress(OSError, ValueError):
-                is_missing_program = index == 0 and "/" in word and not ours.exists()
-                if theirs.is_file() and (is_missing_program or not theirs.samefile(ours)):
-                    return True
-        return False
-
     def report_skip(self, mark: bytes) -> None:
         """Log, once per directory, that messages are skipped because of claims that were made elsewhere."""
         if (directory := mark.partition(b" ")[2]) not in self._reported:
             self._reported.add(directory)
             self._notes.log(
                 f"Skipping the messages that this command has handled in {os.fsdecode(directory)!r}: "
-                "if that is another receiver, give each its own script"
+                "if that is another receiver, give each the absolute path of its own script"
             )

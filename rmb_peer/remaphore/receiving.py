@@ -89,8 +89,6 @@ class Receiver:
         self._reply_tasks: TaskSet[asyncio.Task[None]] = TaskSet()
         self._claims = what.retention_ns is not None and not what.once  # every run with `once` gets it
         self._is_terminating = False
-        self.must_finish = False
-        """A command is running that `stop` does not kill."""
         self.handled = 0
         self.stop = asyncio.Event()
         intake = Intake(
@@ -176,8 +174,6 @@ class Receiver:
         rival = await self._record(DurableMessages.rival_claim, resolved, encoded, mark)
         if rival is None and typed != resolved:
             rival = await self._record(DurableMessages.rival_claim, typed, encoded, mark)
-            if rival and self._claimant.is_of_other_script(rival):
-                return True
         if rival:
             self._claimant.report_skip(rival)
         return rival is None
@@ -235,15 +231,15 @@ class Receiver:
         matched = self._what.passing.matched_name(message.destination)
         limit = self._reply_bytes_max() if message.wants_reply else 0
         environment = program.environment(message, matched)
-        kill = asyncio.Event() if self._claims else self.stop  # a claimed message would not run again
-        self.must_finish = self._claims
-        outcome = await execute.run(argv, environment, limit, kill, captures=message.wants_reply or self._what.once)
-        self.must_finish = False
+        captures = message.wants_reply or self._what.once
+        outcome = await execute.run(argv, environment, limit, self.stop, captures=captures)
         self._notes.log(program.log_line(outcome.exit_code, argv))
         if outcome.failure:
             self._notes.log(f"ERROR: {outcome.failure}")
         if outcome.may_start_later and self._claims:
             return None
+        if outcome.failure and self._claims and self.stop.is_set():
+            self._notes.log("ERROR: -t ended the command, and its message will not run again: send it again")
         payload = replies.answer(outcome.exit_code, outcome.output)
         if outcome.left_out or len(payload) > limit > 0:
             head = payload[: limit - replies.CUT_MARK_BYTES_MAX]
@@ -299,15 +295,10 @@ async def receive(what: ReceiveOptions, dialer: Dialer, notes: StderrWriter) -> 
             return 1
         left_s = None if deadlines.end_s is None else max(0.0, deadlines.end_s - asyncio.get_running_loop().time())
         await asyncio.wait({listening, working}, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
-        has_failed = listening.done() and not working.done()
-        if receiver.must_finish:
-            notes.log("Stopping after this message")
-        elif has_failed:
+        if listening.done() and not working.done():
             listening.result()
-        receiver.stop.set()  # kills any other running command; its output so far is the reply
+        receiver.stop.set()  # kills a running command; its output so far is the reply
         await working
-        if has_failed:
-            listening.result()
     finally:
         for task in (working, listening):
             task.cancel()

@@ -86,38 +86,23 @@ async def test_other_verbs_or_another_spelling_repeat_nothing(site):
 
 
 @pytest.mark.parametrize("command", [["./deploy"], ["sh", "deploy"]])
-async def test_scripts_of_one_name_in_two_directories_each_get_every_message(site, monkeypatch, tmp_path, command):
+async def test_a_new_release_directory_repeats_nothing_and_is_reported(site, monkeypatch, tmp_path, command):
     await site.send("1", "2")
-    (other := tmp_path / "other").mkdir()
-    shutil.copy(site.script, other)
-    for directory in (tmp_path, other, other, tmp_path):
-        monkeypatch.chdir(directory)
-        await site.receive_one(command)
-        assert site.ran() == ["1", "1", "2", "2"][: len(site.ran())]
-
-
-async def test_a_missing_script_is_not_taken_for_that_of_another_directory(site, monkeypatch, tmp_path):
-    await site.send("1")
-    await site.receive_one()
-    (other := tmp_path / "other").mkdir()
-    monkeypatch.chdir(other)
-    receiver = asyncio.ensure_future(site.receive_one())
-    await until(lambda: "no such file" in str(site.log))
-    shutil.copy(site.script, other)
-    await receiver
-    assert site.ran() == ["1", "1"]
-
-
-async def test_a_moved_directory_repeats_nothing_and_is_reported(site, monkeypatch, tmp_path):
-    await site.send("1", "2")
-    (old := tmp_path / "old").mkdir()
-    shutil.copy(site.script, old)
-    monkeypatch.chdir(old)
-    await site.receive_one()
-    old.rename(tmp_path / "new")
-    await site.receive_one()
+    await site.receive_one(command)
+    (release := tmp_path / "release").mkdir()
+    shutil.copy(site.script, release)
+    monkeypatch.chdir(release)
+    await site.receive_one(command)
     assert site.ran() == ["1", "2"]
-    assert str(old) in str(site.log)
+    assert f"has handled in {str(tmp_path)!r}" in str(site.log)
+
+
+async def test_scripts_with_absolute_paths_each_get_every_message(site, tmp_path):
+    await site.send("1")
+    (other := tmp_path / "other").mkdir()
+    for script in (site.script, shutil.copy(site.script, other)):
+        await site.receive_one([str(script)])
+    assert site.ran() == ["1", "1"]
 
 
 @pytest.mark.parametrize("limit", ["WAITING_MAX", "WAITING_BYTES_MAX", "SeenSet"])
@@ -170,7 +155,7 @@ def test_the_stored_copy_of_a_dropped_live_message_is_accepted_once(tmp_path):
     assert (len(accepted), log) == (1, ["Message error: full"])
 
 
-async def test_the_timeout_lets_the_command_finish(site, monkeypatch):
+async def test_the_timeout_kills_the_command_and_says_that_its_message_is_used_up(site, monkeypatch):
     await site.send("1", "2")
     site.script.write_text(
         site.script.read_text().replace("echo", "touch begun; until [ -e go ]; do sleep 0.01; done; echo")
@@ -182,11 +167,11 @@ async def test_the_timeout_lets_the_command_finish(site, monkeypatch):
         return await until_ready(listener, running, None)
 
     monkeypatch.setattr(receiving, "until_ready", until_begun)
-    receiver = asyncio.ensure_future(site.receive_one(timeout_ns=1))
-    await until(lambda: receiver.done() or "Stopping after this message" in site.log)
+    await asyncio.wait_for(site.receive_one(timeout_ns=1), PATIENCE_S)
+    assert "send it again" in str(site.log)
     site.script.with_name("go").touch()
-    await receiver
-    assert site.ran() == ["1"]
+    await site.receive_one()
+    assert site.ran() == ["2"]
 
 
 async def test_a_background_process_does_not_hold_up_the_receiver(site):
