@@ -10,9 +10,9 @@ from contextlib import AbstractContextManager, ExitStack, nullcontext
 from pathlib import Path
 from typing import BinaryIO
 
-from rmb_peer.bao.core import Check, ChunkRanges, Planner, VerificationFailed, WrongArgument
+from rmb_peer.bao.core import Check, ChunkRanges, Planner, VerificationFailed
 from rmb_peer.bao.core.engines.constants import CHUNK_BYTES, PAIR_BYTES
-from rmb_peer.bao.core.geometry import HEADER_BYTES, pairs_bytes
+from rmb_peer.bao.core.geometry import HEADER_BYTES
 from rmb_peer.bao.files.file_repair import FileRepair
 from rmb_peer.bao.files.reading import FileBytes, stream_as_it_comes, stream_pieces
 from rmb_peer.bao.files.verify import findings
@@ -26,6 +26,7 @@ from rmb_peer.commands.bao_common import (
     source_name,
     threads_of,
 )
+from rmb_peer.commands.bao_outboard import require_outboard
 from rmb_peer.commands.bao_stored import open_stored
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
 from rmb_peer.commands.shared.payload_text import printable
@@ -51,11 +52,8 @@ def repair(arguments: argparse.Namespace) -> int:
         stored = open_stored(arguments, content, outboard, engine, copy, slice_size)
         store = stored.store
         check = Check(store, arguments.root, engine)
-        if change and _is_no_outboard(arguments, check, outboard.size - pairs_bytes(store.size, 0)):
-            raise WrongArgument(
-                f"{printable(str(arguments.outboard))} is not an outboard for this root, and is not overwritten: "
-                "give the file that `bao encode` wrote, or an empty one; a copy goes after --from"
-            )
+        if change:
+            require_outboard(arguments, check, store, outboard, [content] if copy is None else [content, copy])
         surplus = max(0, content.size - store.size)
         planner = Planner(check)
         with progress("verifying", store.size, not arguments.quiet) as advance:
@@ -108,14 +106,6 @@ def repair(arguments: argparse.Namespace) -> int:
                        "give another copy with --from, or a slice of these chunks with --from-slice")  # fmt: skip
         return EXIT_FAILED
     return EXIT_OK
-
-
-def _is_no_outboard(arguments: argparse.Namespace, check: Check, beyond_any_tree: int) -> bool:
-    """Return whether the given outboard is another input, or is too long for any chunk log and has wrong hashes."""
-    inputs = arguments.file, arguments.copy, arguments.from_slice
-    return any(Path(arguments.outboard).samefile(one) for one in inputs if one not in (None, STREAM)) or (
-        beyond_any_tree > HEADER_BYTES and (damage := check.edge(False)) is not None and damage.item == "parent"
-    )
 
 
 def _source(name: str) -> AbstractContextManager[BinaryIO]:

@@ -287,6 +287,37 @@ def test_repair_does_not_take_content_for_the_outboard(content: Path, root: str,
     assert bao("repair", content, outboard, "--root", root, "--size", SIZE, "--from", copy) == 0
 
 
+@pytest.mark.parametrize("lines", [1, 10, 5000])
+def test_repair_does_not_overwrite_an_unrelated_file(content: Path, root: str, tmp_path: Path, lines: int) -> None:
+    notes = tmp_path / "notes"
+    notes.write_text("a line\n" * lines)
+    assert bao("repair", content, notes, "--root", root) == 2
+    assert notes.read_text() == "a line\n" * lines
+
+
+def test_repair_names_the_order_of_an_intact_outboard(
+    content: Path, root: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    outboard = Path(f"{content}.bao4")
+    pairs = outboard.read_bytes()
+    assert bao("repair", content, outboard, "--root", root, "--order", "post") == 2
+    assert "use --order pre" in capsys.readouterr().err
+    assert outboard.read_bytes() == pairs
+
+
+@pytest.mark.parametrize("order", ["pre", "post"])
+def test_repair_rebuilds_an_outboard_however_it_is_damaged(tmp_path: Path, order: str) -> None:
+    content, outboard, data = tmp_path / "content", tmp_path / "pairs", pattern(20 * GROUP + 1)
+    content.write_bytes(data)
+    root, pairs = encode_outboard(data, 4, order)
+    cut = [pairs[:length] for length in (1, 40, 65, 130, 200, 700)]
+    outdated = encode_outboard(bytes(7 * GROUP + 5), 4, order)[1] + b"x"
+    for damaged in (*cut, outdated, bytes(100), b"\xff" * 2000, pattern(len(pairs)), flipped(pairs, 0) + data):
+        outboard.write_bytes(damaged)
+        assert bao("repair", content, outboard, "--root", root.hex(), "--order", order) == 0
+        assert outboard.read_bytes()[: len(pairs)] == pairs
+
+
 def test_a_bad_slice_changes_nothing_wrongly(content: Path, root: str, tmp_path: Path) -> None:
     """A slice that is damaged, cut, or of other content: what it proves is written, nothing else, exit code 1."""
     outboard, whole, part = Path(f"{content}.bao4"), tmp_path / "whole", tmp_path / "part"
