@@ -6,6 +6,8 @@ from collections import Counter
 from collections.abc import Hashable, Iterable
 from typing import NamedTuple
 
+from rmb_peer.bridges.core.parts import part_bytes
+from rmb_peer.bridges.objects.ownership import KeyInUse
 from rmb_peer.bridges.objects.subscriber_db import PendingObject
 from rmb_peer.bridges.restarts import short
 from rmb_peer.runtime.logs import event, get_logger
@@ -18,6 +20,11 @@ An object beyond the limit is added only if it fails again when there is room.
 
 RESTARTS_MAX = 3
 """Number of an object's downloads in a row that newer versions cut short, from which on the status reports it."""
+
+RETRY_S_FIRST = 0.25
+RETRY_S_PER_MIB = 1.0
+RETRY_S_MAX = 600.0
+"""The backoff for an object whose data was downloaded but not stored. It starts with the data's size, and doubles."""
 
 STARTING = "not asked yet"
 
@@ -37,6 +44,14 @@ class Failure(NamedTuple):
         return f"{self.reason} (object {short(self.key)})"
 
 
+class _Retry(NamedTuple):
+    """The backoff of an object: its change number, the latest delay, and the monotonic time at which that ends."""
+
+    number: int
+    delay_s: float
+    due_s: float
+
+
 class Failures:
     """The current failures in replicating one remote S3 bucket.
 
@@ -54,6 +69,7 @@ class Failures:
         self.restarts: Counter[int] = Counter()
         self.feed = STARTING
         self.sidecar = ""
+        self._retries: dict[int, _Retry] = {}
         self._progress: Hashable = None
         self._moved_s = time.monotonic()
 
@@ -65,6 +81,21 @@ class Failures:
             if one.id in self.stuck or len(self.stuck) < STUCK_MAX:
                 self.stuck[one.id] = Failure(one.key, why, time.monotonic())
         self._count(why, is_new=is_new)
+
+    def postpone(self, one: PendingObject, error: Exception) -> None:
+        """Delay the next download of `one`, because `error` has kept the downloaded data from being stored."""
+        if isinstance(error, KeyInUse):  # the next attempt skips the object
+            return
+        delay_s = RETRY_S_FIRST + RETRY_S_PER_MIB * min(one.size, part_bytes(one.size)) / 2**20
+        if (last := self._retries.get(one.id)) and last.number == one.number:
+            delay_s = 2 * last.delay_s
+        delay_s = min(delay_s, RETRY_S_MAX)
+        self._retries[one.id] = _Retry(one.number, delay_s, time.monotonic() + delay_s)
+
+    def is_due(self, one: PendingObject) -> bool:
+        """Return whether `one` may be tried now. A new change of a postponed object does not wait."""
+        last = self._retries.get(one.id)
+        return last is None or last.number != one.number or last.due_s <= time.monotonic()
 
     def superseded(self, *objects: PendingObject) -> None:
         """Record that newer versions have cut the download of these objects short."""
@@ -106,6 +137,7 @@ class Failures:
         for row in rows:
             self.stuck.pop(row, None)
             self.restarts.pop(row, None)
+            self._retries.pop(row, None)
 
     def stalled_s(self, progress: Hashable) -> float:
         """Return for how many seconds replication has stalled, that is, how long the argument has stayed the same.

@@ -27,7 +27,7 @@ class Lane:
 
     def __init__(
         self, notes: SubscribedBucket, sizes: range, work: Callable[[Sequence[PendingObject]], Awaitable[None]],
-        busy: set[int], *, batch: int, under_way: int,
+        busy: set[int], *, batch: int, under_way: int, is_due: Callable[[PendingObject], bool] = lambda one: True,
     ) -> None:  # fmt: skip
         """Set up a scheduler (lane) for the S3 objects still to be replicated whose size in bytes is in `sizes`.
 
@@ -38,12 +38,14 @@ class Lane:
             busy: row ids of the objects that any lane is processing; shared by all lanes.
             batch: maximum objects per call of `work`.
             under_way: maximum concurrent calls of `work`.
+            is_due: false for an object that has to wait for a backoff of its own.
         """
         self._notes = notes
         self._sizes = sizes
         self._work = work
         self._busy = busy
         self._batch = batch
+        self._is_due = is_due
         self._slots = asyncio.Semaphore(under_way)
         self.news = asyncio.Event()
 
@@ -70,7 +72,7 @@ class Lane:
             await self._slots.acquire()
             busy = set(self._busy)  # an object that finishes during the query may still be in its result
             found = await asyncio.to_thread(self._notes.wanted, after, self._batch, self._sizes[0], self._sizes[-1])
-            free = [one for one in found if one.id not in busy and one.id not in self._busy]
+            free = [one for one in found if one.id not in busy and one.id not in self._busy and self._is_due(one)]
             if free:
                 self._busy.update(one.id for one in free)
                 tasks.create_task(self._do(free))

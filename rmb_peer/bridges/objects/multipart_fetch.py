@@ -87,6 +87,13 @@ class LargeFetch:
         identity, _, self._upload = (wanted.upload or "").partition(" ")
         self._is_upload_ours = identity in (self._identity, wanted.root.hex())  # 0.5.0 recorded only the root
         self.done_bytes = 0
+        self._has_downloaded = False
+        self._has_stored_part = False
+
+    @property
+    def is_wasteful(self) -> bool:
+        """Whether data was downloaded, and another attempt would have to download all of it again."""
+        return self._has_downloaded and not self._has_stored_part
 
     async def run(self) -> str:
         """Download the object, store it in the local bucket, and return its ETag.
@@ -241,6 +248,7 @@ class LargeFetch:
         file.truncate(len(span))
         await self._fill(file, span)
         part = await self._store.upload_part(*self._target, self._upload, number, file)
+        self._has_stored_part = True
         free_files.append(file)
         return part
 
@@ -274,6 +282,7 @@ class LargeFetch:
         for _ in range(WRONG_MAX):
             self._transfer.check_path(self._wanted)
             (data,), twin = await self._transfer.ask([Piece(self._wanted.root, start, reservation.length)], reservation)
+            self._has_downloaded = True
             damage = await keep(start, data)
             if damage is None:
                 self.done_bytes += reservation.length

@@ -38,6 +38,8 @@ _LOG = get_logger("bridge")
 LOOKUPS = 16
 """Number of objects that are looked up in the local bucket concurrently."""
 
+FOREIGN = "another object has its key here, and is not overwritten"
+
 # Releases that do not know this table ignore it, so the format version stays the same.
 _FORGET = "BEGIN DELETE FROM intents WHERE subscription = old.subscription AND key = old.key; END"
 _INTENTS = (
@@ -65,6 +67,10 @@ _ADD = (
 _SET_VERSION = (
     "UPDATE objects SET size = :size, root = :root, headers = :headers WHERE subscription = :id AND key = :key"
 )
+
+
+class KeyInUse(StoreError):
+    """Another writer's object has the key that was to be written."""
 
 
 class _Copy(NamedTuple):
@@ -130,8 +136,20 @@ class Ownership:
 
     async def is_foreign(self, one: PendingObject) -> bool:
         """Return whether the key of `one` holds an object that the subscription is not known to have written."""
+        try:
+            await self.replaceable(one)
+        except KeyInUse:
+            return True
+        return False
+
+    async def replaceable(self, one: PendingObject) -> str | None:
+        """Return the ETag of the own object at the key of `one`, or `None` if there is none; else raise `KeyInUse`."""
         there = await self._local.head(one.key)
-        return there is not None and there[0].etag != one.held_etag and not await self._recognize(one, *there)
+        if there is None:
+            return None
+        if there[0].etag != one.held_etag and not await self._recognize(one, *there):
+            raise KeyInUse(FOREIGN)
+        return there[0].etag
 
     async def give_up(self, key: str) -> None:
         """Note in its sidecar that a copy outlives its source, so that no later comparison deletes it."""

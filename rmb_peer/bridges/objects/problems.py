@@ -6,9 +6,10 @@ An archive may hold millions of them, so they are kept in a temporary SQLite dat
 import sqlite3
 import weakref
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from rmb_peer.bridges.core.object_requests import PROBLEMS_MAX, Problem
+from rmb_peer.bridges.objects.publisher_db import ObjectRef
 from rmb_peer.bridges.s3.store import Version
 
 ARCHIVED_RETRY_S = 6 * 3600.0
@@ -20,6 +21,9 @@ least a day.
 
 DENIED_S = 15.0
 """Seconds for which an object is reported as unreadable after S3 denied a read that a subscriber had requested."""
+
+RETRIED_MAX = 8
+"""Maximum number of unreadable objects with the same content that are tried again for one request."""
 
 
 class Problems:
@@ -85,6 +89,16 @@ class Problems:
             ).fetchone():
                 due.append(key)
         return due
+
+    def to_try(self, equal: Sequence[ObjectRef]) -> list[ObjectRef]:
+        """Return which of the objects `equal`, which have the same content, to try reading, in order.
+
+        All without a recorded error come first. The others take turns, those whose error expires first.
+        """
+        query = "SELECT until_s FROM problems WHERE key = ?"
+        until_s = {one.key: row[0] for one in equal if (row := self._rows.execute(query, (one.key,)).fetchone())}
+        ordered = sorted(equal, key=lambda one: until_s.get(one.key, 0))
+        return ordered[: len(equal) - len(until_s) + RETRIED_MAX]
 
     def expire(self, listing_began_s: float) -> None:
         """Drop outdated S3 read errors after a complete scan of the bucket's keys that began at `listing_began_s`.

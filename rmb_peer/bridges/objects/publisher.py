@@ -29,7 +29,7 @@ from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.objects.hashing import ObjectHasher
 from rmb_peer.bridges.objects.listings import Listings, stall_alarm
 from rmb_peer.bridges.objects.problems import Problems
-from rmb_peer.bridges.objects.publisher_db import HashedObject, PublishedBucket
+from rmb_peer.bridges.objects.publisher_db import HashedObject, ObjectRef, PublishedBucket
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
 from rmb_peer.bridges.objects.recent_objects import RecentObjects
 from rmb_peer.bridges.objects.sidecars import Sidecars
@@ -143,6 +143,10 @@ class Publisher:
     def cached(self, root: bytes) -> bytes | None:
         """Return the cached content of the recently hashed small S3 object with the BLAKE3 hash `root`, or `None`."""
         return self._cache.get(root)
+
+    async def places(self, root: bytes) -> list[ObjectRef]:
+        """Return the objects from which to try reading the content with the BLAKE3 hash `root`, in order."""
+        return self._problems.to_try(await asyncio.to_thread(self.bucket.find_all, root))
 
     # --- state --------------------------------------------------------------------------------------------------------
 

@@ -317,16 +317,17 @@ class PublishedBucket:
             ]  # fmt: skip
 
     def find(self, root: bytes) -> ObjectRef | None:
-        """Return the key, ETag and size of a published object whose BLAKE3 content hash is `root`, or `None`.
+        """Return the key, ETag and size of a published object whose BLAKE3 content hash is `root`, or `None`."""
+        return next(iter(self.find_all(root, 1)), None)
 
-        Of several such objects the newest is chosen, as it is the least likely to be in archive storage.
-        """
+    def find_all(self, root: bytes, count: int = -1) -> list[ObjectRef]:
+        """Return the published objects with the content hash `root`, newest first; at most `count` if it is given."""
         with self._database.look() as rows:
             found = rows.execute(
-                "SELECT key, etag, size FROM objects WHERE bucket = ? AND root = ? ORDER BY id DESC LIMIT 1",
-                (self._id, root),
-            ).fetchone()
-        return None if found is None or root == GONE else ObjectRef(*found)
+                "SELECT key, etag, size FROM objects WHERE bucket = ? AND root = ? ORDER BY id DESC LIMIT ?",
+                (self._id, root, 0 if root == GONE else count),
+            )
+            return [ObjectRef(*row) for row in found]
 
     def totals(self) -> tuple[int, int]:
         """Return the number of published objects and their total size in bytes."""

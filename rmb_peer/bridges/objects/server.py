@@ -261,22 +261,26 @@ class ObjectServer:
         if kept is not None:
             return await _piece_of(kept, piece)
         async with self._finding:
-            place = await asyncio.to_thread(publisher.bucket.find, piece.root)
-        if place is None:
-            return _CHANGED
-        try:
-            found = await self._read_published(publisher, place, piece)
-        except (StoreError, OSError) as error:
-            if isinstance(error, _NoTree):
-                await asyncio.to_thread(publisher.bucket.doubt, place.key)
-            if isinstance(error, ObjectArchived | AccessDenied):
+            places = await publisher.places(piece.root)
+        why = ARCHIVED if places else _CHANGED
+        for place in places:
+            try:
+                found = await self._read_published(publisher, place, piece)
+            except ObjectArchived as error:
                 publisher.served(place.key, error)
-            else:
+            except AccessDenied as error:
+                publisher.served(place.key, error)
+                why = _why_missing(error)
+            except (StoreError, OSError) as error:  # checking the key again corrects the log, or reports an outage
+                if isinstance(error, _NoTree):
+                    await asyncio.to_thread(publisher.bucket.doubt, place.key)
                 publisher.look([place.key])
-            return _why_missing(error)
-        if not piece.is_outboard:
-            publisher.served(place.key, None)
-        return found
+                return _why_missing(error)
+            else:
+                if not piece.is_outboard:
+                    publisher.served(place.key, None)
+                return found
+        return why
 
     async def _read_published(self, publisher: Publisher, place: ObjectRef, piece: Piece) -> bytes:
         bucket = publisher.bucket.name
@@ -336,6 +340,4 @@ async def _piece_of(content: bytes, piece: Piece) -> bytes:
 def _why_missing(error: Exception) -> str:
     if isinstance(error, _NoTree):
         return "its hash tree is missing"
-    if isinstance(error, ObjectArchived):
-        return ARCHIVED
     return _CHANGED if isinstance(error, ObjectChanged | ObjectGone) else f"the object cannot be read now: {error}"

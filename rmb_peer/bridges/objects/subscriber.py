@@ -13,8 +13,9 @@ import random
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from rmb_peer.bao.core import encode_outboard
@@ -35,7 +36,7 @@ from rmb_peer.bridges.objects.failures import STARTING, Failure, Failures
 from rmb_peer.bridges.objects.lane import RETRY_S_FIRST, Lane
 from rmb_peer.bridges.objects.local import LocalObjects
 from rmb_peer.bridges.objects.multipart_fetch import LargeFetch, Superseded
-from rmb_peer.bridges.objects.ownership import Ownership
+from rmb_peer.bridges.objects.ownership import FOREIGN, Ownership
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter, Rate
 from rmb_peer.bridges.objects.sidecars import Sidecars
 from rmb_peer.bridges.objects.sources import Archived, Ask, NotFetched, NotThere, Sources
@@ -44,7 +45,6 @@ from rmb_peer.bridges.objects.transfer import BATCH_BYTES, TransferContext
 from rmb_peer.bridges.restarts import short, unexpected
 from rmb_peer.bridges.s3.headers import has_headers
 from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store, StoreError
-from rmb_peer.direct.paths import avoiding_relays
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.runtime.logs import event, get_logger
@@ -159,10 +159,11 @@ class BucketFollower:
         self._has_asked = asyncio.Event()
         medium = SMALL_BYTES + 1
         large = part_bytes(0) + 1
+        lane = partial(Lane, notes, busy=self._busy, is_due=self.failures.is_due)
         self._lanes = (
-            Lane(notes, range(medium), self._small, self._busy, batch=BATCH, under_way=BATCHES_UNDER_WAY),
-            Lane(notes, range(medium, large), self._large, self._busy, batch=1, under_way=MEDIUM_UNDER_WAY),
-            Lane(notes, range(large, 2**62), self._large, self._busy, batch=1, under_way=1),
+            lane(range(medium), self._small, batch=BATCH, under_way=BATCHES_UNDER_WAY),
+            lane(range(medium, large), self._large, batch=1, under_way=MEDIUM_UNDER_WAY),
+            lane(range(large, 2**62), self._large, batch=1, under_way=1),
         )
 
     @property
@@ -454,11 +455,12 @@ class BucketFollower:
             return None
         key = self.subscription.prefix + one.key
         try:
-            etag = await self._store.put(self.subscription.local, key, content, one.headers)
+            etag = await self._store_for(one).put(self.subscription.local, key, content, one.headers)
             if outboard:
                 await self._store.put(self.subscription.local, outboard_key(key), outboard)
         except StoreError as error:
             self.failures.failed(str(error), one)
+            self.failures.postpone(one, error)
             return None
         self.rate.add(time.monotonic(), len(content))
         return one, etag
@@ -542,7 +544,7 @@ class BucketFollower:
         if fetch is not None and one.size > COPY_BYTES_MAX:
             made = await fetch.copy(source, etag)
         else:
-            made = await self._store.copy(bucket, key, source, etag, one.headers)
+            made = await self._store_for(one).copy(bucket, key, source, etag, one.headers)
         if one.size > GROUP_BYTES and source != (bucket, key):
             outboard = source[0], outboard_key(source[1])
             with suppress(ObjectGone):  # only needed to serve the object to other bridges
@@ -551,8 +553,13 @@ class BucketFollower:
         return made
 
     async def _overwrite_conflict(self, one: PendingObject) -> str:
-        is_foreign = await self._ownership.is_foreign(one)
-        return "another object has its key here, and is not overwritten" if is_foreign else ""
+        return FOREIGN if await self._ownership.is_foreign(one) else ""
+
+    def _store_for(self, one: PendingObject) -> S3Store:
+        """Return the client that writes `one`. Another writer may take the key while the object is in transit."""
+        if self.subscription.overwrite:
+            return self._store
+        return self._store.replacing(partial(self._ownership.replaceable, one))
 
     async def _may_delete(self, one: PendingObject) -> bool:
         has_written = one.held_etag is not None or bool(await asyncio.to_thread(self._ownership.written, one.key))
@@ -565,9 +572,17 @@ class BucketFollower:
         return True
 
     async def _remove(self, one: PendingObject) -> None:
-        """Delete the local copy of an object that the publisher deleted, unless another writer has replaced it."""
+        """Delete the local copy of an object that the publisher deleted, unless another writer has replaced it.
+
+        A deletion outside the selection is skipped like a download, so it applies once the key is selected again.
+        """
         policy = self.subscription
         key = policy.prefix + one.key
+        why = policy.refusal(one.key, 0)
+        if why and policy.deletes and one.held_etag is not None and await self.local.head(one.key):
+            self.counts["deletions not applied"] += 1
+            await asyncio.to_thread(self.notes.left, one, f"deleted at the source, but kept: {why}")
+            return
         if policy.follows_deletion(one.key) and one.held_etag is not None:
             await asyncio.to_thread(self.notes.tombstones.add, one.key)
         if await self._may_delete(one):
@@ -584,7 +599,7 @@ class BucketFollower:
 
     def _fetch_of(self, one: PendingObject) -> LargeFetch:
         target = self.subscription.local, self.subscription.prefix + one.key
-        return LargeFetch(self._store, target, one, self.notes, self._transfer, self._folder)
+        return LargeFetch(self._store_for(one), target, one, self.notes, self._transfer, self._folder)
 
     async def _large(self, batch: Sequence[PendingObject]) -> None:
         (one,) = batch
@@ -596,20 +611,26 @@ class BucketFollower:
             if await self._complete_locally(one, fetch):
                 await fetch.clear_away()
             elif is_ours:
-                await asyncio.to_thread(self._ownership.intend, [one])
                 try:
-                    with avoiding_relays(one.size > self.subscription.relay_bytes):
-                        etag = await fetch.run()
+                    await self._download(one, fetch)
                 except Archived:
                     await self._leave_out(one, ARCHIVED)
-                    return
-                with fetch.outboard.open("rb") as file:
-                    key = outboard_key(self.subscription.prefix + one.key)
-                    if fetch.outboard.stat().st_size <= PUT_BYTES_MAX:
-                        await self._store.put(self.subscription.local, key, file)
-                fetch.outboard.unlink()
-                await fetch.clear_away()
-                await self._mark_stored([(one, etag)], "fetched")
+                except (StoreError, OSError) as error:
+                    if fetch.is_wasteful:
+                        self.failures.postpone(one, error)
+                    raise
+
+    async def _download(self, one: PendingObject, fetch: LargeFetch) -> None:
+        await asyncio.to_thread(self._ownership.intend, [one])
+        with self.sources.directly(one.root) if one.size > self.subscription.relay_bytes else nullcontext():
+            etag = await fetch.run()
+        with fetch.outboard.open("rb") as file:
+            key = outboard_key(self.subscription.prefix + one.key)
+            if fetch.outboard.stat().st_size <= PUT_BYTES_MAX:
+                await self._store.put(self.subscription.local, key, file)
+        fetch.outboard.unlink()
+        await fetch.clear_away()
+        await self._mark_stored([(one, etag)], "fetched")
 
     async def _mark_stored(self, objects: Sequence[tuple[PendingObject, str]], how: str) -> None:
         self.counts[how] += len(objects)

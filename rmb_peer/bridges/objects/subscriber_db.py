@@ -176,7 +176,7 @@ class SubscribedBucket:
         """Load or create the database state of the subscription `wanted` to a bucket of the publisher with the key
         `author`.
 
-        With `reconsider`, objects that were skipped are queued to be fetched again, as the settings may have changed.
+        With `reconsider`, skipped downloads and deletions are queued again, as the settings may have changed.
         """
         self._database = database
         self._author = author
@@ -197,7 +197,8 @@ class SubscribedBucket:
                 rows.execute("INSERT OR IGNORE INTO totals VALUES (?, ?, 0, 0)", (self.id, state))
             if reconsider:
                 rows.execute(
-                    "UPDATE objects SET state = ? WHERE subscription = ? AND state = ?", (WANTED, self.id, LEFT)
+                    "UPDATE objects SET state = iif(root = ?, ?, ?) WHERE subscription = ? AND state = ?",
+                    (GONE, self._deleted_state, WANTED, self.id, LEFT),
                 )
         self.tombstones = Tombstones(database, self.id)
 

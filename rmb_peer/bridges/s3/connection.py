@@ -6,6 +6,7 @@ import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
+from rmb_peer.bridges.s3.conditions import allow_conditions
 from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.s3.write_guard import WriteGuard
 
@@ -55,6 +56,7 @@ class Connection:
                 self._client = None
                 self._is_outdated = False
                 client = self.login.client(self._size)
+                allow_conditions(client)
                 if self._guard is not None:
                     self._guard.install(client)
                 self._client = client

@@ -7,7 +7,7 @@ import asyncio
 import base64
 import copy
 import hashlib
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -15,6 +15,7 @@ from email.utils import mktime_tz, parsedate_tz
 from functools import partial
 from typing import Any, BinaryIO, TypeVar
 
+from rmb_peer.bridges.s3.conditions import CONDITION
 from rmb_peer.bridges.s3.connection import Connection
 from rmb_peer.bridges.s3.headers import Headers as Headers
 from rmb_peer.bridges.s3.headers import WriteOptions, headers_of, tags_header
@@ -113,6 +114,7 @@ class S3Store:
         """Store the settings; the connection is made on the first request. `guard` fences all writes."""
         self._connection = Connection(login, CONNECTIONS, guard)
         self.options = WriteOptions()
+        self._replaceable: Callable[[], Awaitable[str | None]] | None = None
 
     @property
     def login(self) -> S3Login:
@@ -139,6 +141,16 @@ class S3Store:
         view.options = options
         return view
 
+    def replacing(self, replaceable: Callable[[], Awaitable[str | None]]) -> "S3Store":
+        """Return a copy of this client for writing one object, whose key other writers may use too.
+
+        `replaceable` is called just before the object is written. It returns the ETag that may be replaced, or `None`
+        if there is no object. It raises `StoreError` to prevent the write.
+        """
+        view = copy.copy(self)
+        view._replaceable = replaceable
+        return view
+
     async def close(self) -> None:
         """Shut down the thread pool and close the connections."""
         await self._connection.close()
@@ -155,6 +167,18 @@ class S3Store:
             if is_write and not request.done():
                 abandoned[request] = bucket, key
                 request.add_done_callback(abandoned.pop)
+
+    async def _write(self, work: Callable[..., T], bucket: str, key: str) -> T:
+        """Write an object with `work(s3, **condition)`, within the restriction of `replacing`."""
+        if self._replaceable is not None:
+            etag = await self._replaceable()
+            headers = {"If-None-Match": "*"} if etag is None else {"If-Match": _quoted(etag)}
+            try:
+                return await self._call(partial(work, **{CONDITION: headers}), bucket, key, is_write=True)
+            except (ObjectChanged, _Unsupported) as error:  # some servers reject even a condition that holds
+                if error.code in _LOST_UPLOAD or await self._replaceable() != etag:
+                    raise
+        return await self._call(work, bucket, key, is_write=True)
 
     def _run(self, work: Callable[[Any], T], bucket: str, key: str) -> T:
         from botocore.exceptions import ClientError, EndpointConnectionError, HTTPClientError, NoCredentialsError
@@ -296,10 +320,14 @@ class S3Store:
     async def put(self, bucket: str, key: str, data: bytes | BinaryIO, headers: Headers = ()) -> str:
         """Upload an object from bytes or an open file in one request, and return its ETag."""
         kept = self.options.arguments(key, headers)
-        response = await self._call(
-            lambda s3: self._upload(s3.put_object, data, Bucket=bucket, Key=key, **kept), bucket, key, is_write=True
-        )
-        return _etag(response)
+        start = data.tell() if hasattr(data, "tell") else 0
+
+        def put(s3: Any, **condition: Any) -> str:
+            if hasattr(data, "seek"):
+                data.seek(start)
+            return _etag(self._upload(s3.put_object, data, Bucket=bucket, Key=key, **kept, **condition))
+
+        return await self._write(put, bucket, key)
 
     async def copy(self, bucket: str, key: str, source: tuple[str, str], etag: str, headers: Headers) -> str:
         """Copy an object of up to 5 GiB to `bucket` and `key` within the S3 server, and return the copy's ETag.
@@ -307,10 +335,10 @@ class S3Store:
         `source` is the original's bucket and key, and must still have the ETag `etag`. `headers` replace its metadata.
         """
         kept = self.options.arguments(key, headers)
-        if self.options.tags:
+        if self.options.tags or source != (bucket, key):
             kept["TaggingDirective"] = "REPLACE"
 
-        def copy(s3: Any) -> str:
+        def copy(s3: Any, **condition: Any) -> str:
             response = s3.copy_object(
                 Bucket=bucket,
                 Key=key,
@@ -318,14 +346,15 @@ class S3Store:
                 CopySourceIfMatch=_quoted(etag),
                 MetadataDirective="REPLACE",
                 **kept,
+                **condition,
             )
             return _etag(response["CopyObjectResult"])
 
-        return await self._copied(copy, bucket, key)
+        return await self._copied(self._write(copy, bucket, key))
 
-    async def _copied(self, work: Callable[[Any], T], bucket: str, key: str) -> T:
+    async def _copied(self, request: Awaitable[T]) -> T:
         try:
-            return await self._call(work, bucket, key, is_write=True)
+            return await request
         except (ObjectArchived, AccessDenied, _Unsupported) as error:
             raise CopyRejected(f"cannot copy: {error}") from None
 
@@ -378,7 +407,7 @@ class S3Store:
             )
             return Part(number, str(response["CopyPartResult"]["ETag"]), len(span))
 
-        return await self._copied(copy, bucket, key)
+        return await self._copied(self._call(copy, bucket, key, is_write=True))
 
     async def parts(self, bucket: str, key: str, upload: str) -> list[Part]:
         """Return the parts that have been uploaded to a multipart upload.
@@ -420,7 +449,12 @@ class S3Store:
         return None
 
     async def abort_uploads(self, bucket: str, key: str) -> None:
-        """Abort the unfinished uploads of an object, if the login may list and abort them."""
+        """Abort the unfinished uploads of an object, if the login may list and abort them.
+
+        A client from `replacing` aborts none, because they may be another writer's.
+        """
+        if self._replaceable is not None:
+            return
         with suppress(AccessDenied):
             for upload in await self.uploads(bucket, key):
                 await self.abort(bucket, key, upload)
@@ -429,13 +463,12 @@ class S3Store:
         """Complete a multipart upload and return the object's ETag. Abort an upload that can never complete."""
         listed = [{"PartNumber": part.number, "ETag": part.etag} for part in sorted(parts, key=lambda one: one.number)]
 
-        def complete(s3: Any) -> str:
-            return _etag(
-                s3.complete_multipart_upload(Bucket=bucket, Key=key, UploadId=upload, MultipartUpload={"Parts": listed})
-            )
+        def complete(s3: Any, **condition: Any) -> str:
+            arguments = {"Bucket": bucket, "Key": key, "UploadId": upload, "MultipartUpload": {"Parts": listed}}
+            return _etag(s3.complete_multipart_upload(**arguments, **condition))
 
         try:
-            return await self._call(complete, bucket, key, is_write=True)
+            return await self._write(complete, bucket, key)
         except StoreError as error:
             if error.code in _LOST_UPLOAD:
                 await self.abort(bucket, key, upload)

@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
+from rmb_peer.bridges.s3.conditions import CONDITION
 from rmb_peer.bridges.s3.listing import confirm_absence
 from rmb_peer.runtime.logs import event, get_logger
 
@@ -52,7 +53,7 @@ class WriteGuard:
         from botocore.awsrequest import AWSResponse
         from botocore.exceptions import ClientError
 
-        if operation in self._unconditional:
+        if operation in self._unconditional or context.get(CONDITION):
             return None
         try:
             headers["If-Match"] = client.head_object(**context["object"])["ETag"]

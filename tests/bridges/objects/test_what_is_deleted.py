@@ -107,6 +107,22 @@ async def test_copies_outside_the_selection_stay_and_do_not_count_as_deletions(p
     assert set(await sync(a, b, max_delete=DeleteLimit(1), **selection)) == {"b", "dir/c", "empty"}
 
 
+async def test_an_excluded_deletion_is_shown_and_applies_within_the_limit_once_it_is_selected(pair):
+    a, b = pair
+    await sync(a, b)
+    await empty(a.store)
+    assert await sync(a, b, exclude=("*",)) == OBJECTS
+    await b.store.delete("into", "empty")
+    async with a.publishing("out"):
+        async with b.following(a, "out", "into", exclude=("*",)) as follower:
+            await until(lambda: follower.is_complete)
+            assert test_verifying.problems(follower) == dict.fromkeys(("a", "b", "dir/c"), "left out")
+        async with b.following(a, "out", "into", max_delete=DeleteLimit(2)) as follower:
+            await until(lambda: follower.deletions.held == 3)
+            assert not follower.counts["removed"]
+    assert await sync(a, b) == {}
+
+
 async def move(store, key, content):
     """Give a copy another ETag, as a tool that uploads in parts does."""
     upload = await store.begin_upload("into", key, ())

@@ -1,0 +1,124 @@
+"""Which object a publisher reads, and what a subscriber's write replaces and costs. On a real S3 server."""
+
+import asyncio
+import random
+from urllib.parse import urlsplit
+
+import pytest
+
+from rmb_peer.bridges.core import parts
+from rmb_peer.bridges.objects import failures
+from rmb_peer.bridges.objects import publisher as publisher_module
+from rmb_peer.bridges.s3.headers import TAGS, WriteOptions
+from tests.bridges.objects import test_verifying
+from tests.bridges.objects.test_verifying import OBJECTS, problems
+from tests.support.objects import becomes, sides
+from tests.support.s3 import contents, intercept, rejection, s3_store
+from tests.support.waiting import NEVER_S, until
+
+pytestmark = test_verifying.pytestmark
+server = test_verifying.server
+pair = test_verifying.pair
+
+SMALL, MEDIUM, LARGE = 10, (1 << 20) + 1, (5 << 20) + 1
+
+
+@pytest.fixture(autouse=True)
+def small_parts(monkeypatch):
+    monkeypatch.setattr(parts, "PART_BYTES", 5 << 20)
+
+
+def is_write(request, path):
+    """Return whether `request` makes an object appear at `path`."""
+    url = urlsplit(request.url)
+    is_completion = request.method == "POST" and "uploadId" in url.query
+    return url.path == path and (is_completion or (request.method == "PUT" and not url.query))
+
+
+@pytest.mark.parametrize(("size", "moment"), [(SMALL, "download"), (MEDIUM, "write"), (LARGE, "write")])
+async def test_without_overwrite_an_object_that_appears_during_a_transfer_stays(pair, size, moment):
+    a, b = pair
+    loop = asyncio.get_running_loop()
+    ask = a.server.contents
+
+    async def write_first(*request):
+        await a.store.put("into", "new", b"own")
+        return await ask(*request)
+
+    def rule(request):
+        if is_write(request, "/into/new") and moment == "write":
+            asyncio.run_coroutine_threadsafe(a.store.put("into", "new", b"own"), loop).result()
+
+    intercept(b.store, rule)
+    upload = await a.store.begin_upload("into", "new", ())
+    async with a.publishing("out"), b.following(a, "out", "into", overwrite=False) as follower:
+        await until(lambda: follower.is_complete)
+        if moment == "download":
+            a.server.contents = write_first
+        await a.store.put("out", "new", random.Random(1).randbytes(size))
+        await until(lambda: follower.counts["left out"] or follower.notes.totals().held > len(OBJECTS))
+        await until(lambda: follower.is_complete)
+        assert problems(follower) == {"new": "left out"}
+    assert (await contents(b.store, "into"))["new"] == b"own"
+    assert await a.store.uploads("into", "new") == [upload]
+    await a.store.abort("into", "new", upload)
+
+
+@pytest.mark.parametrize("error", [(501, "NotImplemented"), (412, "PreconditionFailed")])
+async def test_without_overwrite_a_server_that_rejects_conditions_gets_its_objects(pair, error):
+    a, b = pair
+
+    def rule(request):
+        is_conditional = "If-Match" in request.headers or "If-None-Match" in request.headers
+        return rejection(*error) if request.method != "GET" and is_conditional else None
+
+    intercept(b.store, rule)
+    async with a.publishing("out"), b.following(a, "out", "into", overwrite=False):
+        await becomes(b.store, "into", OBJECTS)
+        await a.store.put("out", "a", content := random.Random(2).randbytes(MEDIUM))
+        await becomes(b.store, "into", OBJECTS | {"a": content})
+
+
+@pytest.mark.parametrize("code", ["InvalidObjectState", "AccessDenied"])
+async def test_an_unreadable_duplicate_does_not_hide_a_readable_object(pair, server, tmp_path, monkeypatch, code):
+    monkeypatch.setattr(publisher_module, "CACHE_BYTES", 0)
+    async with s3_store(server[0]) as source, sides([source, pair[1].store], tmp_path) as (a, b):
+        async with a.publishing("out") as publisher:
+            await until(lambda: publisher.bucket.is_whole)
+            await source.put("out", "old", OBJECTS["a"])
+            await until(lambda: publisher.bucket.totals()[0] > len(OBJECTS))
+            intercept(source, lambda request: rejection(403, code) if request.url.endswith("/out/old") else None)
+            async with b.following(a, "out", "into") as follower:
+                await until(lambda: follower.has_caught_up and (follower.stuck or not follower.notes.totals().wanted))
+        assert await contents(b.store, "into") == OBJECTS | {"old": OBJECTS["a"]}
+
+
+@pytest.mark.parametrize("size", [SMALL, MEDIUM])
+async def test_other_changes_do_not_repeat_the_download_of_a_refused_object(pair, monkeypatch, size):
+    monkeypatch.setattr(failures, "RETRY_S_FIRST", NEVER_S)
+    a, b = pair
+    refused = ["/into/new"]
+
+    def rule(request):
+        return rejection(413, "TooLarge") if request.method == "PUT" and urlsplit(request.url).path in refused else None
+
+    intercept(b.store, rule)
+    await a.store.put("out", "new", random.Random(3).randbytes(size))
+    async with a.publishing("out"), b.following(a, "out", "into") as follower:
+        await until(lambda: follower.stuck and follower.notes.totals().held == len(OBJECTS))
+        failed = follower.counts["failed"]
+        for count in (1, 2):
+            await a.store.put("out", f"more{count}", random.Random(count).randbytes(size))
+            await until(lambda count=count: follower.notes.totals().held == len(OBJECTS) + count)
+        assert follower.counts["failed"] == failed
+        assert problems(follower) == {"new": "stuck"}
+        refused.clear()
+        await a.store.put("out", "new", b"a new version need not wait")
+        await until(lambda: follower.is_complete)
+
+
+async def test_a_local_copy_does_not_inherit_tags(pair):
+    store = pair[0].store
+    etag = await store.writing(WriteOptions(tags=True)).put("out", "tagged", b"1", ((TAGS, "public=yes"),))
+    await store.copy("into", "copy", ("out", "tagged"), etag, ())
+    assert store._connection.client().get_object_tagging(Bucket="into", Key="copy")["TagSet"] == []
