@@ -32,7 +32,8 @@ class ChainFeed:
     `rmb_peer.registry.tfchain.follower` reads the chain's blocks and calls this listener.
     """
 
-    def __init__(self, cached: CachedRegistry, metrics: Metrics) -> None:
+    def __init__(self, cached: CachedRegistry, metrics: Metrics, is_behind: Callable[[], bool] = lambda: False) -> None:
+        self._is_behind = is_behind
         self._cached = cached
         self._metrics = metrics
 
@@ -42,7 +43,10 @@ class ChainFeed:
             self._metrics.chain_stored += 1
         else:
             self._metrics.chain_updated += 1
-        self._cached.invalidate(news.twin)
+        if self._is_behind():  # a node that syncs again repeats old events
+            self._cached.expire([news.twin.id])
+        else:
+            self._cached.invalidate(news.twin)
 
     def twins_doubtful(self, twins: frozenset[int]) -> None:
         """Expire the cached records of the given twins, so that they are fetched again before use."""

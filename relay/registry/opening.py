@@ -261,7 +261,7 @@ async def _open_chain(
     await registry.recall_chain()
     follower = ChainFollower(
         registry.nodes,
-        ChainFeed(cached, metrics),
+        ChainFeed(cached, metrics, registry.is_behind),
         following=HeadTracker(catchup_blocks_max=catchup_blocks_max, clock=time.monotonic),
         check=registry.chain_check,
     )

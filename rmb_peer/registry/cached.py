@@ -177,6 +177,8 @@ class CachedRegistry(Registry):
         self._warn_at = -math.inf
         self._closed = False
         self.on_contradiction(self._forget)
+        if hasattr(inner, "compare_with_cache"):
+            inner.compare_with_cache(self._age_s)
         if (view := self.network()) is not None:
             view.void_listeners.append(lambda twins, names: self._drop(twins))
 
@@ -418,6 +420,13 @@ class CachedRegistry(Registry):
         old.fresh_until += self._failure_s
         self._warn_of_outage(reason or f"no answer within {self._hurry_s:g} s")
         return twin
+
+    async def _age_s(self, twin_id: int) -> float:
+        """Return the age of the record that would serve in an outage; infinity if there is none."""
+        if (known := self._usable(twin_id)) is not None:
+            return self._clock() - known.confirmed_at
+        found = None if self._kept is None else await self._kept.read(twin_id, self._scope(twin_id))
+        return math.inf if found is None else found[1]
 
     def _may_hurry(self, age_s: float) -> bool:
         """Return whether a record of this age may be used while its query is still running."""

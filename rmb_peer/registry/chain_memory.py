@@ -1,11 +1,16 @@
-"""The genesis hash of the chain that a program uses, stored so that it outlasts a restart and a change of nodes."""
+"""The genesis hash and newest block time of a program's chain, stored to outlast a restart and a change of nodes."""
 
 import logging
+import math
+import time
 
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.pin_tables import PinTable, storage
 from rmb_peer.registry.scope import Scope
 from rmb_peer.runtime.logs import event, get_logger
+
+SAVE_EVERY_S = 15.0
+"""Seconds by which the chain must advance before its newest block time is stored again."""
 
 _LOG = get_logger("chain")
 
@@ -17,6 +22,7 @@ class ChainMemory:
         self._table = table
         self._pins = pins
         self._is_saved = False
+        self._newest_s = -math.inf
 
     async def read(self, node: str) -> str | None:
         """Return the hash that an earlier run saved, if any."""
@@ -26,6 +32,26 @@ class ChainMemory:
         except RegistryUnavailable as error:
             event(_LOG, logging.WARNING, "cannot compare the chain with that of the last run", reason=error.detail)
             return None
+
+    async def newest_s(self, genesis: str | None, seen_s: float) -> float:
+        """Return the newer of `seen_s` and the stored block time, and store it. Skipped until the chain advances.
+
+        A stored time in the future is ignored, so that a node's wrong date cannot block the next run.
+        """
+        if genesis is None or seen_s - self._newest_s < SAVE_EVERY_S:
+            return seen_s
+        field = f"time:{genesis}"
+        try:
+            async with storage("the chain's newest block time"):
+                value = (await self._table.get([field]))[0] or b""
+                stored_s = int(value) if value.isdigit() and int(value) <= time.time() else 0
+                if seen_s > stored_s:
+                    await self._table.put(field, str(int(seen_s)))
+        except RegistryUnavailable as error:
+            event(_LOG, logging.WARNING, "cannot compare the node with that of the last run", reason=error.detail)
+            stored_s = 0
+        self._newest_s = max(seen_s, stored_s, self._newest_s)
+        return self._newest_s
 
     async def save(self, node: str, genesis: str | None) -> None:
         """Store the hash once, and add the pins that were made at other nodes of this chain."""

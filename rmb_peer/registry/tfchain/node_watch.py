@@ -55,7 +55,7 @@ class NodeWatch:
         self._may_rest = may_rest
         self._pace = pace
         self._clock = clock
-        self._progress = Progress(pace.compare_s)
+        self.progress = Progress(pace.compare_s)
         self._checking: asyncio.Task[None] | None = None
         self._checked_at = -math.inf
         self._moves = 0
@@ -89,18 +89,23 @@ class NodeWatch:
         except ChainUnavailable as error:
             self._note_fault(error.detail)
             raise
-        if len(self._nodes) == 1:
+        if len(self._nodes) == 1 and not self.progress.is_behind():
             return result
-        is_unchecked = self._nodes.current != self._progress.url
-        is_doubtful = result is None or (strict and (self._checked_at == -math.inf or self._progress.is_behind()))
+        is_unchecked = self._nodes.current != self.progress.url
+        is_doubtful = result is None or self.progress.is_behind() or (strict and self._checked_at == -math.inf)
         if is_unchecked or (is_doubtful and self._clock() - self._checked_at >= USUAL.check_s):
             self._checked_at = -math.inf  # so that other reads that find nothing wait for this check too
             await self.check(None if strict or result is None else HOLD_S_MAX)
         if moves != self._moves:
             result = await read()
-        if (strict or result is None) and self._progress.is_behind():
-            raise ChainUnavailable(f"{self._fault()}, so it may lack this twin or its changes: try again later")
+        if strict or result is None:
+            self.require_current()
         return result
+
+    def require_current(self) -> None:
+        """Raise `ChainUnavailable` if the node in use is known to be behind."""
+        if self.progress.is_behind():
+            raise ChainUnavailable(f"{self._fault()}, so it may lack this twin or its changes: try again later")
 
     def problems(self) -> Iterator[Problem]:
         """Yield a problem during a lasting outage."""
@@ -116,12 +121,14 @@ class NodeWatch:
     async def _check(self) -> None:
         try:
             own = await self._read_own_tip()
-            self._progress.note(own.url, own.time_s, self._clock())
-            may_rest = self._progress.is_stalled() and await self._may_rest()
+            self.progress.note(own.url, own.time_s, self._clock())
+            if len(self._nodes) == 1 and self.progress.is_behind() and await self._may_rest():
+                self.progress.newest_s = own.time_s  # a development chain was reset, and may get no block by itself
+            may_rest = self.progress.is_stalled() and await self._may_rest()
         except ChainUnavailable as error:
             self._note_fault(error.detail)
         else:
-            if self._progress.should_compare():
+            if self.progress.should_compare():
                 await self._compare(own)
             self._note_fault(self._fault(may_rest))
         self._checked_at = self._clock()
@@ -131,14 +138,14 @@ class NodeWatch:
         if wrong := [shown_url(tip.url) for tip in tips if tip is not None and tip.genesis != own.genesis]:
             event(_LOG, logging.WARNING, "some nodes serve another chain: correct --substrate", unused=wrong)
         others = {tip.url: tip.time_s for tip in tips if tip is not None and tip.genesis == own.genesis}
-        if (better := self._progress.compare(others, self._clock())) is not None:
+        if (better := self.progress.compare(others, self._clock())) is not None:
             event(_LOG, logging.WARNING, "a chain node is behind", node=shown_url(own.url), using=shown_url(better))
             self._nodes.choose(better)
             self._moves += 1
 
     def _fault(self, may_rest: bool = False) -> str | None:
-        fault = self._progress.fault(may_rest)
-        return fault and f"the node {shown_url(self._progress.url)} {fault}"
+        fault = self.progress.fault(may_rest)
+        return fault and f"the node {shown_url(self._nodes.current)} {fault}"
 
     def _note_fault(self, fault: str | None) -> None:
         if fault is None:

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 LAG_S_MAX = 30.0
-"""Seconds of chain time (five blocks) by which a node may be behind another."""
+"""Seconds of chain time (five blocks) by which a node may be behind the newest block that was ever seen."""
 
 STALL_S = 90.0
 """Seconds without a new block after which a node counts as stalled, even if no other node is ahead."""
@@ -25,11 +25,16 @@ class _Sample(NamedTuple):
 
 
 class Progress:
-    """How far each chain node has got."""
+    """How far the chain and the node in use have got.
+
+    Attributes:
+        newest_s: the timestamp of the newest block that any node has shown.
+        answered_s: that of the block from which the node in use gave its last response.
+    """
 
     def __init__(self, compare_every_s: float) -> None:
         self._compare_every_s = compare_every_s
-        self._block_times: dict[str, float] = {}
+        self.newest_s = self.answered_s = 0.0
         self._latest = self._compared = self._advanced = _Sample("", -math.inf, 0.0)
         self._catching_up = False
 
@@ -45,7 +50,16 @@ class Progress:
         if block_time_s != self._advanced.block_time_s:
             self._advanced = sample
         self._latest = sample
-        self._block_times[url] = block_time_s
+        self.note_response(block_time_s)
+
+    def note_response(self, block_time_s: float) -> None:
+        """Record the timestamp of the block from which the node in use has responded."""
+        self.answered_s = block_time_s
+        self.note_newest(block_time_s)
+
+    def note_newest(self, block_time_s: float) -> None:
+        """Record that the chain has a block with this timestamp."""
+        self.newest_s = max(self.newest_s, block_time_s)
 
     def should_compare(self) -> bool:
         """Return whether to ask the other nodes. That costs connections, so it is rare while this one keeps pace."""
@@ -58,7 +72,7 @@ class Progress:
 
     def compare(self, others: Mapping[str, float], now: float) -> str | None:
         """Take the block times of the other nodes that responded; return the node to move to, or `None` to stay."""
-        self._block_times.update(others)
+        self.note_newest(max(others.values(), default=0.0))
         ahead = [url for url in others if others[url] - self._latest.block_time_s > LAG_S_MAX]
         best = max(ahead, key=lambda url: others[url], default=None)
         if best is not None:
@@ -67,8 +81,8 @@ class Progress:
         return best
 
     def is_behind(self) -> bool:
-        """Return whether another node, which may be down by now, has shown much newer blocks than the one in use."""
-        return any(other - self._latest.block_time_s > LAG_S_MAX for other in self._block_times.values())
+        """Return whether any node, even the same one earlier, has shown much newer blocks than the one in use."""
+        return self.newest_s - self.answered_s > LAG_S_MAX
 
     def is_stalled(self) -> bool:
         """Return whether the node in use has had no new block for `STALL_S`."""
@@ -77,7 +91,7 @@ class Progress:
     def fault(self, may_rest: bool) -> str | None:
         """Return why the node in use is not up to date, or `None`. With `may_rest`, it needs no new blocks."""
         if self.is_behind():
-            return "is behind another node, which cannot be used now"
+            return "is behind blocks that were seen before"
         if self.is_stalled() and not may_rest:
             return "gets no new blocks"
         return "is still catching up with the chain" if self._catching_up else None

@@ -114,8 +114,13 @@ def read_twins(node: Node, twin_ids: Iterable[int], at: str | None = None) -> di
         NodeFailed, NodeRefused: see `Node.request`.
     """
     ids = list(dict.fromkeys(twin_ids))
-    values = read_values(node, [twin_key(twin_id) for twin_id in ids], at)
-    return {twin_id: _record(twin_id, value) for twin_id, value in zip(ids, values, strict=True)}
+    return _records(ids, read_values(node, [twin_key(twin_id) for twin_id in ids], at))
+
+
+def read_dated_twins(node: Node, twin_ids: Sequence[int]) -> tuple[dict[int, Record], float]:
+    """Like `read_twins`, but also return the timestamp of the block that was read, which takes one of the keys."""
+    *values, now = read_values(node, [*map(twin_key, twin_ids), NOW_KEY])
+    return _records(twin_ids, values), _time_s(now)
 
 
 def read_twin_of(node: Node, account: bytes, at: str | None = None) -> Record:
@@ -164,10 +169,7 @@ def read_tip(node: Node) -> Tip:
     Raises:
         NodeFailed, NodeRefused: see `Node.request`.
     """
-    value = read_values(node, [NOW_KEY])[0] or bytes(8)
-    if len(value) != 8:
-        raise NodeFailed("it served an invalid timestamp")
-    return Tip(node.url, node.genesis, int.from_bytes(value, "little") / 1000)
+    return Tip(node.url, node.genesis, _time_s(read_values(node, [NOW_KEY])[0]))
 
 
 def is_development_node(node: Node) -> bool:
@@ -182,6 +184,16 @@ def is_development_node(node: Node) -> bool:
         return is_alone and node.request("system_chainType") == "Development"
     except NodeRefused:
         return False
+
+
+def _time_s(value: bytes | None) -> float:
+    if value and len(value) != 8:
+        raise NodeFailed("it served an invalid timestamp")
+    return int.from_bytes(value or b"", "little") / 1000
+
+
+def _records(ids: Sequence[int], values: Sequence[bytes | None]) -> dict[int, Record]:
+    return {twin_id: _record(twin_id, value) for twin_id, value in zip(ids, values, strict=True)}
 
 
 def _record(twin_id: int, value: bytes | None) -> Record:

@@ -6,8 +6,10 @@ reads. A twin's `version` is always 0, because the chain itself orders updates.
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 from urllib.parse import urlsplit
 
@@ -32,9 +34,11 @@ from rmb_peer.registry.tfchain.reading import (
     READ_KEYS_MAX,
     ChainCheck,
     Record,
+    Tip,
     Unreadable,
     is_development_node,
     read_best_hash,
+    read_dated_twins,
     read_last_twin_id,
     read_tip,
     read_twin_of,
@@ -112,25 +116,28 @@ class TfchainRegistry(Registry):
         self._reads = self._connect(self.nodes)
         self._watch = NodeWatch(
             self.nodes,
-            lambda: self._read(read_tip),
+            self._read_tip,
             lambda: self._read(is_development_node),
             METERED if metered else USUAL,
         )
-        self._batches: Batcher[Record] = Batcher(self._read_twins, READ_KEYS_MAX)
+        self._batches: Batcher[Record] = Batcher(self._read_twins, READ_KEYS_MAX - 1)
         self._read_s_max = read_s_max
         self._write_s_max = write_s_max
         self._putting = asyncio.Lock()
         self._contradiction_listeners: list[Callable[[int], None]] = []
         self._known: KnownTwins | None = None
+        self._cached_age_s: Callable[[int], Awaitable[float]] | None = None
 
     async def get(self, twin_id: int) -> Twin | None:
         if not 1 <= twin_id <= TWIN_ID_MAX:
             return None
         record = await self._watch.up_to_date(lambda: self._batches.get(twin_id))
+        if self.is_behind() and await self._has_newer_record(twin_id):
+            self._watch.require_current()
         return await self._compared(_readable(record))
 
     async def get_by_account(self, account: bytes) -> Twin | None:
-        record = await self._watch.up_to_date(lambda: self._read(lambda node: read_twin_of(node, account)), strict=True)
+        record = await self._watch.up_to_date(lambda: self._read_twin_of(account), strict=True)
         return await self._compared(_readable(record))
 
     async def put(self, signer: Signer, relays: frozenset[str], public_key: bytes | None) -> Twin:
@@ -189,7 +196,7 @@ class TfchainRegistry(Registry):
         at, total = await self._watch.up_to_date(lambda: self._read(_best_and_last))
         for first in range(1, total + 1, READ_KEYS_MAX):
             ids = range(first, min(first + READ_KEYS_MAX, total + 1))
-            records = await self._read_twins(ids, at)
+            records = await self._read(partial(read_twins, twin_ids=ids, at=at))
             yield Page([record for record in records.values() if isinstance(record, Twin)], ids[-1], total)
 
     async def watch(self) -> AsyncIterator[Twin]:
@@ -220,6 +227,14 @@ class TfchainRegistry(Registry):
     def on_contradiction(self, call: Callable[[int], None]) -> None:
         self._contradiction_listeners.append(call)
 
+    def compare_with_cache(self, age_s: Callable[[int], Awaitable[float]]) -> None:
+        """Register a function that returns the age of a twin's cached record, which an older block must not replace."""
+        self._cached_age_s = age_s
+
+    def is_behind(self) -> bool:
+        """Return whether the node in use lacks blocks that were seen before."""
+        return self._watch.progress.is_behind()
+
     def problems(self) -> Iterable[Problem]:
         return self._watch.problems()
 
@@ -238,8 +253,29 @@ class TfchainRegistry(Registry):
                 raise
         return twin
 
-    async def _read_twins(self, ids: Sequence[int], at: str | None = None) -> Mapping[int, Record]:
-        return await self._read(lambda node: read_twins(node, ids, at))
+    async def _has_newer_record(self, twin_id: int) -> bool:
+        progress = self._watch.progress
+        block_age_s = max(progress.newest_s, time.time()) - progress.answered_s
+        return self._cached_age_s is not None and await self._cached_age_s(twin_id) < block_age_s
+
+    async def _read_twins(self, ids: Sequence[int]) -> Mapping[int, Record]:
+        records, time_s = await self._read(lambda node: read_dated_twins(node, ids))
+        await self._note_block(time_s)
+        return records
+
+    async def _read_twin_of(self, account: bytes) -> Record:
+        tip, record = await self._read(lambda node: (read_tip(node), read_twin_of(node, account)))
+        await self._note_block(tip.time_s)
+        return record
+
+    async def _read_tip(self) -> Tip:
+        tip = await self._read(read_tip)
+        await self._note_block(tip.time_s)
+        return tip
+
+    async def _note_block(self, time_s: float) -> None:
+        self._watch.progress.note_newest(await self.memory.newest_s(self.chain_check.genesis, time_s))
+        self._watch.progress.note_response(time_s)
 
     async def _read(self, work: Callable[[Node], Result]) -> Result:
         def read_or_leave(node: Node) -> Result:

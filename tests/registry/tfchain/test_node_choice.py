@@ -6,6 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.chain_memory import ChainMemory
+from rmb_peer.registry.pin_tables import MemoryPinTable
 from rmb_peer.registry.tfchain import node_watch
 from rmb_peer.registry.tfchain.errors import ChainUnavailable
 from rmb_peer.runtime.tasks import end_tasks
@@ -164,3 +167,42 @@ async def test_an_idle_process_notices_a_lasting_outage_and_its_end(chain):
         chain.good.faults.clear()
         await until(lambda: not list(registry.problems()))
         await end_tasks([watching])
+
+
+@pytest.fixture
+def gone_back(chain):
+    """The lagging node is no development node, and lacks a transfer and a new twin."""
+    chain.stuck.faults.on("system_chainType", Fail(-32601, "no such method"))
+    later_twin(chain)
+    chain.good.transfer_twin(1, b"\7" * 32)
+
+
+@pytest.mark.usefixtures("gone_back")
+async def test_the_only_node_does_not_undo_what_was_read_before_it_went_back(chain):
+    async with registry_on(chain, chain.good) as registry:
+        cached = CachedRegistry(registry)
+        twins = [await cached.get(1), await cached.get(2)]
+        registry._reads, reads = registry._connect([chain.stuck.url]), registry._reads
+        await reads.close()
+        chain.good.faults.on("*", Fail(-32000, "busy"))
+        cached.expire_all()
+        assert [await cached.get(1), await cached.get(2)] == twins
+        assert "is behind" in await problems_after(chain, registry, 30)
+
+
+@pytest.mark.usefixtures("gone_back")
+async def test_a_node_is_behind_what_the_last_run_saw(chain):
+    table = MemoryPinTable()
+    async with registry_on(chain, chain.good) as registry:
+        registry.memory = ChainMemory(table)
+        assert await registry.get(2)
+    async with registry_on(chain, chain.stuck) as registry:
+        registry.memory = ChainMemory(table)
+        with pytest.raises(ChainUnavailable, match="is behind"):
+            await registry.get(2)
+        with pytest.raises(ChainUnavailable, match="is behind"):
+            await registry.get_by_account(chain.owner.account)
+        assert await CachedRegistry(registry).get(1), "nothing newer is known of it"
+        chain.stuck.faults.clear()
+        chain.now_s += 15
+        assert await registry.get(2) is None, "a development chain may be reset"

@@ -57,3 +57,11 @@ def _samples(metrics: Metrics) -> dict[str, float]:
         for sample in family.samples
         if sample.name.startswith(("events_listener", "rmb_cache_entries", "rmb_cache_flushes"))
     }
+
+
+async def test_an_event_of_a_node_that_is_behind_replaces_no_record() -> None:
+    cached = CachedRegistry(MemoryRegistry())
+    twin = await cached.put(signer("a"), frozenset({"new.test"}), None)
+    old = Twin(twin.id, twin.account, frozenset({"old.test"}), None)
+    ChainFeed(cached, Metrics(), lambda: True).twin_changed(TwinEvent("updated", old))
+    assert await cached.get(twin.id) == twin
