@@ -3,15 +3,13 @@
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
 from rmb_peer.bridges.core.compressed_pieces import TooLarge, is_plain, unpacked
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.fetch_window import FetchWindow, Reservation
 from rmb_peer.bridges.core.object_requests import ARCHIVED, BYTES, BytesQuestion, Piece, read_bytes_answer
-from rmb_peer.direct.paths import avoiding_relays
 from rmb_peer.protocol.errors import NoAnswer, RmbError
 from rmb_peer.runtime.former_names import keep_former_names
 
@@ -31,10 +29,6 @@ REST_SHARE = 10
 
 During the penalty time, that twin is the last choice of download source. The time is at least `REST_S` seconds.
 """
-
-NEEDS_DIRECT_LINK = (
-    "it waits for a direct link, which partners never have; raise `relay-bytes` to fetch it through relays"
-)
 
 Ask = Callable[[int, str, bytes, float], Awaitable[bytes]]
 """Callback `(twin, command, payload, timeout_s)` that returns a request's response, or raises `RmbError`."""
@@ -80,7 +74,6 @@ class Sources:
     saved_bytes: int = 0
     _deprioritised_until_s: dict[int, float] = field(default_factory=dict)
     _turn: int = 0
-    _direct_roots: set[bytes] = field(default_factory=set)
     _open: dict[asyncio.Timeout, tuple[int, float]] = field(default_factory=dict)  # twin and start of the wait
 
     @property
@@ -104,16 +97,6 @@ class Sources:
         """Whether any bridge that can supply this bucket's objects is reachable directly, without a relay."""
         return any(map(self.is_direct, self.twins))
 
-    @contextmanager
-    def directly(self, root: bytes) -> Iterator[None]:
-        """Within the `with` block, fetch the content with the hash `root` only from twins that have a direct link."""
-        self._direct_roots.add(root)
-        try:
-            with avoiding_relays(True):
-                yield
-        finally:
-            self._direct_roots.discard(root)
-
     async def pieces(
         self, wanted: Sequence[Piece], reservation: Reservation | None = None, only: int | None = None
     ) -> tuple[list[bytes | memoryview], int]:
@@ -135,9 +118,6 @@ class Sources:
         errors: list[str] = []
         error_type = NotFetched
         for twin in self._order() if only is None else [only]:
-            if wanted[0].root in self._direct_roots and not self.is_direct(twin):
-                errors.append(f"twin {twin}: the object is too large for relays: {NEEDS_DIRECT_LINK}")
-                continue
             try:
                 found = read_bytes_answer(await self._data_of(twin, wanted, reservation), wanted[0].length)
                 if not found:

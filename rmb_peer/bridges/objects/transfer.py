@@ -13,7 +13,7 @@ from rmb_peer.bridges.core.compressed_pieces import TooLarge
 from rmb_peer.bridges.core.fetch_window import PIECES_MIN, Reservation
 from rmb_peer.bridges.core.object_requests import Piece
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter, Rate
-from rmb_peer.bridges.objects.sources import NEEDS_DIRECT_LINK, NotFetched, Sources
+from rmb_peer.bridges.objects.sources import NotFetched, Sources
 from rmb_peer.bridges.objects.subscriber_db import PendingObject
 from rmb_peer.runtime.tasks import TaskGroup
 
@@ -47,7 +47,10 @@ class TransferContext:
     def check_path(self, wanted: PendingObject) -> None:
         """Raise `NotFetched` if the object `wanted` is too large for relays and there is no direct link."""
         if wanted.size > self.relay_bytes and not self.sources.has_direct:
-            raise NotFetched(f"{wanted.key} is too large for relays ({wanted.size} bytes): {NEEDS_DIRECT_LINK}")
+            raise NotFetched(
+                f"{wanted.key} is too large for relays ({wanted.size} bytes): it waits for a direct link, "
+                "which partners never have; raise `relay-bytes` to fetch it through relays"
+            )
 
     async def ask(
         self, pieces: Sequence[Piece], reservation: Reservation, only: int | None = None

@@ -80,22 +80,6 @@ async def test_a_holder_tells_changes_to_its_readers_only(store, three):
             await until(lambda: follower.is_complete)
 
 
-async def test_a_direct_mirror_does_not_open_the_relays_to_a_large_object(store, three):
-    a, b, c = three
-    await store.put(a.bucket, "large", noise(1_100_000))
-    a.is_direct = False
-    async with (
-        a.publishing(a.bucket),
-        b.following(a, a.bucket, b.bucket, readers=frozenset({3}), exclude=("*",)),
-        c.following(a, a.bucket, c.bucket, also=(2,), relay_bytes=1 << 20) as follower,
-    ):
-        await until(lambda: follower.stuck or follower.notes.totals().held)
-        assert a.sent_bytes == 0
-        assert "raise `relay-bytes`" in follower.last_error
-        a.is_direct = True
-        await holds(follower, 1)
-
-
 async def test_a_newcomer_reads_past_forgotten_deletions(store, three, monkeypatch):
     """The bucket takes several answers, and the first ones end before what was forgotten."""
     monkeypatch.setattr(server_module, "CHANGES", 2)
