@@ -101,8 +101,9 @@ class Input(_End):
         The kernel keeps it for as long as a writer holds the pipe open, so it is not joined to a later writer's line.
         """
         data += self.read(PIPE_BYTES_MAX) or b""
-        with suppress(OSError, AttributeError):  # only Linux can enlarge a pipe
-            fcntl.fcntl(self._file, fcntl.F_SETPIPE_SZ, PIPE_BYTES_MAX)
+        if sys.platform == "linux":
+            with suppress(OSError):
+                fcntl.fcntl(self._file, fcntl.F_SETPIPE_SZ, PIPE_BYTES_MAX)
         try:
             return os.write(self._file, data) == len(data) == _bytes_in_pipe(self._file)  # no other write came between
         except OSError:
