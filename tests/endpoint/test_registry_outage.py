@@ -3,6 +3,7 @@
 import pytest
 
 from rmb_peer.endpoint import receiver
+from rmb_peer.gateway.receiving import dead_letter_quota
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry import lookup_queue
 from rmb_peer.registry.base import RegistryUnavailable
@@ -42,3 +43,29 @@ async def test_requests_are_set_aside_once_and_run_after_the_outage(monkeypatch,
             await service.popped("msgbus.test.echo")
         await service.until_idle()
         assert len(service.database.dead) == 3
+
+
+@pytest.mark.slow
+async def test_unverified_requests_cannot_evict_the_other_dead_letters(monkeypatch):
+    monkeypatch.setattr(receiver, "LOOKUP_TIMEOUT_S", 0)
+    monkeypatch.setattr(lookup_queue, "RETRY_S", 0.01)
+    monkeypatch.setattr(dead_letter_quota, "DEAD_ENTRIES_MAX", 2 / dead_letter_quota.SHARE)
+    monkeypatch.setattr(dead_letter_quota, "DAY_S", 1e12)
+    registry = FailingRegistry()
+    async with (
+        scripted_relay() as relay,
+        running_node(registry, [relay.url]) as caller,
+        running_node(registry, [relay.url]) as service,
+    ):
+        set_aside = []
+        keep = service.endpoint._keep_unverified
+        service.endpoint.on_unverified(lambda *both: set_aside.append(keep(*both)))
+        registry.fails_for = caller.twin.id
+        for _ in range(5):
+            caller.request(service.twin.id)
+        await until(lambda: len(set_aside), equals=5)
+        registry.fails_for = 0
+        for _ in range(5):
+            await service.popped("msgbus.test.echo")
+        await service.until_idle()
+        assert len(service.database.dead) == 2

@@ -12,6 +12,9 @@ SHARE = 0.25
 
 DAY_S = 24 * 3600
 
+UNVERIFIED = 0
+"""The one twin id to which all senders are charged whose claimed id could not be verified."""
+
 
 class DeadLetterQuota:
     """A daily quota on the number and size of dead letters caused by each twin."""

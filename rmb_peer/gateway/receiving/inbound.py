@@ -16,7 +16,7 @@ from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.large import in_pieces
 from rmb_peer.gateway.access_control.known_commands import KnownCommands
-from rmb_peer.gateway.receiving.dead_letter_quota import DeadLetterQuota
+from rmb_peer.gateway.receiving.dead_letter_quota import UNVERIFIED, DeadLetterQuota
 from rmb_peer.gateway.receiving.extra_answers import ExtraAnswers
 from rmb_peer.gateway.receiving.incoming_openings import IncomingOpenings
 from rmb_peer.gateway.sending.outbox_writer import OutboxWriter
@@ -437,7 +437,8 @@ class Inbound:
 
     def _keep_unverified(self, arrival: Arrival, reason: str) -> None:
         raw = arrival.envelope.SerializeToString() if arrival.large is None else arrival.large.whole
-        self._writer.add_dead_letter(DeadLetter("received", raw, reason, arrival.envelope.uid))
+        if self._dead_letter_quota.take(UNVERIFIED, len(raw)):
+            self._writer.add_dead_letter(DeadLetter("received", raw, reason, arrival.envelope.uid))
 
     def _drop(self, text: str, arrival: Arrival) -> None:
         self._endpoint.counts[text] += 1
