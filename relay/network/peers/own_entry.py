@@ -6,7 +6,9 @@ import math
 import time
 from collections.abc import Sequence
 from contextlib import aclosing, suppress
+from dataclasses import replace
 from http import HTTPStatus
+from typing import Any
 
 from relay.directory.application import Application, listed_as
 from relay.directory.live import LiveDirectory
@@ -18,6 +20,7 @@ from relay.registry.mirror.pages import list_in
 from relay.signin.invitations import Invitations
 from relay.store.answers import answer_of
 from relay.store.client import Store
+from relay.store.keys import REPLACED_KEYS
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import Fact, Relay
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
@@ -137,7 +140,7 @@ class OwnEntry:
     async def _update(self) -> None:
         live = self._live
         running = self._running
-        is_due = bool(await self._changes())
+        is_due = bool(await self._changes()) and not await self._is_tls_key_replaced()
         listed = live.directory.relays.get(running.key, running)
         if not is_due or (self._listed_in == live.directory.latest.epoch and await self._is_from_here(listed)):
             self._listed_in = live.directory.latest.epoch
@@ -148,6 +151,8 @@ class OwnEntry:
         elif await self._must_wait(listed) if self._is_serving else self.is_displaced:
             self.is_displaced = True
         else:
+            if not self._is_serving:
+                await self._tell_other_processes()
             await (live.writer.change(self._changes) if live.is_primary else self._apply())
             await live.sync()
             if self._waiting_since_s is not None:
@@ -157,6 +162,18 @@ class OwnEntry:
             self._waiting_since_s = None
             self.is_displaced = False
             event(_LOG, logging.INFO, "the directory now lists this relay's address", relay=running.name)
+
+    async def _is_tls_key_replaced(self) -> bool:
+        """Return whether another process has replaced this one's TLS key, which must then never be listed again."""
+        redis: Any = self._redis
+        pin = self._running.tls_pin
+        return pin is not None and bool(await answer_of(redis.hexists(REPLACED_KEYS, pin)))
+
+    async def _tell_other_processes(self) -> None:
+        """Store the new address and pin before they are listed, or a running process would undo the entry."""
+        invitations = Invitations(self._redis, time.time)
+        if (stored := await answer_of(invitations.about())) is not None:
+            await answer_of(invitations.tell(replace(stored, url=self._running.url, tls_pin=self._running.tls_pin)))
 
     async def _is_from_here(self, listed: Relay) -> bool:
         """Return whether the entry is that of the latest process on this Redis, as during a rolling update."""

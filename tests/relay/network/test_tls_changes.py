@@ -9,6 +9,7 @@ from dataclasses import replace
 import pytest
 
 from relay.network.peers import own_entry
+from relay.own_keys import OwnKeys
 from rmb_peer.commands import join
 from rmb_peer.commands.diagnostics.relay import examine_relay
 from rmb_peer.commands.shared.secret import read_secret
@@ -149,6 +150,31 @@ async def test_a_site_follows_a_relay_whose_data_is_from_before_a_change(
             assert (await relay.command("promote", "--force"))[0] == 0
         await until(is_served)
         assert trust.pins_of(relay.name) == [relay.app.tls_pin]
+
+
+@pytest.mark.parametrize("tls", ["own", "ca"])
+async def test_a_host_that_still_runs_does_not_list_its_former_tls_again(machine, tmp_path, monkeypatch, tls):
+    async def pin_after_a_look():
+        await stale.update()
+        await live.sync()
+        return [one.tls_pin for one in live.directory.relays.values()]
+
+    async def look_first(keys, invitations):
+        seen.extend(await pin_after_a_look())
+        await store_description(keys, invitations)
+
+    host = await machine("acme", tls=tls)
+    stale, live, seen = host.relay.app.network.peers._own, host.relay.live, []
+    await until(lambda: stale._is_serving)
+    store_description = OwnKeys.store_description
+    monkeypatch.setattr(OwnKeys, "store_description", look_first)
+    (tmp_path / "tls-key.new.pem").write_bytes(issue(2).key)
+    flags = "--tls", "own", "--listen", f"127.0.0.1:{server_port()}"
+    async with relay_on(host.redis, host.url, tmp_path, *host.flags, *flags, port=host.port):
+        assert seen == [pin(2)]
+        if tls == "own":
+            await live.writer.promote()
+            assert await pin_after_a_look() == [pin(2)]
 
 
 async def test_a_command_looks_a_name_up_at_the_relays_that_the_gateway_has_saved(machine, tmp_path):
