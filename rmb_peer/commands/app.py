@@ -219,10 +219,16 @@ def _external(url: str, arguments: argparse.Namespace) -> None:
         raise ValueError(f"{there}. Run this on it and on each replica: ACL DELUSER {user}")
     if arguments.listen or arguments.socket:
         raise ValueError(f"{there}, so its own settings decide where it listens")
-    line = " ".join(("ACL SETUSER", user, *acl_rules(digest_of(password.encode()), parts.get("db", 0), OF_A_RELAY)))
+    line = acl_command(url, user, digest_of(password.encode()))
     complain(PROG, f"{printable(there)}. Run this on it and on each replica, then ACL SAVE or CONFIG REWRITE:\n{line}")
     kept = [pair for pair in parse_qsl(normal_url(url).partition("?")[2]) if pair[0] == "db"]
     print(_with_login(public_url(url), user, password) + (f"?{urlencode(kept)}" if kept else ""))
+
+
+def acl_command(url: str, user: str, digest: str) -> str:
+    """Return the command that creates an application's user on the external Redis at `url`."""
+    database = parse_url(split_primary(url)[0]).get("db", 0)  # type: ignore[no-untyped-call]
+    return " ".join(("ACL SETUSER", user, *acl_rules(digest, database, OF_A_RELAY)))
 
 
 def _name(text: str) -> str:

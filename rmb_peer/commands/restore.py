@@ -7,8 +7,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from rmb_peer.apps.logins import LOGINS, read_logins
+from rmb_peer.apps.logins import LOGINS, Login, read_logins
 from rmb_peer.bridges.backup_files import mark_restored, names_in, restore_files
+from rmb_peer.commands.app import acl_command
 from rmb_peer.commands.backup import GATEWAY, add_place_flags, bridge_data, last_status, place_of
 from rmb_peer.commands.shared.command_line import make_parser
 from rmb_peer.embedded.backup_commands import EXIT_OK, add_check_flag, check_command, reporting_errors, restore_command
@@ -72,7 +73,7 @@ def _restore_site(arguments: argparse.Namespace) -> int:
             lines.extend(restore_files(arguments.file, bridge))
 
     def work(redis: Any) -> tuple[CopyResult, list[str]]:
-        done, notes = _restore(arguments.file, redis, restore_bridge)
+        done, notes = _restore(arguments.file, redis, url, restore_bridge)
         mark_restored(redis)
         return done, [*lines, *notes]
 
@@ -87,17 +88,32 @@ def _restore_site(arguments: argparse.Namespace) -> int:
     return restore_command(PROG, GATEWAY, arguments.file, url, data, printable(f"they are in {place}"), work=work)
 
 
-def _restore(file: Path, redis: Any, finish: Callable[[], None]) -> tuple[CopyResult, list[str]]:
+def _restore(file: Path, redis: Any, url: str | None, finish: Callable[[], None]) -> tuple[CopyResult, list[str]]:
     """Restore a backup. Logins that Redis still holds are newer than the backup's, which may have been removed."""
-    if redis.exists(LOGINS) and not redis.hexists(GATEWAY.format_key, RESTORING):
-        done = restore(redis, replace(GATEWAY, made_anew=(*GATEWAY.made_anew, LOGINS)), file, finish=finish)
-        kept = "kept the present application logins instead of the backup's: see `rmb-peer app list`"
-        return done, [kept, *_rules_note(redis)]
-    done = restore(redis, GATEWAY, file, finish=finish)
-    names = ", ".join(login.name for login in read_logins(redis.hgetall(LOGINS)))
-    advice = "If you had removed one, run `rmb-peer app remove NAME` before you start the gateway"
-    logins = [f"these application logins are valid again: {names}. {advice}"] if names else []
+    has_logins = redis.exists(LOGINS) and not redis.hexists(GATEWAY.format_key, RESTORING)
+    scope = replace(GATEWAY, made_anew=(*GATEWAY.made_anew, LOGINS)) if has_logins else GATEWAY
+    done = restore(redis, scope, file, finish=finish)
+    if has_logins:
+        logins = ["kept the present application logins instead of the backup's: see `rmb-peer app list`"]
+    else:
+        logins = _logins_note(read_logins(redis.hgetall(LOGINS)), url)
     return done, [*logins, *_rules_note(redis)]
+
+
+def _logins_note(logins: list[Login], url: str | None) -> list[str]:
+    """Say what the restored logins need. A gateway serves them only for its embedded Redis, where `url` is `None`."""
+    if not logins:
+        return []
+    names = ", ".join(login.name for login in logins)
+    if url is None:
+        advice = "If you had removed one, run `rmb-peer app remove NAME` before you start the gateway"
+        return [f"these application logins are valid again: {names}. {advice}"]
+    return [
+        f"warning: the gateway serves these application logins only with an embedded Redis: {names}",
+        f"With your own Redis, point each application to {public_url(url)}, with the same user and password. For each "
+        "login that you still want, run its line on the server and on each replica, then ACL SAVE or CONFIG REWRITE:",
+        *(acl_command(url, login.user, login.digest) for login in logins),
+    ]
 
 
 def _rules_note(redis: Any) -> list[str]:

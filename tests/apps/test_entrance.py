@@ -278,8 +278,22 @@ async def test_a_restore_keeps_the_present_logins_or_names_those_that_return(sit
     ended = await run_here(main, "restore", file, *place)
     assert ended.code == 0 and await site.admin.exists("order"), ended
     assert [row["name"] for row in json.loads((await site.app("list", "--json")).out)] == ["later"]
-    ended = await run_here(main, "restore", file, "--redis", f"{site.server.url}/1")
+    ended = await run_here(main, "restore", file, "--data", str(tmp_path / "new"))
     assert b"logins are valid again: removed." in ended.out
+
+
+async def test_a_restore_into_an_external_redis_prints_the_commands_that_create_the_logins(site, tmp_path):
+    file, login = str(tmp_path / "backup"), urlsplit(await site.add("shop"))
+    assert (await run_here(main, "backup", file, "--data", str(site.server.folder))).code == 0
+    async with valkey(tmp_path / "own", port=0) as (server, admin):
+        ended = await run_here(main, "restore", file, "--redis", f"{server.url}/1")
+        assert (ended.code, b"valid again" in ended.out) == (0, False)
+        [command] = [line for line in ended.out.decode().splitlines() if line.startswith("ACL SETUSER")]
+        await admin.execute_command(*command.split())
+        async with Redis.from_url(f"{server.url}/1", username=login.username, password=login.password) as shop:
+            assert await shop.lpush(keys.LOCAL_REQUESTS, "request")
+            with pytest.raises(NoPermissionError):
+                await shop.hlen(KNOWN_TWINS)
 
 
 async def test_a_deleted_socket_is_reported_until_it_can_be_bound_again(site):
