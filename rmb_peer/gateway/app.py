@@ -65,7 +65,7 @@ from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.reloads import Reloads
 from rmb_peer.runtime.service_manager import report_running, waiting_for_registry
-from rmb_peer.runtime.tasks import Stopped, in_own_task, unless_stopped, until_stopped
+from rmb_peer.runtime.tasks import Stopped, end_tasks, in_own_task, unless_stopped, until_stopped
 from rmb_peer.store.url import public_url
 from rmb_peer.transport.relay_check import RelayCheck
 from rmb_peer.transport.relay_pool import RelayPool
@@ -245,6 +245,8 @@ class Gateway:
             pin_copy = PinCopy() if self._standby is None else self._standby.pins
             registry.remember(await pin_copy.open(queues.call))
             queues.rollbacks.copies.append(pin_copy.commands)
+            if self._standby is not None:
+                stack.push_async_callback(end_tasks, [asyncio.create_task(pin_copy.follow(queues.call))])
             collector.problem_sources.append(store.problems)
             self._rules.groups.attach(registry.network())
             collector.problem_sources.extend((self._rules.problems, registry.problems))

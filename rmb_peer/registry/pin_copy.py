@@ -1,5 +1,6 @@
 """A gateway's copy in memory of its pins and its directory, which it writes back if Redis loses data."""
 
+import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -10,6 +11,9 @@ from rmb_peer.registry.pin_tables import PinTable, RedisPinTable, storage
 
 if TYPE_CHECKING:
     from rmb_peer.registry.persistent_cache import Call
+
+REFRESH_S = 2.0
+"""Seconds between two checks for pins that another gateway has written back."""
 
 
 class PinCopy:
@@ -24,6 +28,19 @@ class PinCopy:
             async with storage("the pinned keys"):
                 await self._table(call, KNOWN_TWINS).matching("*")
         return KnownTwins.in_redis(call, self._table)
+
+    async def follow(self, call: "Call") -> None:
+        """Copy the pins that appear in Redis, until cancelled.
+
+        After a loss of data, the former active gateway may write its pins back only after this one has started. The
+        directory and the cached records are left out, because they come from the registry again.
+        """
+        while True:
+            await asyncio.sleep(REFRESH_S)
+            for key in [key for key in self._tables if not key.endswith((":directory", ":cached"))]:
+                with suppress(RegistryUnavailable):  # the outage is logged elsewhere
+                    async with storage("the pinned keys"):
+                        await _CopiedTable(call, key, self._tables[key]).copy_missing()
 
     def commands(self) -> Iterator[tuple[str, str, str, bytes]]:
         """Yield the Redis commands that write the copy back.
@@ -54,6 +71,11 @@ class _CopiedTable(RedisPinTable):
     async def matching(self, pattern: str) -> dict[str, bytes]:
         self._seen.update(found := await super().matching(pattern))
         return found
+
+    async def copy_missing(self) -> None:
+        if await self.count() != len(self._seen):
+            for field, value in (await super().matching("*")).items():
+                self._seen.setdefault(field, value)  # this process may have written a newer value meanwhile
 
     async def put_many(self, values: Mapping[str, str]) -> None:
         for field, value in values.items():

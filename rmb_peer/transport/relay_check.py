@@ -11,12 +11,14 @@ from typing import NamedTuple
 
 from websockets.exceptions import ConnectionClosed, InvalidStatus, WebSocketException
 
+from rmb_peer import __version__
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.errors import LocalError, OtherError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.token import make_token
+from rmb_peer.protocol.user_agent import user_agent
 from rmb_peer.runtime.failures import why_unreachable
 from rmb_peer.transport.auth import SignIn
 from rmb_peer.transport.client_socket import ClientSocket, read_response
@@ -61,7 +63,7 @@ class RelayCheck:
 
         `find_twin` returns this process's twin id, or `None` if it would register a new one; a relay then only has to
         respond. It raises `LocalError` if the process could not start. `find_relays` returns the URLs to use in place
-        of `urls`; it is called before the first check and after each failure.
+        of `urls`; it is called before the first check and after each failure. Only a site of a named network has it.
         """
         self._identity = identity
         self._ticket_of = ticket_of
@@ -71,6 +73,8 @@ class RelayCheck:
         self._is_doubted = False
         """Whether a relay has rejected the twin id, which may have changed since it was looked up."""
         self._find_relays = find_relays
+        self._agent = user_agent(__version__, partners=find_relays is not None)
+        """The same as that of the active process, because a relay judges a site by its latest sign-in."""
         self._has_passed = False
         self._use(urls)
 
@@ -111,8 +115,9 @@ class RelayCheck:
         while True:
             offered = offer.make()
             target, headers = (url, {}) if self._twin is None else sign_in.request(offered)
+            headers = {**headers, "User-Agent": self._agent}
             if ticket := self._ticket_of(url):
-                headers = {**headers, TICKET_HEADER: ticket}
+                headers[TICKET_HEADER] = ticket
             try:
                 async with await dial(target, offered, _FRAME_BYTES_MAX, headers=headers) as socket:
                     sign_in.accepted(socket.answer)

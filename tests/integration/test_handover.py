@@ -3,11 +3,13 @@
 import asyncio
 import json
 import ssl
+import time
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 
 import pytest
 
+from relay.directory.contacts import read_contacts
 from rmb_peer.bridges.health import metrics, readiness
 from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.lease import NatsLease
@@ -20,6 +22,8 @@ from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gossip.publisher import Publisher
 from rmb_peer.gossip.subscriptions import Subscriptions
 from rmb_peer.queues import keys
+from rmb_peer.registry import pin_copy
+from rmb_peer.registry.known_twins import KNOWN_TWINS
 from rmb_peer.store import handover
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.fenced_lease import FencedLease
@@ -28,6 +32,7 @@ from rmb_peer.transport.relay_check import RelayCheck
 from tests.support import bridge_programs
 from tests.support.certificates import issue
 from tests.support.gateways import new_identity, request_json
+from tests.support.named_network import named_relay
 from tests.support.nats import connected, nats_server
 from tests.support.ports import CLOSED
 from tests.support.processes import run_here
@@ -175,6 +180,36 @@ async def test_the_check_signs_in(tmp_path):
                 assert await check(identity, f"ws://localhost:{CLOSED}", relay.url) is None
         assert await check(identity, relay.url) is None
         assert "relay refused the connection" in (await check(new_identity(), relay.url)).reason
+
+
+async def test_the_check_of_a_networks_site_says_that_it_follows_new_keys(tmp_path):
+    async with named_relay(tmp_path) as relay:
+        identity = new_identity()
+        twin = (await relay.join("shop", key=identity.signer)).id
+        find_twin, find_relays = lambda: asyncio.sleep(0, twin), lambda: asyncio.sleep(0, [relay.url])
+        assert await RelayCheck([], identity, lambda _: None, find_twin, find_relays=find_relays).run() is None
+
+        async def stated():
+            contact = (await read_contacts(relay.redis, [twin], time.time())).get(twin)
+            return contact if contact and contact.version else None
+
+        await until(stated)
+        assert (await stated()).follows_keys
+
+
+async def test_the_active_gateway_keeps_pins_that_its_predecessor_writes_back(tmp_path, relay, monkeypatch):
+    monkeypatch.setattr(pin_copy, "REFRESH_S", 0.05)
+    tables = KNOWN_TWINS, f"{KNOWN_TWINS}:names"
+    async with valkey(tmp_path / "store") as (store, redis):
+        with LogLines() as log:
+            async with gateway(new_identity(), redis=store.url, relay=(relay.url,), standby=True) as active:
+                await until(lambda: log.named("now connected"))
+                for table in tables:
+                    await redis.hset(table, "7 elsewhere", "pin")
+                await until(lambda: sum("7 elsewhere" in one for one in active._standby.pins.commands()) == 2)
+                await redis.flushall()
+                for table in tables:
+                    await until(lambda table=table: redis.hexists(table, "7 elsewhere"))
 
 
 async def test_the_check_applies_a_bridges_pins(tmp_path):
