@@ -175,6 +175,8 @@ class _Watcher(asyncio.SubprocessProtocol):
 
     def process_exited(self) -> None:
         self.exited.set()
+        if self._transport.is_closing():  # if the start is cancelled, asyncio kills only the program itself
+            kill_group(self._transport.get_pid())
         self._check_over()
 
     def _check_over(self) -> None:

@@ -54,6 +54,17 @@ async def test_nothing_is_left(how: str, tmp_path: Path, monkeypatch: pytest.Mon
     assert ("were killed" in caplog.text) is ended
 
 
+async def test_nothing_is_left_of_a_program_that_is_cancelled_while_its_pipes_are_connected(tmp_path) -> None:
+    os.mkfifo(pid := tmp_path / "pid")
+    script = f"sleep 600 & echo $! > {pid}; wait"
+    running = asyncio.ensure_future(run([*SHELL, script], PATH, len, stop=asyncio.Event()))
+    await asyncio.sleep(0)  # its first step starts the program
+    child = int(pid.read_text())  # blocks the event loop
+    running.cancel()
+    await asyncio.wait({running})
+    await until(lambda: not _runs(child))
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 @pytest.mark.parametrize(
     "script",
