@@ -99,6 +99,7 @@ class AdminHandler:
             "votes": self._votes(),
             "voters": names or None,
             "removed": sorted({*state.removed(), *([name_of(replica.me)] if self._is_removed() else [])}),
+            "still_needed": bool(self._lost_vote_at) and self._is_still_needed(),
             "readers": sorted(replica.left_out.intersection(links.carriers()).union(replica.readers)),
             "without_removals": links.without_removals(),
             "lost_disks": [name_of(m) for m in (replica.me, *replica.links) if name_of(m) in names and m not in voters],

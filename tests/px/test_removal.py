@@ -10,6 +10,7 @@ from rmb_peer.protocol.pb import paxos_pb2 as pb
 from rmb_peer.px.api.socket_client import MemberUnavailable, connected
 from rmb_peer.px.cli import main
 from rmb_peer.px.codec import decode_message, encode_message
+from rmb_peer.px.commands.member_change import MemberChange
 from rmb_peer.px.core import events as ev
 from rmb_peer.px.core import messages as msg
 from rmb_peer.px.core.entries import Configuration, Submission
@@ -123,6 +124,29 @@ async def test_an_empty_member_catches_up_from_one_that_was_once_removed(members
     members.start("a")
     assert await px(members, "members", "b", "add", "a") == 0
     assert await members["a"].read() == 5
+
+
+@pytest.mark.slow
+async def test_a_member_is_not_done_with_its_own_removal_while_the_voters_lack_it(members, monkeypatch) -> None:
+    await start(members, "a", "b")
+    await members.stop("b")
+    members.edit("b", lambda content: content["log"].update(reader=False))
+    members.start("b")
+    await until(lambda: members["a"].status()["slots_behind"].get("b") == 0 and not members["a"].status()["readers"])
+    handle = members["b"]._member.handle
+
+    def without_entries(what, now_s):
+        is_entry = type(what) is ev.Received and type(what.message) in (msg.Accept, msg.Chosen)
+        return [] if is_entry else handle(what, now_s)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(members["b"]._member, "handle", without_entries)
+        await members["a"].submit(b"only at a")
+        changing = asyncio.ensure_future(px(members, "members", "a", "set", "b"))
+        await until(lambda: members["a"].status()["voters"] == ["b"])
+        assert not MemberChange(members["a"].status(), ["a"], []).is_done(members["a"].status())
+    assert await changing == 0
+    assert members.words["b"].words == ["before", "only at"]
 
 
 @pytest.mark.slow

@@ -28,6 +28,8 @@ ASK_S = 0.1
 TIMEOUT_S = 30.0
 """How long a command waits for a response, or for a membership change to take effect."""
 
+_STILL_NEEDED = "most voters lack the end of the log; keep this member running and keep its data until it exits"
+
 
 class NoAnswer(Exception):
     """The member is not running, has stopped, or does not respond."""
@@ -240,7 +242,7 @@ def _wait_for(talk: ControlConnection, is_done: Callable[[dict[str, Any]], bool]
         if is_done(state := talk.ask(status=True)):
             return state
         time.sleep(ASK_S)
-    print(f"px: not done yet: {hint}", file=sys.stderr)
+    print(f"px: not done yet: {_STILL_NEEDED if state.get('still_needed') else hint}", file=sys.stderr)
     return None
 
 

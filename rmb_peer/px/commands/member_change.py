@@ -8,7 +8,8 @@ from rmb_peer.px.api.removal import OLD_RELEASE
 class MemberChange:
     """One change of the members. Removed members are readmitted first, because a new voter must catch up.
 
-    Each `state` is a member's status. Before 0.6.0, that lacks `removed`, `readers` and `without_removals`.
+    Each `state` is a member's status. Before 0.6.0, that lacks `removed`, `still_needed`, `readers` and
+    `without_removals`.
     """
 
     def __init__(self, state: dict[str, Any], removed: list[str] | None, added: list[str]) -> None:
@@ -36,12 +37,16 @@ class MemberChange:
             if _old_planner(state):
                 raise ValueError(OLD_RELEASE.format(_old_planner(state)))
             return {"voters": state["voters"], "readmit": sorted(self._readmit)}
-        if self.is_done(state) or self._readmit.intersection(self.voters(state)).difference(state["carriers"]):
+        if state.get("still_needed") or self.is_done(state):
+            return None
+        if self._readmit.intersection(self.voters(state)).difference(state["carriers"]):
             return None
         return {"voters": self.voters(state), "remove": sorted(self._remove)}
 
     def is_done(self, state: dict[str, Any]) -> bool:
         """Return whether the cluster has committed as much of the change as its release can."""
+        if state.get("still_needed"):
+            return False
         if self._has_removed_itself(state):
             return True
         if sorted(state["voters"]) != self.voters(state) or self._readmit.intersection(state.get("removed", ())):
