@@ -288,14 +288,16 @@ async def test_the_removal_of_a_waiting_repeat_names_the_message_that_may_still_
         send = partial(client.send, b.twin, "test.echo", timeout_s=PATIENCE_S)
         delivered = await send(key="delivered", wait="delivered")
         await b.gateway.kill()
+        await a.gateway.stop()  # it could still send a batch, whose messages would count as possibly delivered
+        await a.gateway.start()
         waiting = await send(key="waiting")
         for first, key in ((delivered, "delivered"), (waiting, "waiting")):
             (result,) = await client.cancel((await send(key=key)).uid, timeout_s=PATIENCE_S)
             assert (result.outcome, first.uid in (result.detail or "")) == ("unconfirmed", True)
         assert await cancel(a, (await send(key="another")).uid) == (0, ["removed"])
+        assert await cancel(a, waiting.uid) == (0, ["removed"])
         await b.gateway.start()
-        for first in (delivered, waiting):
-            await client.cancel(first.uid, timeout_s=PATIENCE_S)
+        assert await cancel(a, delivered.uid) == (0, ["removed"])
 
 
 async def test_the_cancellation_of_a_durable_message_is_repeated_after_a_timeout(net: Network) -> None:
