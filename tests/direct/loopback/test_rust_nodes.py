@@ -6,9 +6,10 @@ from contextlib import AsyncExitStack
 import pytest
 
 from rmb_peer.gossip.iroh_topic import ticket_text
-from tests.support.iroh_nodes import RUST_NODE_VARIABLE, start_join, start_node
+from tests.support.iroh_nodes import RUST_NODE_VARIABLE, has_settled, start_join, start_node
 from tests.support.programs import network
 from tests.support.topics import heard, joined, publish, subscribe
+from tests.support.waiting import until
 
 PROGRAM = os.environ.get(RUST_NODE_VARIABLE, "")
 ROUNDS, EACH = 100, 50
@@ -44,6 +45,8 @@ async def test_nothing_is_missed_in_ten_thousand_messages(tmp_path):
         for number in range(9):
             nodes.append(await start_node(stack, PROGRAM, (nodes[-1] if number % 2 else ours).ticket))
             await nodes[-1].until(lambda node: node.neighbors)
+        # A full node drops a neighbor for a newcomer, and iroh-gossip never resends what those behind that link miss.
+        await until(lambda: has_settled([ours, *nodes]))
         for turn in range(ROUNDS):
             size = 4057 if turn == 10 else 500
             theirs, mine = ([f"{who}-{turn}-{n}".ljust(size, ".") for n in range(EACH)] for who in ("rust", "redis"))
