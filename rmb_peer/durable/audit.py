@@ -39,7 +39,7 @@ async def still_awaited(link: Link, twin: int, uids: Sequence[str]) -> set[str]:
 async def unknown_requests(store: RetryingStore, twin: int, uids: Sequence[str], *, is_own: bool = False) -> list[str]:
     """Return those of the requests from or to `twin` for which this gateway neither owes nor awaits a report.
 
-    If `twin` `is_own`, the wait is that of the asker, and proves nothing.
+    If `twin` `is_own`, the wait is that of the caller, and proves nothing.
     """
     commands: list[Command] = []
     for uid in uids:  # in the order in which a request passes through them, so that a concurrent report is not missed

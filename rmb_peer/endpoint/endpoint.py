@@ -489,7 +489,8 @@ class Endpoint:
             return False
         if answering is None:
             return True
-        self._tasks.create_task(self._answer(arrival, answering))
+        task = self._tasks.create_task(self._answer(arrival, answering))
+        task.add_done_callback(lambda _: answering.close())  # the task may be cancelled before it starts
         return False
 
     async def _answer(self, arrival: Arrival, answering: Coroutine[Any, Any, Answer | None]) -> None:

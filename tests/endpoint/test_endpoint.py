@@ -1,6 +1,7 @@
 """An endpoint between scripted relays and handlers: who gets what, when it is settled, what becomes of failures."""
 
 import asyncio
+import inspect
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -17,6 +18,7 @@ from rmb_peer.protocol.errors import NoAnswer, UnknownDestination
 from rmb_peer.protocol.large_envelope import LARGE_BYTES
 from rmb_peer.protocol.link.outcomes import IS_SAFE
 from rmb_peer.registry.memory import MemoryRegistry
+from rmb_peer.runtime.tasks import end_tasks
 from tests.support.endpoints import Collector, running_endpoint
 from tests.support.gateways import new_identity
 from tests.support.linked_relay import LinkedRelay, linked_relay
@@ -73,6 +75,28 @@ async def test_the_longest_prefix_gets_the_request() -> None:
             "": b"all?",
         }
         assert await answer_of(a, b, "rmb.version") == f'"{__version__}"'.encode()
+
+
+async def test_a_handler_that_is_cancelled_before_its_start_is_closed() -> None:
+    """Otherwise a stop prints Python's warning that a coroutine was never awaited."""
+    made = []
+
+    def cancel_answers() -> None:
+        for task in asyncio.all_tasks():
+            if task.get_coro().__qualname__ == "Endpoint._answer":
+                task.cancel()
+
+    def handler(arrival: Arrival):
+        asyncio.get_running_loop().call_soon(cancel_answers)
+        made.append(says(b"late")(arrival))
+        return made[-1]
+
+    async with two() as (_, a, b):
+        b.on_request("late", handler)
+        asking = asyncio.ensure_future(answer_of(a, b, "late"))
+        await until(lambda: made and inspect.getcoroutinestate(made[0]) == inspect.CORO_CLOSED)
+        assert not asking.done()
+        await end_tasks([asking])
 
 
 @steady_clock()
