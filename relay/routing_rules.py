@@ -49,6 +49,9 @@ SHUTTING_DOWN = Refusal("shutting_down", "relay is shutting down", 503, 2000)
 
 STORE_FAILED = "store_failed"
 
+NOT_LISTED = "does not use this relay; its relays: "
+"""Part of the rejection of another relay's envelope. The relays follow, as the rejecting relay knows the record."""
+
 PROBE_UID = "rmb-presence"
 """The uid of the error with which a relay asks another whether a session is connected there (spec rmb 10.8)."""
 

@@ -11,6 +11,7 @@ from relay.log_lines import log_routed
 from relay.mailboxes.base import MailboxFailed
 from relay.routing.exchange import Exchange
 from relay.routing_rules import (
+    NOT_LISTED,
     OFFLINE,
     PROBE_UID,
     SHUTTING_DOWN,
@@ -110,7 +111,7 @@ def refuse_foreign(twin: Twin | None, exchange: Exchange) -> Refusal | None:
     if uses_this_relay(twin, exchange.domains):
         return None if exchange.admission.has_place(twin.id) else no_place(twin.id)
     relays = ", ".join(sorted(twin.relays)) or "none"
-    return Refusal("not_ours", f"destination twin {twin.id} does not use this relay; its relays: {relays}")
+    return Refusal("not_ours", f"destination twin {twin.id} {NOT_LISTED}{relays}")
 
 
 async def _store(envelope: Envelope, data: bytes, exchange: Exchange, via: Via | None) -> PostAnswer:

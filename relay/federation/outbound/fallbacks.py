@@ -11,7 +11,7 @@ from relay.federation.outbound.outbox_records import OutboxFailed
 from relay.federation.outbound.transport import QueuedEnvelope, Rejected, TryAgain
 from relay.log_lines import log_routed
 from relay.mailboxes.base import MailboxFailed
-from relay.routing_rules import EXPIRED, OFFLINE, UNKNOWN_TWIN, uses_this_relay
+from relay.routing_rules import EXPIRED, NOT_LISTED, OFFLINE, UNKNOWN_TWIN, uses_this_relay
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope, destination_of, is_fail_fast, parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
@@ -31,7 +31,7 @@ DeliverHere = Callable[[Address, bytes, int], Awaitable[object]]
 class Fallbacks:
     """Reroutes envelopes that a remote relay has not accepted, or reports the failure to their requesters.
 
-    Each method returns whether the envelope may be removed from its outbox.
+    Each method that handles an envelope returns whether the envelope may be removed from its outbox.
     """
 
     def __init__(
@@ -91,6 +91,20 @@ class Fallbacks:
         Return true, which tells the caller to remove the envelope from the outbox.
         """
         return await self._give_up(queued, EXPIRED.text)
+
+    async def is_premature(self, name: str, queued: QueuedEnvelope, refused: Rejected) -> bool:
+        """Return whether relay `name` rejected an envelope only because it has another version of the twin's record.
+
+        One of the two relays has yet to learn of a move, so the envelope must wait.
+        """
+        _, is_unlisted, relays = refused.text.partition(NOT_LISTED)
+        if not is_unlisted or name in relays.split(", ") or (envelope := _read(queued)) is None:
+            return False
+        try:
+            twin = await self._lookup.refresh(envelope.destination.twin)
+        except RegistryUnavailable:
+            return True
+        return twin is not None and uses_this_relay(twin, frozenset({name}))
 
     async def refused(self, name: str, queued: QueuedEnvelope, refused: Rejected) -> bool:
         """Reroute an envelope that relay `name` rejected, or send the requester an error if no relay is left.

@@ -50,6 +50,9 @@ STORE_RETRY_S = 1.0
 It also waits this long while its process does not hold the lock (lease) on the outbox.
 """
 
+PREMATURE_S = 1.0
+"""Minimum seconds before a rejected envelope is sent again. Within one second, its post would count as a replay."""
+
 SLEEP_S_MAX = 60.0
 """Maximum seconds for which a `RelaySender` sleeps before it checks the time again.
 
@@ -289,8 +292,12 @@ class RelaySender:
             self._relays.accepted(self.name, accepted)
         await self._remove(gone)
         for queued, outcome in zip(batch, outcomes, strict=True):
-            if isinstance(outcome, Rejected):
-                refused += 1
+            if not isinstance(outcome, Rejected):
+                continue
+            refused += 1
+            if await self._fallbacks.is_premature(self.name, queued, outcome):
+                troubles.append((queued, TryAgain("failing", outcome.text, PREMATURE_S)))
+            else:
                 self._relays.attempt_failed(self.name)
                 if await self._fallbacks.refused(self.name, queued, outcome):
                     await self._remove([queued.id])
