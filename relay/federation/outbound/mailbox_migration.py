@@ -33,9 +33,12 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import NotCached
 from rmb_peer.registry.lookup import TwinLookup
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.tasks import end_tasks
+
+keep_former_names(__name__)
 
 MOVE_S_MAX = 8.0
 """Maximum seconds that a new envelope waits while its twin's older mailbox entries are moved to an outbox.
@@ -61,12 +64,6 @@ FAILED_S = 1.0
 
 LOOKS_MAX = 16
 """Maximum number of twins checked concurrently for a move to another relay; registry lookups may be slow."""
-
-ASK_AGAIN_S = 3600.0
-"""Minimum interval between registry lookups that check whether a twin with a local mailbox has changed relays.
-
-It can be long, because the registry also reports changes.
-"""
 
 SPREAD_S = 3.0
 """Seconds for which `check_all` waits, so that the other relays have learned of the change too."""
@@ -141,11 +138,6 @@ class MailboxMigrator:
         self._moves: dict[int, asyncio.Task[None]] = {}
         self._due: dict[int, float] = {}
         """Scheduled checks of whether a twin has changed relays, as event loop time by twin id."""
-        self._looked_up_at: Lru[int, float] = Lru(TWINS_MAX)
-        """Time at which each twin's last registry lookup was scheduled, by twin id.
-
-        The lookup checks whether the twin has changed relays.
-        """
         self._wakeup = asyncio.Event()
         self._is_all_due = False
 
@@ -168,15 +160,12 @@ class MailboxMigrator:
     def found(self, twin_id: int) -> None:
         """Schedule a check of whether a twin that has a mailbox here now uses only other relays.
 
-        If so, its stored messages are forwarded. The twin may have changed relays while this relay was down.
+        If so, its stored messages are forwarded. The twin may have changed relays while this relay, or its
+        registry, was down.
         """
         known = self._lookup.peek(twin_id)
-        now = asyncio.get_running_loop().time()
-        if isinstance(known, Twin):
-            if len(known.relays) > 1 or is_foreign(known, self._domains):
-                self._schedule_check(twin_id)
-        elif now - (self._looked_up_at.get(twin_id) or -ASK_AGAIN_S) >= ASK_AGAIN_S:
-            self._looked_up_at.put(twin_id, now)
+        may_have_left = isinstance(known, Twin) and (len(known.relays) > 1 or is_foreign(known, self._domains))
+        if may_have_left or isinstance(known, NotCached):
             self._schedule_check(twin_id)
 
     def check_all(self) -> None:

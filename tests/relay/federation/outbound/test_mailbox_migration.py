@@ -10,7 +10,7 @@ from relay.store.keys import lease_key
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import relay_error
 from tests.support.federation import Node, nodes
-from tests.support.relay import receive, request, response, send
+from tests.support.relay import Directory, receive, request, response, send
 from tests.support.waiting import NEVER_S, until
 
 
@@ -87,6 +87,44 @@ async def test_it_moved_while_the_relay_was_down(tmp_path: Path) -> None:
         await old.start()
         async with new.client(9) as receiver:
             assert [(await receive(receiver)).uid for _ in range(3)] == uids
+
+
+@pytest.mark.slow
+async def test_the_new_relay_learns_of_the_move_later(tmp_path: Path) -> None:
+    async with nodes(tmp_path, 2) as [old, new]:
+        await new.stop()
+        new.directory = Directory(7, 9, relays=(old.name,))
+        await new.start()
+        uids = await fill(old, 3)
+        moves(old, 9, new.name)
+        await until(lambda: new.app.metrics.refusals["not_ours"] >= 3)
+        async with new.client(9) as receiver:
+            assert [(await receive(receiver)).uid for _ in uids] == uids
+
+
+@pytest.mark.slow
+async def test_a_relay_that_has_the_record_but_not_the_name_rejects_for_good(tmp_path: Path) -> None:
+    async with nodes(tmp_path, 2) as [old, new]:
+        await new.stop()
+        await new.start(domains=("another.test",))
+        await fill(old, 1)
+        moves(old, 9, new.name)
+        async with old.client(7) as sender:
+            assert "rejected permanently" in (await receive(sender)).error.message
+
+
+@pytest.mark.slow
+async def test_each_scan_reads_an_expired_record_again(tmp_path: Path) -> None:
+    """The relay has missed the change, and knows only that its records are doubtful."""
+    async with nodes(tmp_path, 2) as [old, new]:
+        await fill(old, 1)
+        old.directory.uncached.add(9)
+        old.directory.asked.clear()
+        old.app.federation.moved_mail.found(9)
+        await until(lambda: old.directory.asked.get(9))
+        old.directory.add(9, relays=(new.name,))
+        old.app.federation.moved_mail.found(9)
+        await until(lambda: _waiting(new, 1))
 
 
 @pytest.mark.slow
