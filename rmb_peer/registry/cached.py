@@ -52,7 +52,7 @@ HURRY_S = 2.0
 """Seconds to wait for the registry to refresh an expired twin record. After that, the expired record is used.
 
 This is several times a normal response time, and far less than `lookup_queue.LOOKUP_S_MAX`. A record that is older
-than `STALE_S` needs evidence of an outage instead: a failed query, or a problem that the registry reports.
+than `STALE_S` needs evidence of an outage instead: a failed query, or the registry's own report.
 """
 
 STALE_S = 24 * 3600.0
@@ -380,17 +380,21 @@ class CachedRegistry(Registry):
 
         Return the expired record instead if the query takes longer than `hurry_s`, or too many queries are in flight.
         """
-        try:
-            async with asyncio.timeout(self._hurry_s if self._may_hurry(self._clock() - old.confirmed_at) else None):
-                return await self._look_up(old.twin.id)
-        except _TooManyLookups:  # a flood of unknown ids must not affect a known twin
-            return old.twin
-        except TimeoutError:
-            if self._known.get(old.twin.id) is not old:  # dropped or replaced meanwhile
-                return await self._look_up_unless_failed(old.twin.id)
-            old.fresh_until = max(old.fresh_until, self._clock() + self._refresh_s)
-            self._warn_of_outage(f"no answer within {self._hurry_s:g} s")
-            return old.twin
+        while True:
+            try:
+                async with asyncio.timeout(self._hurry_s):
+                    return await self._look_up(old.twin.id)
+            except _TooManyLookups:  # a flood of unknown ids must not affect a known twin
+                return old.twin
+            except TimeoutError:
+                if self._known.get(old.twin.id) is not old:  # dropped or replaced meanwhile
+                    return await self._look_up_unless_failed(old.twin.id)
+            has_failed = old.twin.id not in self._lookups
+            if has_failed or self._may_hurry(self._clock() - old.confirmed_at):
+                break
+        old.fresh_until = max(old.fresh_until, self._clock() + self._refresh_s)
+        self._warn_of_outage(f"no answer within {self._hurry_s:g} s")
+        return old.twin
 
     async def _look_up_or_use_persisted(self, twin_id: int, kept: "PersistentTwinCache") -> Twin | None:
         """Query an uncached twin; if the registry is slow or unavailable, fall back to the persistent cache."""
@@ -430,7 +434,9 @@ class CachedRegistry(Registry):
 
     def _may_hurry(self, age_s: float) -> bool:
         """Return whether a record of this age may be used while its query is still running."""
-        return age_s < STALE_S or (hasattr(self._inner, "problems") and any(self._inner.problems()))
+        if age_s < STALE_S or (hasattr(self._inner, "is_unreachable") and self._inner.is_unreachable()):
+            return True
+        return hasattr(self._inner, "problems") and any(self._inner.problems())
 
     def _drop(self, twin_ids: Iterable[int]) -> None:
         """Expire all records, and never use those of these twins again, not even during an outage."""

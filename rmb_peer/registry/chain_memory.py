@@ -16,13 +16,19 @@ _LOG = get_logger("chain")
 
 
 class ChainMemory:
-    """Genesis hashes by the name of the first configured node. A failure of the storage is logged."""
+    """Genesis hashes by the name of the first configured node. A failure of the storage is logged.
+
+    Attributes:
+        is_new: whether this run found no stored block time, as after an upgrade from 0.5.0.
+    """
 
     def __init__(self, table: PinTable, pins: Scope | None = None) -> None:
         self._table = table
         self._pins = pins
         self._is_saved = False
         self._newest_s = -math.inf
+        self._started_at = time.monotonic()
+        self.is_new = False
 
     async def read(self, node: str) -> str | None:
         """Return the hash that an earlier run saved, if any."""
@@ -36,7 +42,7 @@ class ChainMemory:
     async def newest_s(self, genesis: str | None, seen_s: float) -> float:
         """Return the newer of `seen_s` and the stored block time, and store it. Skipped until the chain advances.
 
-        A stored time in the future is ignored, so that a node's wrong date cannot block the next run.
+        No time in the future is stored, so that a node's wrong date cannot block the next run.
         """
         if genesis is None or seen_s - self._newest_s < SAVE_EVERY_S:
             return seen_s
@@ -44,14 +50,25 @@ class ChainMemory:
         try:
             async with storage("the chain's newest block time"):
                 value = (await self._table.get([field]))[0] or b""
-                stored_s = int(value) if value.isdigit() and int(value) <= time.time() else 0
-                if seen_s > stored_s:
-                    await self._table.put(field, str(int(seen_s)))
+                self.is_new |= not value
+                stored_s = int(value) if value.isdigit() else 0
+                if (past_s := int(min(seen_s, time.time()))) > stored_s:
+                    await self._table.put(field, str(past_s))
         except RegistryUnavailable as error:
             event(_LOG, logging.WARNING, "cannot compare the node with that of the last run", reason=error.detail)
             stored_s = 0
         self._newest_s = max(seen_s, stored_s, self._newest_s)
         return self._newest_s
+
+    async def infer_newest_s(self, genesis: str | None, age_s: float) -> float:
+        """Return and store the time at which an earlier run read a record of this age; 0 if that is no news.
+
+        The chain had a block of about that time.
+        """
+        read_s = time.time() - age_s
+        if age_s <= time.monotonic() - self._started_at or read_s - self._newest_s < SAVE_EVERY_S:
+            return 0.0
+        return await self.newest_s(genesis, read_s)
 
     async def save(self, node: str, genesis: str | None) -> None:
         """Store the hash once, and add the pins that were made at other nodes of this chain."""

@@ -57,7 +57,7 @@ Result = TypeVar("Result")
 
 
 def dial_node(url: str, open_s_max: float) -> Node:
-    """Connect to the node at `url` within `open_s_max` seconds; the default `Dial` function."""
+    """Connect to the node at `url` within `open_s_max` seconds."""
     return Node(url, open_s_max=open_s_max)
 
 
@@ -77,7 +77,7 @@ class ChainConnection:
         urls: Sequence[str],
         *,
         check: Check = accept_any,
-        dial: Dial = dial_node,
+        dial: Dial | None = None,
         clock: Callable[[], float] = time.monotonic,
         connect_s_max: float = CONNECT_S_MAX,
         check_s_max: float = CHECK_S_MAX,
@@ -101,7 +101,7 @@ class ChainConnection:
         assert urls, "a chain needs a node"
         self._nodes = Nodes.of(urls)
         self._check = check
-        self._dial = dial
+        self._dial = dial or self._dial_node
         self._clock = clock
         self._connect_s_max = connect_s_max
         self._check_s_max = check_s_max
@@ -117,6 +117,10 @@ class ChainConnection:
     def url(self) -> str:
         """The URL of the node in use, or of the next one to try."""
         return self._nodes.current
+
+    def is_unreachable(self) -> bool:
+        """Return whether the last call failed at all nodes, or none of them accepts a connection."""
+        return self._failure is not None or self._nodes.are_silent()
 
     async def call(
         self, work: Callable[[Node], Result], *, limit_s: float | None = WORK_S_MAX, repeat: bool = True
@@ -173,6 +177,9 @@ class ChainConnection:
         if worker is not None:
             worker.give_up()
             await asyncio.to_thread(worker.join, CLOSE_S_MAX)
+
+    def _dial_node(self, url: str, open_s_max: float) -> Node:
+        return Node(url, open_s_max=open_s_max, connecting=self._nodes.connecting)
 
     def _start_worker(self) -> Worker:
         self._worker = Worker(

@@ -6,6 +6,7 @@ Not thread-safe, except `abort`.
 import contextlib
 import time
 from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, nullcontext
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -32,17 +33,25 @@ class Node:
         genesis: the hash of the genesis block, as `0x…`, which identifies the chain.
     """
 
-    def __init__(self, url: str, *, open_s_max: float, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(
+        self,
+        url: str,
+        *,
+        open_s_max: float,
+        clock: Callable[[], float] = time.monotonic,
+        connecting: Callable[[str], AbstractContextManager[object]] = nullcontext,
+    ) -> None:
         """Connect to the blockchain node at `url`, and fetch the hash of its first block, which identifies the chain.
 
-        `open_s_max` is the timeout of each of these two steps.
+        `open_s_max` is the timeout of each of these two steps. The first runs in the context `connecting(url)`.
 
         Raises:
             NodeFailed: the node is unusable.
         """
         import_module("rmb_peer.registry.tfchain.metadata")  # slow first import; keep it out of the timeout
         self.url = url
-        self._socket = NodeSocket(url, open_s_max=open_s_max, clock=clock)
+        with connecting(url):
+            self._socket = NodeSocket(url, open_s_max=open_s_max, clock=clock)
         try:
             with library_failures():
                 self._interface = _interface(self._socket)

@@ -131,7 +131,7 @@ class TfchainRegistry(Registry):
     async def get(self, twin_id: int) -> Twin | None:
         if not 1 <= twin_id <= TWIN_ID_MAX:
             return None
-        record = await self._watch.up_to_date(lambda: self._batches.get(twin_id))
+        record = await self._watch.up_to_date(lambda: self._read_twin(twin_id))
         if self.is_behind() and await self._has_newer_record(twin_id):
             self._watch.require_current()
         return await self._compared(_readable(record))
@@ -235,6 +235,10 @@ class TfchainRegistry(Registry):
         """Return whether the node in use lacks blocks that were seen before."""
         return self._watch.progress.is_behind()
 
+    def is_unreachable(self) -> bool:
+        """Return whether no node can be reached, which shows long before `problems` reports it."""
+        return self._reads.is_unreachable()
+
     def problems(self) -> Iterable[Problem]:
         return self._watch.problems()
 
@@ -257,6 +261,13 @@ class TfchainRegistry(Registry):
         progress = self._watch.progress
         block_age_s = max(progress.newest_s, time.time()) - progress.answered_s
         return self._cached_age_s is not None and await self._cached_age_s(twin_id) < block_age_s
+
+    async def _read_twin(self, twin_id: int) -> Record:
+        record = await self._batches.get(twin_id)
+        if self.memory.is_new and self._cached_age_s is not None:
+            age_s = await self._cached_age_s(twin_id)
+            self._watch.progress.note_newest(await self.memory.infer_newest_s(self.chain_check.genesis, age_s))
+        return record
 
     async def _read_twins(self, ids: Sequence[int]) -> Mapping[int, Record]:
         records, time_s = await self._read(lambda node: read_dated_twins(node, ids))

@@ -9,7 +9,7 @@ import math
 import queue
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, InvalidStateError
 from dataclasses import dataclass, field
 from typing import Any
@@ -19,6 +19,12 @@ from rmb_peer.registry.tfchain.node import Node
 from rmb_peer.runtime.former_names import keep_former_names
 
 keep_former_names(__name__)
+
+SILENT_S = 5.0
+"""Seconds after which a node that has not accepted a connection counts as unreachable, although the attempt goes on.
+
+It is well below the 10 s for which a message or a sign-in waits for a record.
+"""
 
 Dial = Callable[[str, float], Node]
 Check = Callable[[Node], None]
@@ -65,6 +71,7 @@ class Nodes(tuple[str, ...]):
     def __init__(self, urls: Sequence[str]) -> None:
         self.urls = tuple(urls)
         self._position = 0
+        self._tried_since: dict[str, float] = {}
         self._lock = threading.Lock()
 
     @classmethod
@@ -81,6 +88,17 @@ class Nodes(tuple[str, ...]):
         """Use the node at `url` from now on."""
         with self._lock:
             self._position = self.urls.index(url)
+
+    @contextlib.contextmanager
+    def connecting(self, url: str) -> Iterator[None]:
+        """Record an attempt to open a socket to `url`. A success clears the failures of all nodes."""
+        self._tried_since.setdefault(url, time.monotonic())
+        yield
+        self._tried_since.clear()
+
+    def are_silent(self) -> bool:
+        """Return whether every node has been tried for `SILENT_S`, and none has accepted a connection."""
+        return all(time.monotonic() - self._tried_since.get(url, math.inf) >= SILENT_S for url in self.urls)
 
     def leave(self, url: str) -> None:
         """Fail over from the tfchain node at `url` to the next one in the list.

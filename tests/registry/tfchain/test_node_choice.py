@@ -1,11 +1,13 @@
 """Which chain node a process uses, and what it reports if none is up to date."""
 
 import asyncio
+import time
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
 import pytest
 
+from rmb_peer.registry import chain_memory
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.chain_memory import ChainMemory
 from rmb_peer.registry.pin_tables import MemoryPinTable
@@ -206,3 +208,29 @@ async def test_a_node_is_behind_what_the_last_run_saw(chain):
         chain.stuck.faults.clear()
         chain.now_s += 15
         assert await registry.get(2) is None, "a development chain may be reset"
+
+
+async def test_the_stored_block_time_is_never_in_the_future_and_holds_if_the_clock_goes_back(monkeypatch):
+    table = MemoryPinTable()
+    monkeypatch.setattr(chain_memory, "time", SimpleNamespace(monotonic=time.monotonic, time=lambda: 5000))
+    await ChainMemory(table).newest_s("genesis", 9000)
+    monkeypatch.setattr(chain_memory, "time", SimpleNamespace(monotonic=time.monotonic, time=lambda: 100))
+    assert await ChainMemory(table).newest_s("genesis", 1000) == 5000
+    assert await ChainMemory(table).newest_s("genesis", 2000) == 5000
+
+
+@pytest.mark.usefixtures("gone_back")
+async def test_a_node_is_behind_the_records_of_a_run_that_stored_no_block_time(chain):
+    table = MemoryPinTable()
+    started_s = time.time()
+
+    async def age_s(twin_id):
+        return time.time() - started_s + 60
+
+    for _ in range(2):
+        async with registry_on(chain, chain.stuck) as registry:
+            registry.memory = ChainMemory(table)
+            registry.compare_with_cache(age_s)
+            for twin_id in (1, 2):
+                with pytest.raises(ChainUnavailable, match="is behind"):
+                    await registry.get(twin_id)

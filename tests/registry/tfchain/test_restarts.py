@@ -1,13 +1,19 @@
 """What a program still knows of its chain after a quiet time, a restart, or a change of its nodes."""
 
+import asyncio
+import socket
+
 import pytest
 
+from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryUnavailable, TwinChanged
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.pin_tables import MemoryPinTable
+from rmb_peer.registry.tfchain import worker
 from tests.support.chain import needs_chain_data, stand_in_node
 from tests.support.chain_client import chain_registry, have_twin, new_identity
+from tests.support.waiting import NEVER_S, PATIENCE_S
 
 pytestmark = [pytest.mark.slow, needs_chain_data]
 
@@ -40,6 +46,30 @@ async def test_a_record_serves_in_an_outage_after_a_quiet_week(node):
         await node.go_away()
         assert await cached.get(1) == twin
         await cached.close()
+
+
+@pytest.mark.parametrize("has_spare", [False, True])
+async def test_an_old_record_serves_once_no_node_accepts_a_connection(node, monkeypatch, has_spare):
+    monkeypatch.setattr(worker, "SILENT_S", 0)
+    now_s = 0
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        urls = [f"ws://127.0.0.1:{silent.getsockname()[1]}", *[node.url] * has_spare]
+        async with chain_registry(*urls, connect_s_max=NEVER_S) as registry:
+            cached = CachedRegistry(registry, clock=lambda: now_s, hurry_s=0.01)
+            cached._remember(old := Twin(1, b"\7" * 32, frozenset(), None))
+            now_s += 2 * 86400
+            reading = asyncio.create_task(cached.get(1))
+            silent.setblocking(False)
+            with (await asyncio.get_running_loop().sock_accept(silent))[0]:
+                if has_spare:
+                    assert not registry.is_unreachable()
+                    monkeypatch.setattr(worker, "SILENT_S", NEVER_S)
+                else:
+                    await asyncio.wait([reading], timeout=PATIENCE_S)
+                    assert reading.done()
+                silent.close()
+            assert (await reading == old) is not has_spare
+            await cached.close()
 
 
 async def test_pins_hold_at_another_node_of_the_chain(node, known):
