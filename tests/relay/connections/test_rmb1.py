@@ -2,6 +2,7 @@
 
 import asyncio
 import struct
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -208,6 +209,19 @@ async def test_answers_confirm_without_pings(tmp_path: Path) -> None:
         await until(lambda: _holds(bed, "9", 1))
         await client.send_bytes(response(9, 7, "c").SerializeToString())
         await until(lambda: _is_empty(bed, "9"))
+
+
+async def test_mail_that_waited_is_confirmed_at_once(tmp_path: Path) -> None:
+    """Or a client with short connections would get it again each time."""
+    async with relay(tmp_path, Directory(7, 9), rhythm=KeepaliveSettings(idle_s=3600.0, calm_s=3600.0)) as bed:
+        await fill(bed, 1)
+        stored_ms = time.time_ns() // 10**6
+        await until(lambda: time.time_ns() // 10**6 > stored_ms)
+        async with mute(bed, 9) as client:
+            assert await envelope_uid(client) == "m0"
+            ping = await frame(client)
+            await client.pong(ping.data)
+            await until(lambda: _is_empty(bed, "9"))
 
 
 async def test_pings_are_few_under_load(bed: TestBed) -> None:
