@@ -12,7 +12,7 @@ from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.protocol.twin import FormerRoot, Twin, WorkingKey
 from rmb_peer.queues import keys
-from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.registry.errors import NotAdmitted, RegistryUnavailable
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.persistent_cache import encode_twin
 from rmb_peer.registry.urls import network_url
@@ -28,12 +28,14 @@ PRODUCTION, STAGING = network_url(b"p" * 32), network_url(b"s" * 32)
 @pytest.fixture
 def check(redis, redis_url):
     async def run(account, *answers, **settings):
-        """Each of `answers` is the record for one lookup, or `None` for an outage. All must be used."""
+        """Each of `answers` is the record for one lookup, an error, or `None` for an outage. All must be used."""
         left = list(answers)
 
         def opened(_relays):
             if (twin := left.pop(0)) is None:
                 raise RegistryUnavailable("offline")
+            if isinstance(twin, Exception):
+                raise twin
             return nullcontext(MemoryRegistry([twin]))
 
         await check_owner(GatewayConfig(**settings), account, opened, redis_url, redis.execute_command)
@@ -84,3 +86,10 @@ async def test_an_idle_database_stays_with_a_site_of_the_network(redis, check, s
     with pytest.raises(OtherError, match=r"belongs to twin 7.*--take-over"):
         await check(NEW, None, STRANGER, answer, registry=PRODUCTION)
     await check(NEW, STRANGER, registry=PRODUCTION, take_over=True)
+
+
+async def test_a_suspended_site_with_a_new_key_waits_until_it_is_resumed(redis, check):
+    await redis.set(keys.OWN_RECORD, encode_twin(STORED, PRODUCTION))
+    await redis.lpush(keys.LOCAL_REQUESTS, "{}")
+    rotated = replace(STRANGER, roots=(FormerRoot(ROOT, b""),))
+    await check(NEW, NotAdmitted("site 7 is suspended"), rotated, registry=PRODUCTION)

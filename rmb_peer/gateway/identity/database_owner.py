@@ -75,11 +75,8 @@ class Owner:
             return f"{self.label} of another network"
         if encode_account(account) in self.accounts:
             return None
-        try:
-            async with open_registry() as registry:
-                twin = await registry.get_by_account(account)
-        except NotAdmitted:
-            return self.label
+        async with open_registry() as registry:
+            twin = await registry.get_by_account(account)
         return self.label if twin is None or self.accounts.isdisjoint(_accounts_of(twin)) else None
 
     async def is_current(self, config: "GatewayConfig", open_registry: "OpenRegistry") -> bool:
