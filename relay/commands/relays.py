@@ -14,7 +14,14 @@ from relay.commands.terminal import ask, is_terminal
 from relay.network.at_risk import AtRisk, at_risk
 from relay.network.peer_state import PeerState, PeerStates
 from relay.network.pending_withdrawals import RECORDED, Withdrawal, record_withdrawal
-from relay.network.relay_changes import HAND_ON_S, UnknownRelay, relay_id, relays_to_retire, retire_relays
+from relay.network.relay_changes import (
+    HAND_ON_S,
+    UnknownRelay,
+    check_not_replaced,
+    relay_id,
+    relays_to_retire,
+    retire_relays,
+)
 from rmb_peer.protocol.directory.facts import COMMON
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.registry.errors import RegistryRefused
@@ -137,6 +144,8 @@ async def _remove(flags: argparse.Namespace, network: OpenNetwork) -> None:
     except UnknownRelay as error:
         await record_withdrawal(network.store, writer, Withdrawal("retire", flags.name))
         raise RegistryRefused(f"{error.detail}. {RECORDED}") from None
+    for relay in found:
+        await check_not_replaced(network.store, writer, directory, flags.name, relay)
     # A holder of the network's key could list itself again anyway, so only others gain anything from the delay.
     hand_on = all(relay.has_key for relay in found) if flags.hand_on is None else flags.hand_on
     if any(relay.key in directory.relays for relay in found):

@@ -49,14 +49,23 @@ async def read_arrivals(redis: Any) -> Arrivals:
         numbered, after, more = await store.page(EVERY_CHANNEL, after)
         start, *stored = await answer_of(redis.hmget(keys.ARRIVALS, ["start", *(str(e.place) for _, e in numbered)]))
         places |= {entry.place: _values(entry, notes) for (_, entry), notes in zip(numbered, stored, strict=True)}
-    replaced = await answer_of(redis.hget(keys.ARRIVALS, "replaced"))
-    return Arrivals(places, int(start or await clock_us(redis)), int(replaced or 0))
+    return Arrivals(places, int(start or await clock_us(redis)), await key_replaced_us(redis))
 
 
 async def own_entries(redis: Any, held: Sequence[Entry]) -> list[Entry]:
     """Return those of the directory's entries that this relay wrote, as opposed to received."""
+    return [entry for entry, values in zip(held, await values_of(redis, held), strict=True) if values[-1].origin == OWN]
+
+
+async def values_of(redis: Any, held: Sequence[Entry]) -> list[list[Arrival]]:
+    """Return for each of the directory's entries the values that its place has had, the present one last."""
     stored = await answer_of(redis.hmget(keys.ARRIVALS, [str(entry.place) for entry in held])) if held else []
-    return [entry for entry, notes in zip(held, stored, strict=True) if _values(entry, notes)[-1].origin == OWN]
+    return [_values(entry, notes) for entry, notes in zip(held, stored, strict=True)]
+
+
+async def key_replaced_us(redis: Any) -> int:
+    """Return the time of the last `replace-key` at this relay, or 0."""
+    return int(await answer_of(redis.hget(keys.ARRIVALS, "replaced")) or 0)
 
 
 async def clock_us(redis: Any) -> int:

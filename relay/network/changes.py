@@ -200,8 +200,8 @@ class SiteChanges:
     ) -> None:
         """Record a withdrawal for the sites that the directory lacks, and then raise, because each may be a typo."""
         await self._writer.check_primary()
-        if action in _FINAL:
-            for name in (word for word in words if isinstance(word, str)):
+        for name in (word for word in words if isinstance(word, str)):
+            if action in _FINAL or await self._directory.holder(name) is None:
                 await self._check_not_moved(name)
         unknown = []
         for word in words:
@@ -209,6 +209,8 @@ class SiteChanges:
                 unknown.append(label)
             elif not isinstance(word, str) or not await self._is_vacant(word):
                 continue
+            elif action not in _FINAL:
+                unknown.append(f"present site named {word}")
             subject = word.hex() if isinstance(word, bytes) else word
             twins = await self._ids_without_site(word)
             await record_withdrawal(self._redis, self._writer, Withdrawal(action, subject, scope))
@@ -225,7 +227,7 @@ class SiteChanges:
         if holder is None or await self._directory.get([removal_place(holder)]):
             return
         _, removed = await self.former_holders(name, holder)
-        if await were_lost(self._redis, await self._directory.get([naming, *map(removal_place, removed)])):
+        if await were_lost(self._redis, self._directory, [naming, *map(removal_place, removed)]):
             reason = f"twin {holder} got the name {name} after the backup that this relay was restored from"
             raise unchanged(reason, "Give the twin id: `rmb-relay sites --removed` lists the removed sites")
 

@@ -3,10 +3,14 @@
 import time
 from collections.abc import Collection, Sequence
 
+from relay.directory.application import names_of
 from relay.directory.relays import leaving_relays
 from relay.directory.writer import DirectoryWriter
+from relay.network.changes import unchanged
 from relay.network.peers.client import card_of
-from rmb_peer.protocol.directory.facts import COMMON, Relay, Retirement
+from relay.network.since_restore import were_lost
+from relay.store.client import Store
+from rmb_peer.protocol.directory.facts import COMMON, Relay, Retirement, fact_of
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.registry.errors import RegistryRefused
 
@@ -62,6 +66,20 @@ def relays_to_retire(directory: Directory, own_key: bytes, word: str, *, hand_on
     if not (found := [one for one in _meant([*directory.relays.values(), *leaving], word) if one.key != own_key]):
         raise RegistryRefused("this is the primary: first run `rmb-relay promote --force` at another relay")
     return found
+
+
+async def check_not_replaced(redis: Store, writer: DirectoryWriter, common: Directory, word: str, relay: Relay) -> None:
+    """Reject a name whose change of relay a restore had lost: a repeated command may mean the former relay."""
+    if word in (relay.key.hex(), relay_id(relay)) or relay.key in common.retired:
+        return
+    listed = {one.key: one for one in map(fact_of, common.entries(COMMON)) if isinstance(one, Relay)}
+    former = [key for key in common.retired if key not in listed or word in names_of(listed[key])]
+    store = writer.store
+    if await were_lost(redis, store, [relay.place]) and await were_lost(
+        redis, store, [Retirement(key).place for key in former]
+    ):
+        reason = f"a removed relay may have had the name {word} in the backup that this relay was restored from"
+        raise unchanged(reason, f"To remove the present one too, give its id, {relay_id(relay)}")
 
 
 async def retire_relays(writer: DirectoryWriter, relays: Sequence[Relay], *, hand_on: bool) -> None:

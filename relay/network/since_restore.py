@@ -8,13 +8,15 @@ from typing import Any
 
 import orjson
 
-from relay.directory.arrivals import own_entries
+from relay.directory.arrivals import OWN, RECEIVED, key_replaced_us, own_entries, values_of
 from relay.directory.live import LiveDirectory
+from relay.directory.store import DirectoryStore
 from relay.store import keys
 from relay.store.answers import answer_of
 from rmb_peer.protocol.directory.entry import Entry, Place, Version
-from rmb_peer.protocol.directory.facts import Fact, Membership, Suspension, fact_of
+from rmb_peer.protocol.directory.facts import PRIMARY_PLACE, Fact, Membership, Suspension, fact_of
 from rmb_peer.protocol.directory.partner_facts import Export, Partner, Share
+from rmb_peer.protocol.directory.state import Directory
 
 
 async def restored_version(redis: Any) -> Version | None:
@@ -23,11 +25,23 @@ async def restored_version(redis: Any) -> Version | None:
     return None if stored is None else Version(*orjson.loads(stored)["version"])
 
 
-async def were_lost(redis: Any, held: Iterable[Entry]) -> bool:
-    """Return whether any of the directory's entries was missing from the restored backup, and has been received."""
+async def were_lost(redis: Any, store: DirectoryStore, places: Iterable[Place]) -> bool:
+    """Return whether the entry in any of `places` was missing from restored data, and has returned.
+
+    Only the primary writes in its epoch, so it has lost what it receives from that epoch. This shows a disk's snapshot,
+    and what `restore --replace` has merged. `replace-key` signs earlier entries again, so those do not count.
+    """
     restored = await restored_version(redis)
-    later = [entry for entry in held if restored and restored < entry.version]
-    return len(await own_entries(redis, later)) < len(later)
+    primary = Directory(await store.get([PRIMARY_PLACE]))
+    replaced_us = await key_replaced_us(redis)
+    for *_, present in await values_of(redis, await store.get(places)):
+        version = present.entry.version
+        if restored and restored < version and present.origin != OWN:
+            return True
+        is_of_own_epoch = not primary.is_shared and version.epoch == primary.latest.epoch
+        if is_of_own_epoch and present.origin == RECEIVED and present.at_us > replaced_us:
+            return True
+    return False
 
 
 async def outranked(redis: Any, live: LiveDirectory, restored: Version, returned: Iterable[Entry]) -> list[Fact]:

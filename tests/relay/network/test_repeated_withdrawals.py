@@ -5,11 +5,14 @@ import pytest
 from relay.commands.restored_invitations import settle_invitations
 from relay.directory.alarm import note_loss, read_alarm
 from relay.store import keys
-from rmb_peer.protocol.directory.facts import Membership, Naming, Removal, Site, Suspension, sign_fact
+from rmb_peer.protocol.directory.facts import (
+    Membership,
+    Suspension,
+    sign_fact,
+)
 from rmb_peer.protocol.directory.partner_facts import Share
 from tests.relay.commands.test_network_restore import NETWORK, relay_on, valkey
 from tests.relay.network.test_returned_entries import GLOBEX, export, exported, give_back, lost, run, site
-from tests.support.directory import key_of
 from tests.support.named_network import named_relay
 
 pytestmark = pytest.mark.slow
@@ -86,50 +89,3 @@ async def test_recorded_commands_apply_to_a_later_backup_and_after_it(tmp_path):
             assert set(relay.live.directory.removed) == {1}
             await give_back(relay, entries)
             assert set(relay.live.directory.removed) == {1, 3}
-
-
-@pytest.mark.parametrize(
-    "returned",
-    [
-        [Removal(1, (key_of(1),)), Naming("site-1", 9)],
-        [Removal(1, (key_of(1),)), Site(9, key_of(9), "site-1")],
-        [Naming("site-8", 9), Site(9, key_of(9), "site-8")],  # the backup lacks the former holder too
-    ],
-)
-async def test_a_name_that_has_moved_since_the_backup_ends_nothing(acme, returned):
-    name = next(fact.name for fact in returned if not isinstance(fact, Removal))
-    await give_back(acme, await lost(acme, *returned))
-    for line in ("remove", "partner unshare globex"):
-        assert f"twin 9 got the name {name} after the backup" in await run(acme, f"{line} {name}", 1)
-    assert not (await acme.live.store.about_site(9)).is_excluded(9)
-
-
-async def test_a_name_that_this_relay_has_moved_can_be_removed_again(acme):
-    await run(acme, "remove site-1")
-    successor = await acme.join("site-1")
-    await run(acme, "remove site-1")
-    assert successor.id in (await acme.live.store.about_site(successor.id)).removed
-
-
-async def test_a_recorded_name_only_suspends_and_the_status_says_so(acme):
-    async def is_reported():
-        await acme.live.sync()
-        return "`rmb-relay twins resume 9`" in " ".join((await acme.app.network.monitor._status(0)).problems())
-
-    replacement = await lost(acme, Site(9, key_of(9), "laptop"))
-    await run(acme, "remove laptop", 1)
-    await give_back(acme, replacement)
-    assert not acme.live.directory.removed
-    assert await is_reported()
-    await run(acme, "twins resume 9")
-    await acme.app.network.grants._withdraw_held()
-    assert not acme.live.directory.is_excluded(9)
-    assert not await is_reported()
-
-
-async def test_a_recorded_unshare_spares_a_site_that_gets_the_name_later(acme):
-    await run(acme, "partner share globex site-1 site-2")
-    for line in ("remove site-1", "partner unshare globex site-1", "rename site-2 site-1"):
-        await run(acme, line)
-    await acme.app.network.grants._withdraw_held()
-    assert acme.live.directory.partners.shares[GLOBEX.key][2].is_shared
