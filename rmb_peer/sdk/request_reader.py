@@ -26,17 +26,14 @@ from rmb_peer.store.full import DESPITE_FULL, POLL_S, pipeline_despite_full, rai
 from rmb_peer.store.library import AWAY
 from rmb_peer.store.script import KeyedScript
 
-TAKE_S_MAX = 20
+TAKE_S_MAX = 2
 """Timeout, in whole seconds, of the Redis BLMOVE that waits for a request.
 
-It bounds how long a dead connection goes undetected.
+Redis keeps the wait of a silent connection. It must end before the silence is noticed, or it could outlive the service.
 """
 
 TAKE_ASLEEP_S_MAX = 1
-"""Timeout of that BLMOVE if something has to wait for its end.
-
-Shutdown does if the Redis user may not run CLIENT UNBLOCK. So does a request that a replaced connection's BLMOVE takes.
-"""
+"""Timeout of that BLMOVE if the Redis user may not run CLIENT UNBLOCK, so that shutdown must wait for it."""
 
 RECHECK_S = 5.0
 """Minimum seconds between looks at a free lease list whose move got no reply. Redis may still run that move."""
@@ -190,7 +187,6 @@ class OrderedReader(RequestReader):
         self._redis = StoreClient(store.address, answer_s_max=TAKE_S_MAX + ANSWER_S_MAX)
         self._identified: StoreConnection | None = None
         self._client_id = 0  # of `_identified`; 0 if CLIENT UNBLOCK is not permitted
-        self._old_wait_ends_s = -math.inf  # until then, Redis may serve the BLMOVE of a replaced connection first
         self._is_moving = self._is_unblocking = False
         self._may_batch = True
 
@@ -216,14 +212,12 @@ class OrderedReader(RequestReader):
         self._batch = 1
         connection = await self._redis.connect()
         if connection is not self._identified:
-            if self._identified is not None:
-                self._old_wait_ends_s = time.monotonic() + TAKE_S_MAX
             self._client_id = await _client_id(connection)
             self._identified = connection
         if self._stopping.is_set():
             return [None] * len(names)
         if len(names) == 1:
-            wait_s = TAKE_S_MAX if self._client_id and time.monotonic() > self._old_wait_ends_s else TAKE_ASLEEP_S_MAX
+            wait_s = TAKE_S_MAX if self._client_id else TAKE_ASLEEP_S_MAX
             moves = [pack(("BLMOVE", self._queue, names[0], "RIGHT", "LEFT", wait_s))]
         else:
             moves = [pack(("LMOVE", self._queue, name, "RIGHT", "LEFT")) for name in names]
