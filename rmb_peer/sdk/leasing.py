@@ -3,7 +3,7 @@
 A `LeaseHeartbeat` keeps this process's leases alive. A `Slot` processes one entry at a time: a `RequestReader` moves
 the entry to the slot's lease list; the slot runs the handler, then acknowledges the entry and pushes the response in
 one atomic script. The first response counts, even if a janitor has requeued the entry in the meantime. An entry in
-progress survives Redis outages. All slots share the heartbeat's connection.
+progress survives Redis outages. All slots share the heartbeat's Redis client.
 """
 
 import asyncio
@@ -16,6 +16,7 @@ import time
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
+from hashlib import sha1
 from itertools import chain
 from typing import Any
 
@@ -32,13 +33,14 @@ from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk.reconnect import PAUSE_S_MAX, RedisRetryBackoff
 from rmb_peer.sdk.request_reader import OrderedReader, RequestReader
+from rmb_peer.sdk.service_store import ServiceStore
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.connection import LARGE_BYTES, pack
 from rmb_peer.store.full import call_of, pipeline_despite_full
 from rmb_peer.store.heartbeats import Renewal
 from rmb_peer.store.library import AWAY
 from rmb_peer.store.script import KeyedScript
-from rmb_peer.store.shared import SharedClient
+from rmb_peer.store.shared import BULK_BYTES
 
 keep_former_names(__name__)
 
@@ -61,6 +63,12 @@ RESPOND_S_MAX = 20.0
 """Seconds for which a stopping worker waits for Redis to take a response. Kubernetes kills a process after 30."""
 
 _FINISH = KeyedScript(with_constants("requeued.lua", "finish.lua"))
+_FINISH_BY_DIGEST = KeyedScript(f"""
+-- ARGV[1] is the SHA-1 of the entry. Returns nil, and changes nothing, if the lease list lacks that entry.
+local held = redis.pcall("LINDEX", KEYS[1], -1)
+if type(held) ~= "string" or redis.sha1hex(held) ~= ARGV[1] then return false end
+local ARGV = {{held, unpack(ARGV, 2)}}
+{_FINISH.source}""")
 _REGAIN = KeyedScript(with_constants("requeued.lua", "regain.lua"))
 _FORGET = KeyedScript(script_source("forget.lua"))
 _LOG = get_logger("serve")
@@ -210,13 +218,10 @@ class Slot:
 
     async def _finish(self, entry: bytes, ending: LeaseResult) -> None:
         backoff = RedisRetryBackoff(self._url)
-        names = (self.lease.list_name, ending.reply_list or keys.LOCAL_REPLIES, keys.DEAD)
-        values = (entry, ending.answer, ending.dead_because, keys.DEAD_OTHER, self._queue)
-        packed = _FINISH.packed(names, values, len(entry) + len(ending.answer) >= LARGE_BYTES)
         began_s = time.monotonic()
         for attempt in range(10**9):
             try:
-                ended = await self._store.run_packed(packed, _FINISH.load)
+                ended = await self._acknowledge(entry, ending)
             except AWAY as error:
                 waited_s = time.monotonic() - max(began_s, self._stopped_at_s)
                 if self._aborting.is_set() or waited_s >= RESPOND_S_MAX:
@@ -230,6 +235,18 @@ class Slot:
                 if not ended and attempt == 0:  # an earlier attempt may have succeeded despite its error
                     await self._log_loss(entry, "response dropped: the lease was lost")
                 return
+
+    async def _acknowledge(self, entry: bytes, ending: LeaseResult) -> bool:
+        """Store the result, and return whether it counts. A large entry is uploaded only if its lease was lost."""
+        names = (self.lease.list_name, ending.reply_list or keys.LOCAL_REPLIES, keys.DEAD)
+        result = (ending.answer, ending.dead_because, keys.DEAD_OTHER, self._queue)
+        is_large = len(entry) + len(ending.answer) >= LARGE_BYTES
+        if len(entry) >= BULK_BYTES:
+            digest = sha1(entry, usedforsecurity=False).hexdigest()
+            packed = _FINISH_BY_DIGEST.packed(names, (digest, *result), is_large)
+            if await self._store.run_packed(packed, _FINISH_BY_DIGEST.load):
+                return True
+        return bool(await self._store.run_packed(_FINISH.packed(names, (entry, *result), is_large), _FINISH.load))
 
     async def _log_loss(self, entry: bytes, warning: str) -> None:
         """Log that the request `entry` was cancelled or, if its lease was lost for another reason, `warning`."""
@@ -274,8 +291,8 @@ class LeaseHeartbeat:
         """
         self._descriptions = descriptions
         self.worker = worker
-        self.store = SharedClient(StoreAddress.of(redis).with_silence_limit(lease_s / 4))
-        """The connection for all commands that do not block. `part` closes it."""
+        self.store = ServiceStore(StoreAddress.of(redis).with_silence_limit(lease_s / 4))
+        """The client for all commands that do not block. `part` closes it."""
         self._url = url
         self._lease_s = lease_s
         self._clock = clock

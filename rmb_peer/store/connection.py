@@ -2,6 +2,7 @@
 
 A command or pipeline on an idle connection is written immediately; others of that event loop iteration share one write.
 Commands need no task, lock or timer of their own: one timer watches the oldest pending command.
+Its timeout starts again whenever a large command or reply makes progress, so a slow link is not taken for a dead one.
 
 Any failure closes the connection and fails all pending commands. The same happens if the server replies that it is a
 replica, because a new connection may reach the new primary.
@@ -111,6 +112,8 @@ class StoreConnection(asyncio.Protocol):
         self._unsent: deque[bytes | memoryview] = deque()
         self._unsent_bytes = 0
         self._reply_bytes = 0  # size of the incomplete reply
+        self._backlog_began_s = 0.0  # since then, there has been unsent data
+        self._progress_s = 0.0  # when a large command or reply last advanced
         self._flush_is_due = False
         self._paused = False
         self._timeout_timer: asyncio.TimerHandle | None = None
@@ -172,6 +175,8 @@ class StoreConnection(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self._paused = False
+        if self._pending and self._pending[0][1] >= self._backlog_began_s:  # a frozen server's kernel accepts data too
+            self._progress_s = self._loop.time()
         self._flush()
 
     def data_received(self, data: bytes) -> None:
@@ -200,6 +205,8 @@ class StoreConnection(asyncio.Protocol):
         except (MemoryError, ValueError) as error:
             self._fail(f"the server does not speak the Redis protocol: {error}")
             return
+        if self._reply_bytes:
+            self._progress_s = self._loop.time()
         if self._refusal:
             self._fail(self._refusal)
         elif self._demoted:
@@ -234,6 +241,8 @@ class StoreConnection(asyncio.Protocol):
         if is_idle and fits_one_write and transport is not None and not transport.is_closing():
             transport.write(b"".join(pieces))
         else:
+            if not self._unsent and not self._paused:
+                self._backlog_began_s = waiting[0][1]
             self._unsent += pieces
             self._unsent_bytes += size_bytes
             if not self._flush_is_due:
@@ -298,7 +307,7 @@ class StoreConnection(asyncio.Protocol):
         self._timeout_timer = None
         if not self._pending:
             return
-        until_s = self._pending[0][1] + self._answer_s_max
+        until_s = max(self._pending[0][1], self._progress_s) + self._answer_s_max
         if until_s <= self._loop.time():
             self._fail(exceptions.TimeoutError("no answer"))
         else:

@@ -3,6 +3,7 @@
 import asyncio
 import json
 from contextlib import asynccontextmanager, suppress
+from hashlib import sha1
 from urllib.parse import urlsplit
 
 import pytest
@@ -10,13 +11,15 @@ from hiredis import Reader
 from redis.exceptions import RedisError
 
 from rmb_peer.queues import keys
-from rmb_peer.sdk import Client, Service, request_reader, streams
+from rmb_peer.sdk import Client, Service, leasing, request_reader, streams
 from rmb_peer.sdk.reply_reader import ReplyReader
-from rmb_peer.store.address import StoreAddress
+from rmb_peer.store.address import UNACKNOWLEDGED_S_MAX, StoreAddress
+from rmb_peer.store.connection import StoreConnection
 from rmb_peer.store.library import open_redis
+from rmb_peer.store.shared import BULK_BYTES
 from tests.sdk.test_service import serving
 from tests.support.proxy import Proxy
-from tests.support.requests import answered, entry
+from tests.support.requests import answered, entry, value
 from tests.support.services import valkey
 from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
@@ -92,7 +95,7 @@ async def test_requests_run_once_and_in_order_despite_a_broken_connection(redis_
 
 async def test_a_request_that_a_replaced_connection_moves_late_is_run(redis_url, redis, monkeypatch):
     monkeypatch.setattr(request_reader, "RECHECK_S", 0)
-    monkeypatch.setattr(request_reader, "TAKE_ASLEEP_S_MAX", 0.1)
+    monkeypatch.setattr(request_reader, "TAKE_S_MAX", 0.1)
     runs = []
     async with Breaking(redis_url, b"BLMOVE") as door, serving(recording(door.url, runs)):
         await until(lambda: blocked(redis))
@@ -107,7 +110,6 @@ async def test_a_request_that_a_replaced_connection_moves_late_is_run(redis_url,
 async def test_a_wait_that_outlives_its_connection_delays_and_reorders_nothing(redis_url, redis, monkeypatch, count):
     monkeypatch.setattr(request_reader, "TAKE_S_MAX", NEVER_S)
     monkeypatch.setattr(request_reader, "RECHECK_S", NEVER_S)
-    monkeypatch.setattr(request_reader, "TAKE_ASLEEP_S_MAX", 0.1)
     runs = []
 
     async def both_wait():
@@ -117,12 +119,79 @@ async def test_a_wait_that_outlives_its_connection_delays_and_reorders_nothing(r
         (new_wait,) = await until(lambda: blocked(redis))
         old_wait = asyncio.create_task(door.deliver_late())
         await until(both_wait)
+        monkeypatch.setattr(request_reader, "TAKE_S_MAX", 0.1)
         await redis.client_unblock(new_wait)  # Redis serves the longest wait first
         await until(both_wait)
         await redis.lpush("msgbus.x", *(entry(ref=uid) for uid in UIDS[:count]))
         await old_wait
         await until(lambda: redis.llen(keys.LOCAL_REPLIES), equals=count)
     assert runs == UIDS[:count]
+
+
+async def test_a_wait_ends_well_before_its_silent_connection_is_replaced(redis_url, redis):
+    """Otherwise it could outlive the service, and take a request that is sent after a planned stop."""
+    async with Breaking(redis_url, b"BLMOVE") as door, serving(recording(door.url, [])):
+        await until(lambda: door.losses)
+    commands = Reader()
+    commands.feed(door.lost)
+    assert 0 < float(commands.gets()[-1]) < UNACKNOWLEDGED_S_MAX / 2
+
+
+class SlowUpload(Proxy):
+    """Holds up the connection that uploads a payload of x's, until `may_pass` is set."""
+
+    def __init__(self, url):
+        super().__init__(urlsplit(url).port)
+        self.has_seen_upload = False
+        self.may_pass = asyncio.Event()
+
+    async def to_server(self, data, connection):
+        if b"eHh4" * 100 in data:
+            self.has_seen_upload = True
+            await self.may_pass.wait()
+        return data
+
+
+async def test_the_upload_of_a_large_response_delays_no_heartbeat(redis_url, redis, monkeypatch):
+    monkeypatch.setattr(StoreConnection, "_check_timeout", lambda _: None)
+    monkeypatch.setattr(StoreAddress, "with_silence_limit", lambda address, _: address)
+    monkeypatch.setattr(leasing, "BEATS_PER_LEASE", 1000)
+    async with SlowUpload(redis_url) as door:
+        service = Service(door.url)
+        service.add("x", lambda request: b"x" * BULK_BYTES)
+        await redis.lpush("msgbus.x", entry())
+        async with serving(service):
+            try:
+                await until(lambda: door.has_seen_upload)
+                for _ in range(2):  # one heartbeat may have been under way
+                    await redis.delete(keys.COMMANDS)
+                    await until(lambda: redis.exists(keys.COMMANDS))
+            finally:
+                door.may_pass.set()
+    assert await redis.llen(keys.LOCAL_REPLIES) == 1
+
+
+@pytest.mark.parametrize("is_requeued", [False, True])
+async def test_a_large_request_is_uploaded_only_if_its_lease_is_lost(redis_url, redis, monkeypatch, is_requeued):
+    monkeypatch.setattr(leasing.Slot, "regain", lambda _: asyncio.sleep(0))
+    request = entry(dat="eHh4" * (BULK_BYTES // 4))
+    async with SlowUpload(redis_url) as door:
+        door.may_pass.set()
+        service = Service(door.url)
+
+        @service.command("x")
+        async def lose_lease(_):
+            if is_requeued:
+                (lease_list,) = await redis.smembers(keys.LEASES)
+                await redis.set(f"rmb:tries:{sha1(request).hexdigest()}", 1)
+                await redis.lmove(lease_list, "msgbus.x")
+            return 5
+
+        await redis.lpush("msgbus.x", request)
+        async with serving(service):
+            assert value(await answered(redis)) == 5
+    assert door.has_seen_upload == is_requeued
+    assert await redis.keys("msgbus.*") == await redis.keys(keys.LEASE_PREFIX + "*") == []
 
 
 async def test_a_rejected_response_delays_no_other(redis_url, redis):

@@ -229,6 +229,55 @@ async def test_an_answer_has_a_limit(monkeypatch: pytest.MonkeyPatch, pieces: Ca
         await future
 
 
+@pytest.fixture
+async def wait(monkeypatch: pytest.MonkeyPatch) -> Callable[[StoreConnection, float], None]:
+    """Return a function that advances a connection's clock, and lets it check its reply timeout."""
+    now_s = 0.0
+
+    def advance(connection: StoreConnection, seconds: float) -> None:
+        nonlocal now_s
+        now_s += seconds
+        connection._check_timeout()
+
+    monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: now_s)
+    return advance
+
+
+UPLOAD = pack(("SET", "key", b"x" * 2_000_000), large=True)
+
+
+@pytest.mark.parametrize("direction", ["up", "down"])
+async def test_a_slow_transfer_times_out_only_when_it_stops(
+    wait: Callable[[StoreConnection, float], None], direction: str
+) -> None:
+    connection = StoreConnection(30)
+    transport = Recording(connection, holds_bytes=1000)
+    reply = connection.send(UPLOAD if direction == "up" else pack(("GET", "key")))
+    await turn()
+    connection.data_received(b"" if direction == "up" else b"$9999\r\n")
+    for _ in range(4):
+        transport.drain() if direction == "up" else connection.data_received(b"x")
+        wait(connection, 29)
+        assert not connection.lost
+    wait(connection, 1)
+    assert isinstance(reply.exception(), exceptions.TimeoutError)
+
+
+async def test_an_upload_does_not_extend_the_wait_for_an_earlier_reply(
+    wait: Callable[[StoreConnection, float], None],
+) -> None:
+    """The kernel of a frozen server still accepts data."""
+    connection = StoreConnection(30)
+    transport = Recording(connection, holds_bytes=1000)
+    earlier = connection.send(pack(("PING",)))
+    wait(connection, 29)
+    connection.send(UPLOAD).cancel()
+    await turn()
+    transport.drain()
+    wait(connection, 1)
+    assert isinstance(earlier.exception(), exceptions.TimeoutError)
+
+
 async def test_an_error_that_comes_unasked_is_told() -> None:
     """A server that is full says so before anybody asked it."""
     connection = StoreConnection()
