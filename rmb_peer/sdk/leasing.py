@@ -33,14 +33,13 @@ from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk.reconnect import PAUSE_S_MAX, RedisRetryBackoff
 from rmb_peer.sdk.request_reader import OrderedReader, RequestReader
-from rmb_peer.sdk.service_store import ServiceStore
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.connection import LARGE_BYTES, pack
 from rmb_peer.store.full import call_of, pipeline_despite_full
 from rmb_peer.store.heartbeats import Renewal
 from rmb_peer.store.library import AWAY
 from rmb_peer.store.script import KeyedScript
-from rmb_peer.store.shared import BULK_BYTES
+from rmb_peer.store.shared import BULK_BYTES, SharedClient
 
 keep_former_names(__name__)
 
@@ -291,7 +290,7 @@ class LeaseHeartbeat:
         """
         self._descriptions = descriptions
         self.worker = worker
-        self.store = ServiceStore(StoreAddress.of(redis).with_silence_limit(lease_s / 4))
+        self.store = SharedClient(StoreAddress.of(redis).with_silence_limit(lease_s / 4))
         """The client for all commands that do not block. `part` closes it."""
         self._url = url
         self._lease_s = lease_s

@@ -1,4 +1,4 @@
-"""One pipelined Redis connection for all of a service's commands that do not block, also those of redis-py code."""
+"""One pipelined Redis client for all of a service's commands that do not block, also those of redis-py code."""
 
 import asyncio
 from typing import Any
@@ -15,17 +15,21 @@ BULK_BYTES = 256 * 1024
 
 
 class SharedClient(StoreClient):
-    """A client that sends one large script call at a time, so that a heartbeat never waits behind many."""
+    """A client that sends large script calls in turn on a second connection, so that no heartbeat waits for them."""
 
     def __init__(self, address: StoreAddress) -> None:
         super().__init__(address)
+        self._uploads = StoreClient(address)
         self._turn = asyncio.Lock()
 
     async def run_packed(self, packed: Packed, load: Command) -> Any:
         if sum(map(len, packed)) < BULK_BYTES:
             return await super().run_packed(packed, load)
         async with self._turn:
-            return await super().run_packed(packed, load)
+            return await self._uploads.run_packed(packed, load)
+
+    async def close(self) -> None:
+        await asyncio.gather(super().close(), self._uploads.close())
 
 
 class RedisAdapter(Redis):
