@@ -1,17 +1,19 @@
 // Calls commands at other sites. Share one object between all threads.
-import java.net.URI;
 import java.nio.charset.StandardCharsets;
+import java.security.MessageDigest;
 import java.util.*;
 import java.util.concurrent.*;
 import java.util.concurrent.locks.LockSupport;
-import org.apache.commons.pool2.impl.GenericObjectPoolConfig;
 import org.json.*;
 import redis.clients.jedis.JedisPooled;
 import redis.clients.jedis.args.ListDirection;
-import redis.clients.jedis.exceptions.JedisDataException;
 
 public class Client implements AutoCloseable {
     private record Unsent(String request, CompletableFuture<String> response) {}
+
+    // Removes a batch that has been read. The SHA-1 of its oldest entry keeps a delayed command from removing another.
+    private static final String REMOVE =
+        "if redis.sha1hex(redis.call('LINDEX', KEYS[1], -1) or '') == ARGV[1] then redis.call('LTRIM', KEYS[1], 0, -1 - ARGV[2]) end return 1";
 
     private final String ret = "answers." + UUID.randomUUID();
     private final Map<String, CompletableFuture<String>> calls = new ConcurrentHashMap<>(); // by `ref`
@@ -19,12 +21,9 @@ public class Client implements AutoCloseable {
     private final ExecutorService threads = Executors.newCachedThreadPool();
     private final JedisPooled redis;
     private long now, readAt;
-    private boolean hasBlmpop = true; // Redis 6.2 lacks it
 
     public Client(String url) {
-        if (url.startsWith("unix:")) throw new IllegalArgumentException("Jedis cannot use a Unix socket: add a login without --socket");
-        // The third timeout is for blocking commands, which otherwise wait forever on a silent connection.
-        redis = new JedisPooled(new GenericObjectPoolConfig<>(), URI.create(url), 2000, 2000, 8000, null, null, null);
+        redis = Connections.pool(url);
         threads.submit(this::send);
         threads.submit(this::receive);
     }
@@ -32,7 +31,7 @@ public class Client implements AutoCloseable {
     public CompletableFuture<Object> call(String site, String command, Object payload, int exp) {
         if (threads.isShutdown()) throw new IllegalStateException("the client is closed");
         String ref = UUID.randomUUID().toString();
-        var fields = Map.of("ref", ref, "cmd", command, "dst", site, "ret", ret, "exp", exp, "json", payload == null ? JSONObject.NULL : payload);
+        var fields = Map.of("ref", ref, "cmd", command, "dst", site, "ret", ret, "exp", exp, "json", Json.of(payload));
         String request = new JSONObject(fields).toString(0);
         var response = new CompletableFuture<String>().completeOnTimeout(null, exp + 10, TimeUnit.SECONDS);
         calls.put(ref, response);
@@ -85,30 +84,33 @@ public class Client implements AutoCloseable {
         }
     }
 
-    private List<String> pop() {
-        if (hasBlmpop) {
-            try {
-                var popped = redis.blmpop(2, ListDirection.RIGHT, 64, ret);
-                return popped == null ? List.of() : popped.getValue();
-            } catch (JedisDataException error) {
-                if (!error.getMessage().startsWith("ERR unknown command")) throw error;
-                hasBlmpop = false;
-            }
-        }
-        var popped = redis.brpop(2, ret);
-        return popped == null ? List.of() : popped.stream().skip(1).toList(); // after the list's name
+    // Leaves the responses in the list, so that a lost reply loses none.
+    private List<byte[]> read() {
+        var batch = redis.lrange(ret.getBytes(), -64, -1);
+        if (!batch.isEmpty()) return batch;
+        byte[] oldest = redis.blmove(ret.getBytes(), ret.getBytes(), ListDirection.RIGHT, ListDirection.RIGHT, 2);
+        return oldest == null ? List.of() : List.of(oldest);
+    }
+
+    private void deliver(byte[] bytes) {
+        String entry = new String(bytes, StandardCharsets.UTF_8);
+        // Without `json`, the last key, so that a result that org.json rejects fails only its own call.
+        var response = calls.get(new JSONObject(entry.replaceFirst("(?s),\"json\":.*", "}")).optString("ref"));
+        if (response != null) response.complete(entry);
     }
 
     private void receive() {
         while (!threads.isShutdown()) {
             try {
-                for (String entry : pop()) {
-                    // Without `json`, the last key, so that a result that org.json rejects fails only its own call.
-                    String ref = new JSONObject(entry.replaceFirst("(?s),\"json\":.*", "}")).optString("ref");
-                    var response = calls.get(ref);
-                    if (response != null) response.complete(entry);
+                var batch = read();
+                if (batch.isEmpty()) continue;
+                byte[] digest = MessageDigest.getInstance("SHA-1").digest(batch.get(batch.size() - 1));
+                try { // first, because the caller may exit
+                    redis.eval(REMOVE, 1, ret, HexFormat.of().formatHex(digest), String.valueOf(batch.size()));
+                } finally {
+                    batch.forEach(this::deliver);
                 }
-            } catch (RuntimeException error) {
+            } catch (Exception error) {
                 if (threads.isShutdown()) return;
                 System.err.println(error.getMessage());
                 redis.getPool().clear(); // the idle connection is probably broken too
@@ -119,7 +121,7 @@ public class Client implements AutoCloseable {
 
     public static void main(String[] args) {
         if (args.length < 3 || System.getenv("RMB_REDIS") == null) {
-            System.err.println("usage: RMB_REDIS=URL java -cp 'target/dependency/*' Client.java SITE COMMAND JSON...");
+            System.err.println("usage: RMB_REDIS=URL java -cp 'target:target/dependency/*' Client SITE COMMAND JSON...");
             System.exit(2);
         }
         try (var client = new Client(System.getenv("RMB_REDIS"))) {

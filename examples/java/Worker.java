@@ -1,10 +1,8 @@
-// A crash-safe worker for the command `upper`: RMB_REDIS=URL java -cp 'target/dependency/*' Worker.java
-import java.net.URI;
+// A crash-safe worker for the command `upper`: RMB_REDIS=URL java -cp 'target:target/dependency/*' Worker
 import java.nio.charset.StandardCharsets;
 import java.security.MessageDigest;
 import java.util.*;
 import java.util.concurrent.locks.LockSupport;
-import org.apache.commons.pool2.impl.GenericObjectPoolConfig;
 import org.json.JSONObject;
 import redis.clients.jedis.JedisPooled;
 import redis.clients.jedis.exceptions.JedisException;
@@ -14,9 +12,9 @@ public class Worker {
     static final String SECONDS = System.getenv().getOrDefault("LEASE_SECONDS", "30");
     static final String WORKER = UUID.randomUUID().toString();
     static final String LEASE = "rmb:lease:" + WORKER + ":1:" + COMMAND;
-    static final JedisPooled redis = connect(
+    static final JedisPooled redis = Connections.pool(
         Objects.requireNonNull(System.getenv("RMB_REDIS"), "set RMB_REDIS to the URL from `rmb-peer app add`"));
-    static String sha; // of the loaded script
+    static volatile String loaded; // the script's SHA-1
     static volatile String entry = ""; // the request that this worker holds
     static volatile boolean stopping;
 
@@ -26,24 +24,19 @@ public class Worker {
         return job.getString("text").toUpperCase(Locale.ROOT);
     }
 
-    static JedisPooled connect(String url) {
-        if (url.startsWith("unix:")) throw new IllegalArgumentException("Jedis cannot use a Unix socket: add a login without --socket");
-        // The third timeout is for blocking commands, which otherwise wait forever on a silent connection.
-        return new JedisPooled(new GenericObjectPoolConfig<>(), URI.create(url), 2000, 2000, 8000, null, null, null);
-    }
-
-    static synchronized Object step(String... args) {
+    static Object step(String... args) { // without a lock: an upload must not delay the renewals
         while (true) {
             try {
+                String sha = loaded;
                 if (sha == null) {
                     String script = redis.get("rmb:worker-script");
                     if (script == null) throw new JedisException("waiting for the gateway");
-                    sha = redis.scriptLoad(script, LEASE);
+                    loaded = sha = redis.scriptLoad(script, LEASE);
                 }
                 return redis.evalsha(sha, List.of(LEASE), List.of(args));
             } catch (JedisException error) {
                 System.err.println(error.getMessage());
-                sha = null;
+                loaded = null;
                 redis.getPool().clear(); // reconnects: the primary may have changed
                 if (stopping && entry.isEmpty()) return "";
                 LockSupport.parkNanos(1_000_000_000);
@@ -58,7 +51,7 @@ public class Worker {
             var request = new JSONObject(entry.replaceFirst("(?s),\"json\":.*", "}"));
             response.put("ref", request.get("ref")).put("dst", request.get("src"));
             byte[] payload = Base64.getDecoder().decode(request.getString("dat")); // a large request has no `json`
-            return response.put("json", handle(new JSONObject(new String(payload, StandardCharsets.UTF_8)))).toString(0);
+            return response.put("json", Json.of(handle(new JSONObject(new String(payload, StandardCharsets.UTF_8))))).toString(0);
         } catch (Throwable error) {
             response.remove("json");
             return response.put("err", Map.of("code", 500, "message", error.toString())).toString();

@@ -1,34 +1,25 @@
 // Calls commands at other sites. Import `Client` and share one object, or run this file.
-import { randomUUID } from "node:crypto";
+import { createHash, randomUUID } from "node:crypto";
 import { existsSync, realpathSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
-import Redis from "ioredis";
+import { connect } from "./connect.mjs";
 
-function connect(url) {
-  const options = { maxRetriesPerRequest: 0, keepAlive: 10_000 }; // a repeated LPUSH is a second request
-  options.reconnectOnError = (error) => /^(READONLY|MASTERDOWN)/.test(error.message); // a former primary
-  url = url.replace(/^unix:\/\/([^/]*)([^?]*)\??/, (_, login, path) => `redis://${login}localhost?path=${path.replaceAll("+", "%2B")}&`);
-  const redis = new Redis(url, options);
-  return redis.on("error", (error) => console.error(error.message)).on("connect", () => {
-    let silent = 0; // seconds; `socketTimeout` would discard responses after a pause of this process
-    const timer = setInterval(() => redis.commandQueue.length && ++silent > 8 && redis.stream.destroy(new Error("Redis is silent")), 1000);
-    redis.stream.on("data", () => (silent = 0)).on("close", () => clearInterval(timer));
-  });
-}
+// Removes a batch that has been read. The SHA-1 of its oldest entry keeps a delayed command from removing another.
+const REMOVE = "if redis.sha1hex(redis.call('LINDEX', KEYS[1], -1) or '') == ARGV[1] then redis.call('LTRIM', KEYS[1], 0, -1 - ARGV[2]) end return 1";
 
 export class Client {
   #ret = `answers.${randomUUID()}`;
   #calls = new Map(); // by `ref`
   #batch = [];
   #pushes;
-  #pops;
+  #reads;
   #clock;
   #closed = false;
 
   constructor(url) {
     this.#pushes = connect(url);
-    this.#pops = connect(url);
+    this.#reads = connect(url);
     this.#receive();
   }
 
@@ -51,7 +42,7 @@ export class Client {
     this.#closed = true;
     for (const call of this.#calls.values()) call.reject(new Error("the client is closed"));
     this.#pushes.disconnect();
-    this.#pops.disconnect();
+    this.#reads.disconnect();
   }
 
   // The gateway's time, because this machine's clock may be wrong. It is read at most once a second.
@@ -80,20 +71,18 @@ export class Client {
   }
 
   async #receive() {
-    let pop = () => this.#pops.blmpop(2, 1, this.#ret, "RIGHT", "COUNT", 64);
+    const redis = this.#reads;
     while (!this.#closed) {
       try {
-        const popped = await pop();
-        for (const entry of popped?.[1] ?? []) {
-          const response = JSON.parse(entry);
-          this.#calls.get(response.ref)?.resolve(response);
-        }
+        const batch = await redis.lrangeBuffer(this.#ret, -64, -1);
+        if (!batch.length) batch.push(await redis.blmoveBuffer(this.#ret, this.#ret, "RIGHT", "RIGHT", 2)); // leaves it in the list
+        if (!batch[0]) continue;
+        const digest = createHash("sha1").update(batch.at(-1)).digest("hex");
+        await redis.eval(REMOVE, 1, this.#ret, digest, batch.length).finally(() => { // first, because the caller may exit
+          for (const response of batch.reverse().map((entry) => JSON.parse(entry))) this.#calls.get(response.ref)?.resolve(response);
+        });
       } catch (error) {
         if (this.#closed) return;
-        if (/unknown command .blmpop/.test(error.message)) { // Redis 6.2
-          pop = () => this.#pops.brpop(this.#ret, 2).then((one) => one && [one[0], [one[1]]]);
-          continue;
-        }
         console.error(error.message);
         await sleep(1000); // the library reconnects
       }

@@ -1,7 +1,7 @@
 // A crash-safe worker for the command `upper`: RMB_REDIS=URL node worker.mjs
 import { createHash, randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
-import Redis from "ioredis";
+import { connect } from "./connect.mjs";
 
 async function handle(job) {
   console.log("job", job.id);
@@ -10,10 +10,8 @@ async function handle(job) {
 }
 
 if (!process.env.RMB_REDIS) throw new Error("set RMB_REDIS to the URL from `rmb-peer app add`");
-const url = process.env.RMB_REDIS.replace(/^unix:\/\/([^/]*)([^?]*)\??/, (_, login, path) => `redis://${login}localhost?path=${path.replaceAll("+", "%2B")}&`);
-const redis = new Redis(url, { maxRetriesPerRequest: 0, socketTimeout: 8000 });
-redis.on("close", () => (redis.socketTimeoutTimer = clearTimeout(redis.socketTimeoutTimer))); // ioredis leaves it running
-redis.on("error", (error) => console.error(error.message));
+const redis = connect(process.env.RMB_REDIS);
+const renewals = connect(process.env.RMB_REDIS); // an upload must not delay them
 const command = "upper";
 const seconds = process.env.LEASE_SECONDS ?? 30;
 const worker = randomUUID();
@@ -23,18 +21,19 @@ let entry = ""; // the request that this worker holds
 let stopping = false;
 
 async function step(...args) {
+  const connection = args[0] === "renew" ? renewals : redis;
   for (;;) {
     try {
       if (!sha) {
-        const script = await redis.get("rmb:worker-script");
+        const script = await connection.get("rmb:worker-script");
         if (!script) throw new Error("waiting for the gateway");
-        sha = await redis.script("LOAD", script);
+        sha = await connection.script("LOAD", script);
       }
-      return await redis.evalshaBuffer(sha, 1, lease, ...args);
+      return await connection.evalshaBuffer(sha, 1, lease, ...args);
     } catch (error) {
       console.error(error.message);
       sha = null;
-      if (redis.status === "ready") redis.disconnect(true); // reconnects: the primary may have changed
+      if (connection.status === "ready") connection.disconnect(true); // reconnects: the primary may have changed
       if (stopping && !entry.length) return "";
       await sleep(1000);
     }
@@ -70,4 +69,4 @@ while (entry.length || !stopping) {
   if (next === 0 && !stopping) entry = await step("next", seconds);
 }
 clearTimeout(renewal);
-redis.del(`rmb:alive:${worker}`, () => process.exit());
+renewals.del(`rmb:alive:${worker}`, () => process.exit());

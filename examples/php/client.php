@@ -11,14 +11,17 @@ function call(string $dst, string $cmd, mixed $json, int $exp = 30): mixed {
     $redis->lPush('msgbus.system.local', $request) ?: throw new Exception((string) $redis->getLastError());
     for ($deadline = time() + $exp + 10; time() < $deadline; ) {
         try {
-            $popped = ($redis ??= connect())->brPop([$ret], 2);
-            if ($popped === false) throw new RedisException(); // an error reply, as from a former primary
+            $redis ??= connect();
+            // Both leave the response in the list. A full Redis rejects the second.
+            $entry = $redis->lIndex($ret, -1) ?: $redis->rawCommand('BLMOVE', $ret, $ret, 'RIGHT', 'RIGHT', 2);
+            if ($entry === false) throw new RedisException(); // an error reply, as from a former primary
+            if ($entry) $redis->del($ret);
         } catch (RedisException) {
-            $popped = $redis = null;
+            $redis = null;
             sleep(1);
         }
-        if (!$popped) continue;
-        $response = json_decode($popped[1], flags: JSON_THROW_ON_ERROR);
+        if (empty($entry)) continue;
+        $response = json_decode($entry, flags: JSON_THROW_ON_ERROR);
         if ($response->err) throw new Exception("error {$response->err->code}: {$response->err->message}");
         if (property_exists($response, 'json')) return $response->json;
         return json_decode(base64_decode($response->dat), flags: JSON_THROW_ON_ERROR); // a large result

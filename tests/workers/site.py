@@ -39,10 +39,11 @@ class FaultyLine(TcpProxy):
         lose_reply_to: Redis runs the next command that has it, and the connection breaks instead of the reply.
         down_at: the line goes `down` instead of delivering the next command that has it.
         silent_at: the next connection that sends it stays open, but delivers no further command.
+        silent_with: the next connection that gets a reply with it stays open, but delivers nothing further.
         demoted_at: the next connection that sends it leads to a replica from then on, which rejects every command.
         slow_with: each reply that has it arrives in pieces, over four seconds.
         hides_json: responses lack the field `json`, as large ones do.
-        unknown: a command that Redis does not know, because the line changes its name.
+        full_at: Redis rejects each command that has it, as a full one does.
         sent: what each connection has sent since the last repair, in lower case.
     """
 
@@ -54,7 +55,7 @@ class FaultyLine(TcpProxy):
     def repair(self):
         self.lose_replies_with, self.lose_reply_to, self.down_at, self.down = [], None, None, False
         self.lost, self._doomed, self.hides_json = 0, None, False
-        self.unknown = self.silent_at = self.demoted_at = self.slow_with = None
+        self.full_at = self.silent_with = self.silent_at = self.demoted_at = self.slow_with = None
         self.sent = defaultdict(bytearray)
 
     async def to_server(self, data, connection):
@@ -81,11 +82,16 @@ class FaultyLine(TcpProxy):
             raise ConnectionError
         if self.lose_reply_to and self.lose_reply_to in data.lower():
             self._doomed, self.lose_reply_to = connection, None
-        if name := self.unknown:
-            return re.sub(rb"(?i)\$\d+\r\n(%b)\r\n" % name, rb"$%d\r\n\1_\r\n" % (len(name) + 1), data)
+        if self.full_at and self.full_at in data.lower():
+            connection.client.write(b"-OOM command not allowed when used memory > 'maxmemory'.\r\n")
+            return b""
         return data
 
     async def to_client(self, data, connection):
+        if self.silent_with and self.silent_with in data.lower():
+            self.silent.add(connection)
+            self.silent_with = None
+            return b""
         if self.hides_json and b'"err":' in data:
             data = data.replace(b',"json":', b',"gone":')
         if self.slow_with and self.slow_with in data.lower():
@@ -100,6 +106,33 @@ class FaultyLine(TcpProxy):
         self.lost += 1
         connection.abort()
         raise ConnectionError
+
+
+class NarrowLine(TcpProxy):
+    """Like a real link, it leaves what it cannot pass yet in the sender's buffer. An upload is a long row of `X`.
+
+    Attributes:
+        stalls: the next connection with an upload stays open, but takes no further byte.
+        seconds_per_byte: how slowly each connection sends.
+        was_overtaken: a renewal has passed between two pieces of an upload.
+    """
+
+    buffer_bytes = 2**14
+
+    def __init__(self, target):
+        super().__init__(target)
+        self.stalls, self.seconds_per_byte, self.was_overtaken = False, 0, False
+        self._renewals, self._renewals_before = 0, {}
+
+    async def to_server(self, data, connection):
+        self._renewals += b"renew" in data
+        if b"X" * 100 in data:
+            self.was_overtaken |= self._renewals > self._renewals_before.setdefault(connection, self._renewals)
+            if self.stalls:
+                self.stalls = False
+                await asyncio.Event().wait()
+        await asyncio.sleep(len(data) * self.seconds_per_byte)
+        return data
 
 
 async def _start(line, directory):
@@ -182,6 +215,18 @@ class Site:
     async def start_worker(self):
         if not self.workers or not self.workers[-1].runs:
             self.workers.append(await self.start(self.worker_command))
+
+    @asynccontextmanager
+    async def worker_on_a_narrow_line(self):
+        await self.kill_worker()
+        async with NarrowLine(self.line.target) as line:
+            url = f"{self.url.rpartition(':')[0]}:{line.port}"
+            self.workers.append(await self.start(self.worker_command, url))
+            try:
+                yield line
+            finally:
+                await kill(self.workers[-1])
+        await self.kill_worker()
 
     def terminate_worker(self):
         os.killpg(self.workers[-1].process.pid, signal.SIGTERM)

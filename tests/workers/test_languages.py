@@ -35,13 +35,13 @@ class Language:
 
 
 _QUICK_START = "-XX:TieredStopAtLevel=1"
-_JAVA = f"java {_QUICK_START} -XX:-UsePerfData -cp '.:target/dependency/*'"
+_JAVA = f"java {_QUICK_START} -XX:-UsePerfData -cp 'target:target/dependency/*'"
 LANGUAGES = {
     "node": Language(f"type npm && {OTHER_USER}node -v", "npm ci --no-audit", "node worker.mjs", "node client.mjs"),
     "go": Language("go version", "CGO_ENABLED=0 go build -trimpath -o bin/ ./...", "bin/worker", "bin/client"),
     "java": Language(
         f"type mvn javac && {OTHER_USER}java -version",
-        f"MAVEN_OPTS={_QUICK_START} mvn -q -B && javac -J{_QUICK_START} -cp 'target/dependency/*' *.java",
+        f"MAVEN_OPTS={_QUICK_START} mvn -q -B && javac -J{_QUICK_START} -cp 'target/dependency/*' -d target *.java",
         f"{_JAVA} Worker",
         f"{_JAVA} Client",
     ),
@@ -52,11 +52,13 @@ BAD_RESULTS = {
     "go": ("worker/main.go", 'if job.Text == "bad" { return handle, nil }'),
     "java": (
         "Worker.java",
-        'if (job.optString("text").equals("bad")) return job.put("loop", job);',
+        'if (job.optString("text").equals("bad")) return job.put("loop", job);'
+        "record Point(int x, String name) {}"
+        'if (job.optString("text").equals("record")) return Map.of("points", List.of(new Point(1, null)));',
     ),
     "php": ("worker.php", "if ($job['text'] === 'bad') return NAN;"),
 }
-"""A line for each handler, with a result that its JSON library rejects."""
+"""A line for each handler, with a result that its JSON library rejects. Java's can also return a record."""
 
 NAIVE_FAILURES = {
     checks.lost_reply_with_the_request: "the handler ran 0 times instead of 1",
@@ -113,9 +115,9 @@ async def client_reports_errors(client, site):
     assert await terminal.end() == 2 and "usage: " in terminal.output, str(terminal)
 
 
-async def client_needs_no_command_of_redis_7(client, site):
-    site.line.unknown = b"blmpop"
-    terminal = await call(client, site, "older")
+async def client_reads_from_a_full_redis(client, site):
+    site.line.full_at = b"blmove"
+    terminal = await call(client, site, "full")
     assert await terminal.end() == 0, str(terminal)
     assert json.loads(terminal.output.splitlines()[-1]) == "5 €"
 
@@ -168,6 +170,31 @@ async def payload_only_in_dat(site):
     await site.expect("huge")
 
 
+async def expect_an_upload(site, job, size):
+    await site.send(job, text="x" * size)
+    await site.until(lambda: site.redis.llen(f"answers.{job}"))
+    await site.expect(job, result="X" * size)
+
+
+async def slow_upload(site):
+    async with site.worker_on_a_narrow_line() as line:
+        line.seconds_per_byte = 1 / 200_000
+        await expect_an_upload(site, "slow-upload", 2_000_000)  # for longer than the 8 s of silence
+        assert line.was_overtaken, "the renewals waited for the upload"
+
+
+async def stalled_upload(site):
+    async with site.worker_on_a_narrow_line() as line:
+        line.stalls = True
+        await expect_an_upload(site, "stalled-upload", 5_000_000)  # more than a send buffer holds
+        assert not line.stalls
+
+
+async def record_as_result(site):
+    await site.send("record")
+    await site.expect("record", result={"points": [{"x": 1, "name": None}]})
+
+
 async def exit_ends_the_heartbeat(site):
     (name,) = set(re.findall(rb"rmb:lease:([\w-]+):1:", b"".join(site.line.sent.values())))
     site.terminate_worker()
@@ -176,13 +203,21 @@ async def exit_ends_the_heartbeat(site):
 
 
 async def client_leaves_a_silent_connection(client, site):
-    site.line.silent_at = b"blmpop" if site.name in CONCURRENT else b"brpop\r"
-    terminal = await call(client, site, "unheard")
-    assert await terminal.end() == 0 and site.line.silent_at is None, str(terminal)
+    site.line.silent_with = b'"json":"unheard"'  # the response
+    terminal = await call(client, site, "silence", "unheard")
+    assert await terminal.end() == 0 and site.line.silent_with is None, str(terminal)
+    assert json.loads(terminal.output.splitlines()[-1]) == "UNHEARD"
+
+
+async def client_leaves_nothing_in_redis(client, site):
+    before = set(await site.redis.keys("answers.*"))
+    terminal = await call(client, site, "tidy")
+    assert await terminal.end() == 0, str(terminal)
+    assert set(await site.redis.keys("answers.*")) <= before
 
 
 async def client_leaves_a_demoted_primary(client, site):
-    site.line.demoted_at = b"blmpop" if site.name in CONCURRENT else b"brpop\r"
+    site.line.demoted_at = b"blmove"
     terminal = await call(client, site, "moved")
     assert await terminal.end() == 0 and site.line.demoted_at is None, str(terminal)
 
@@ -218,14 +253,16 @@ CLIENT_CHECKS = (
     client_reconnects_and_prints_the_result,
     client_does_not_send_twice,
     client_leaves_a_silent_connection,
+    client_leaves_nothing_in_redis,
     client_leaves_a_demoted_primary,
     client_decodes_a_result_without_json,
     socket_login,
     client_reports_errors,
-    client_needs_no_command_of_redis_7,
+    client_reads_from_a_full_redis,
     client_sets_now_by_the_gateways_clock,
 )
 CONCURRENT = ("node", "go", "java")
+OWN_CHECKS = {"node": (slow_upload,), "go": (slow_upload,), "java": (stalled_upload, slow_upload, record_as_result)}
 
 
 async def examine(root, name, directory):
@@ -239,6 +276,7 @@ async def examine(root, name, directory):
     steps = {one: partial(one, language.client) for one in CLIENT_CHECKS} | {one: one for one in WORKER_CHECKS}
     if name in CONCURRENT:
         steps[slow_calls_delay_no_other] = partial(slow_calls_delay_no_other, language.client)
+    steps |= {one: one for one in OWN_CHECKS.get(name, ())}
     path, line = BAD_RESULTS[source]
     worker = directory / path
     worker.write_text(worker.read_text().replace("real work\n", f"real work\n{line}\n"))
@@ -282,6 +320,11 @@ def failures(tmp_path_factory):
 def test_the_example_passes(failures, language, check):
     if failure := failures(language)[check]:
         pytest.fail(failure, pytrace=False)
+
+
+@pytest.mark.parametrize(("language", "check"), [(name, one) for name, own in OWN_CHECKS.items() for one in own])
+def test_the_example_passes_its_own_checks(failures, language, check):
+    assert failures(language)[check] is None
 
 
 @pytest.mark.parametrize("language", CONCURRENT)

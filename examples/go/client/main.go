@@ -3,6 +3,7 @@ package main
 
 import (
 	"context"
+	"crypto/sha1"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -16,6 +17,9 @@ import (
 	"github.com/google/uuid"
 	"github.com/redis/go-redis/v9"
 )
+
+// Removes a batch that has been read. The SHA-1 of its oldest entry keeps a delayed command from removing another.
+const remove = "if redis.sha1hex(redis.call('LINDEX', KEYS[1], -1) or '') == ARGV[1] then redis.call('LTRIM', KEYS[1], 0, -1 - ARGV[2]) end return 1"
 
 type Client struct {
 	redis  *redis.Client
@@ -137,25 +141,30 @@ func (c *Client) send(ctx context.Context) {
 	}
 }
 
+// take returns the oldest responses, even if it fails to remove them. A lost reply leaves them in the list.
+func (c *Client) take(ctx context.Context) ([]string, error) {
+	batch, err := c.redis.LRange(ctx, c.ret, -64, -1).Result()
+	if err != nil {
+		return nil, err
+	}
+	if len(batch) == 0 {
+		oldest, err := c.redis.BLMove(ctx, c.ret, c.ret, "RIGHT", "RIGHT", 2*time.Second).Result()
+		if err != nil {
+			return nil, err
+		}
+		batch = []string{oldest}
+	}
+	digest := fmt.Sprintf("%x", sha1.Sum([]byte(batch[len(batch)-1])))
+	if err = c.redis.Eval(ctx, remove, []string{c.ret}, digest, len(batch)).Err(); err != nil {
+		c.redis.LTrim(ctx, c.ret, 0, -1) // changes nothing; go-redis overlooks READONLY from a script in Redis 6.2
+	}
+	return batch, err
+}
+
 func (c *Client) receive(ctx context.Context) {
 	defer c.redis.Close()
-	hasBLMPop := true // Redis 6.2 lacks it
 	for ctx.Err() == nil {
-		var entries []string
-		var err error
-		if hasBLMPop {
-			_, entries, err = c.redis.BLMPop(ctx, 2*time.Second, "right", 64, c.ret).Result()
-			hasBLMPop = !redis.HasErrorPrefix(err, "unknown command")
-		}
-		if !hasBLMPop {
-			if entries, err = c.redis.BRPop(ctx, 2*time.Second, c.ret).Result(); err == nil {
-				entries = entries[1:] // after the list's name
-			}
-		}
-		if err != nil && err != redis.Nil {
-			log.Print(err)
-			time.Sleep(time.Second) // the library reconnects
-		}
+		entries, err := c.take(ctx)
 		for _, entry := range entries {
 			var got response
 			if err := json.Unmarshal([]byte(entry), &got); err != nil {
@@ -163,6 +172,10 @@ func (c *Client) receive(ctx context.Context) {
 			} else if one, waits := c.calls.LoadAndDelete(got.Ref); waits {
 				one.(*call).outcome <- got
 			}
+		}
+		if err != nil && err != redis.Nil {
+			log.Print(err)
+			time.Sleep(time.Second) // the library reconnects
 		}
 	}
 }

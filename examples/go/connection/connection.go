@@ -4,6 +4,7 @@ package connection
 
 import (
 	"context"
+	"crypto/tls"
 	"net"
 	"syscall"
 	"time"
@@ -26,12 +27,23 @@ func Options(url string) (*redis.Options, error) {
 		if err != nil {
 			return nil, err
 		}
+		limitSendBuffer(conn)
 		if socket, isSocket := conn.(syscall.Conn); isSocket {
 			return limitedSocket{limited{conn}, socket}, nil
 		}
 		return limited{conn}, nil
 	}
 	return options, nil
+}
+
+// limitSendBuffer keeps the buffer small, because the wait for the reply begins while it drains.
+func limitSendBuffer(conn net.Conn) {
+	switch conn := conn.(type) {
+	case *tls.Conn:
+		limitSendBuffer(conn.NetConn())
+	case *net.TCPConn:
+		conn.SetWriteBuffer(2 * pieceBytes)
+	}
 }
 
 type limited struct{ net.Conn }

@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -68,53 +69,62 @@ func connect() *redis.Client {
 	return redis.NewClient(options)
 }
 
-func main() {
-	seconds, err := strconv.Atoi(os.Getenv("LEASE_SECONDS"))
-	if err != nil {
-		seconds = 30
-	}
-	ctx, client, waits := context.Background(), connect(), connect()
-	worker := uuid.NewString()
-	lease := "rmb:lease:" + worker + ":1:" + command
-	running, _ := signal.NotifyContext(ctx, syscall.SIGTERM, os.Interrupt)
+var loaded atomic.Value // the script's SHA-1
 
-	var sha string // of the loaded script
-	var lock sync.Mutex
-	try := func(args []any) (result any, err error) {
-		lock.Lock()
-		defer lock.Unlock()
-		if sha == "" {
-			var script string
-			if script, err = client.Get(ctx, "rmb:worker-script").Result(); err == nil {
-				sha, err = client.ScriptLoad(ctx, script).Result()
-			}
-		}
+func try(client *redis.Client, lease string, args []any) (any, error) {
+	ctx := context.Background()
+	sha, _ := loaded.Load().(string)
+	if sha == "" {
+		script, err := client.Get(ctx, "rmb:worker-script").Result()
 		if err == nil {
-			result, err = client.EvalSha(ctx, sha, []string{lease}, args...).Result()
+			sha, err = client.ScriptLoad(ctx, script).Result()
 		}
 		if err != nil {
-			client.Close() // the primary may have changed
-			client, sha = connect(), ""
+			return nil, err
 		}
-		return result, err
+		loaded.Store(sha)
 	}
-	step := func(while context.Context, args ...any) any {
+	return client.EvalSha(ctx, sha, []string{lease}, args...).Result()
+}
+
+// steps returns a function with its own connection, which repeats a step until it succeeds or `while` ends.
+func steps(lease string) func(while context.Context, args ...any) any {
+	client := connect()
+	return func(while context.Context, args ...any) any {
 		for {
-			result, err := try(args)
+			result, err := try(client, lease, args)
 			if err == nil {
 				return result
 			}
 			log.Print("waiting for the gateway: ", err)
+			loaded.Store("")
+			client.Close() // the primary may have changed
+			client = connect()
 			if while.Err() != nil {
 				return ""
 			}
 			time.Sleep(time.Second)
 		}
 	}
+}
 
+func main() {
+	seconds, err := strconv.Atoi(os.Getenv("LEASE_SECONDS"))
+	if err != nil {
+		seconds = 30
+	}
+	ctx, waits := context.Background(), connect()
+	worker := uuid.NewString()
+	lease := "rmb:lease:" + worker + ":1:" + command
+	running, _ := signal.NotifyContext(ctx, syscall.SIGTERM, os.Interrupt)
+
+	step, renew := steps(lease), steps(lease) // an upload must not delay the renewals
+	var renewing sync.Mutex
 	go func() {
 		for range time.Tick(time.Duration(seconds) * time.Second / 3) {
-			step(ctx, "renew", seconds)
+			renewing.Lock()
+			renew(running, "renew", seconds)
+			renewing.Unlock()
 		}
 	}()
 	entry := step(running, "next", seconds).(string)
@@ -139,6 +149,6 @@ func main() {
 		}
 		entry = step(running, "next", seconds).(string)
 	}
-	lock.Lock() // ends the renewals
-	client.Del(ctx, "rmb:alive:"+worker)
+	renewing.Lock() // ends the renewals
+	connect().Del(ctx, "rmb:alive:"+worker)
 }
