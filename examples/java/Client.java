@@ -121,7 +121,7 @@ public class Client implements AutoCloseable {
 
     public static void main(String[] args) {
         if (args.length < 3 || System.getenv("RMB_REDIS") == null) {
-            System.err.println("usage: RMB_REDIS=URL java -cp 'target:target/dependency/*' Client SITE COMMAND JSON...");
+            System.err.println("usage: RMB_REDIS=URL java -cp 'target/dependency/*' Client.java SITE COMMAND JSON...");
             System.exit(2);
         }
         try (var client = new Client(System.getenv("RMB_REDIS"))) {

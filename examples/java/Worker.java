@@ -1,4 +1,4 @@
-// A crash-safe worker for the command `upper`: RMB_REDIS=URL java -cp 'target:target/dependency/*' Worker
+// A crash-safe worker for the command `upper`: RMB_REDIS=URL java -cp 'target/dependency/*' Worker.java
 import java.nio.charset.StandardCharsets;
 import java.security.MessageDigest;
 import java.util.*;

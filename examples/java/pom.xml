@@ -1,17 +1,28 @@
-<!-- `mvn` copies the libraries to target/dependency. -->
+<!-- `mvn` puts the libraries, and the two classes that the programs share, into target/dependency. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>rmb</groupId>
   <artifactId>examples</artifactId>
   <version>1</version>
+  <properties>
+    <maven.compiler.source>17</maven.compiler.source>
+    <maven.compiler.target>17</maven.compiler.target>
+    <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
+  </properties>
   <dependencies>
     <dependency><groupId>redis.clients</groupId><artifactId>jedis</artifactId><version>5.2.0</version></dependency>
     <dependency><groupId>org.json</groupId><artifactId>json</artifactId><version>20240303</version></dependency>
     <dependency><groupId>org.slf4j</groupId><artifactId>slf4j-simple</artifactId><version>1.7.36</version></dependency>
   </dependencies>
   <build>
-    <defaultGoal>dependency:copy-dependencies</defaultGoal>
+    <defaultGoal>dependency:copy-dependencies compiler:compile jar:jar</defaultGoal>
+    <sourceDirectory>shared</sourceDirectory>
     <plugins>
+      <plugin><artifactId>maven-compiler-plugin</artifactId><version>3.13.0</version></plugin>
+      <plugin>
+        <artifactId>maven-jar-plugin</artifactId><version>3.4.2</version>
+        <configuration><outputDirectory>target/dependency</outputDirectory></configuration>
+      </plugin>
       <plugin><artifactId>maven-dependency-plugin</artifactId><version>3.8.1</version></plugin>
     </plugins>
   </build>

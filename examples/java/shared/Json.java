@@ -2,8 +2,8 @@
 import java.util.*;
 import org.json.*;
 
-class Json {
-    static Object of(Object value) {
+public class Json {
+    public static Object of(Object value) {
         if (value instanceof JSONObject object) return of(object.toMap());
         if (value instanceof Object[] array) return of(Arrays.asList(array));
         if (value instanceof JSONArray || value instanceof Collection) {

@@ -7,10 +7,10 @@ import redis.clients.jedis.*;
 import redis.clients.jedis.exceptions.JedisConnectionException;
 import redis.clients.jedis.util.JedisURIHelper;
 
-class Connections {
+public class Connections {
     private static final int SILENCE_MS = 8000, PIECE_BYTES = 64 * 1024;
 
-    static JedisPooled pool(String url) {
+    public static JedisPooled pool(String url) {
         if (url.startsWith("unix:")) throw new IllegalArgumentException("Jedis cannot use a Unix socket: add a login without --socket");
         var uri = URI.create(url);
         var config = DefaultJedisClientConfig.builder().blockingSocketTimeoutMillis(SILENCE_MS).database(JedisURIHelper.getDBIndex(uri))
