@@ -88,6 +88,7 @@ async def test_an_idle_database_stays_with_a_site_of_the_network(redis, check, s
     await check(NEW, STRANGER, registry=PRODUCTION, take_over=True)
 
 
+@pytest.mark.slow
 async def test_a_suspended_site_with_a_new_key_waits_until_it_is_resumed(redis, check):
     await redis.set(keys.OWN_RECORD, encode_twin(STORED, PRODUCTION))
     await redis.lpush(keys.LOCAL_REQUESTS, "{}")

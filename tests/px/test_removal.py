@@ -127,7 +127,7 @@ async def test_an_empty_member_catches_up_from_one_that_was_once_removed(members
 
 
 @pytest.mark.slow
-async def test_a_member_is_not_done_with_its_own_removal_while_the_voters_lack_it(members, monkeypatch) -> None:
+async def test_a_member_is_not_done_with_its_own_removal_while_the_voters_lack_it(members, monkeypatch, capsys) -> None:
     await start(members, "a", "b")
     await members.stop("b")
     members.edit("b", lambda content: content["log"].update(reader=False))

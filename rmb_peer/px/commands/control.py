@@ -28,7 +28,7 @@ ASK_S = 0.1
 TIMEOUT_S = 30.0
 """How long a command waits for a response, or for a membership change to take effect."""
 
-_STILL_NEEDED = "most voters lack the end of the log; keep this member running and keep its data until it exits"
+_STILL_NEEDED = "no majority of the voters has the whole log; keep this member and its data until it exits"
 
 
 class NoAnswer(Exception):

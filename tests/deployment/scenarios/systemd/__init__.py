@@ -2,7 +2,7 @@
 
 from tests.deployment import image
 from tests.deployment.lab import Lab
-from tests.deployment.scenarios.systemd import tutorial, upgrade
+from tests.deployment.scenarios.systemd import tunnels, tutorial, upgrade
 
 STEPS = (
     tutorial.start_a_relay_by_hand,
@@ -15,8 +15,11 @@ STEPS = (
     tutorial.administer_with_sudo,
     tutorial.reload,
     tutorial.wait_for_the_watchdog,
+    tunnels.install_the_tunnels,
+    tunnels.add_a_table_by_reload,
     tutorial.reboot,
     tutorial.use_the_sites,
+    tunnels.use_the_tunnels,
     tutorial.remove_the_services,
     upgrade.install_the_earlier_release,
     upgrade.upgrade_and_install_again,
