@@ -19,6 +19,7 @@ from rmb_peer.px.api.socket_client import connected
 from rmb_peer.px.node import JournalError, Node
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.network.registry import NetworkRegistry
+from rmb_peer.runtime.tasks import end_tasks
 from tests.relay.network.test_fleets import rush
 from tests.relay.network.test_returned_entries import give_back, lost, site
 from tests.support.hosted_registry import signer
@@ -57,9 +58,10 @@ class Cluster:
         await asyncio.wait([task, started], timeout=PATIENCE_S, return_when=asyncio.FIRST_COMPLETED)
         if task.done():
             task.result()
-        self.running[number] = task, stop
         if not started.done():
-            task.cancel()
+            await end_tasks([task])
+            pytest.fail(f"relay {number} has not started within {PATIENCE_S} s")
+        self.running[number] = task, stop
         return started.result()
 
     async def stop(self, *numbers):
