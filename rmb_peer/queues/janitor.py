@@ -76,6 +76,9 @@ RECONNECT_S = 20
 OUTAGE_S_MIN = 3.0
 """Seconds by which a janitor's pass must be late for the delay to count as a Redis outage."""
 
+JUMP_S_MIN = 0.5
+"""Seconds that Redis's clock must gain between two passes to count as a jump. The shortest lease survives less."""
+
 _NO_SUCH_KEY = -2
 _MEMBER = re.compile(rb"(\d+):(\d+):")
 _LOG = get_logger("leases")
@@ -117,6 +120,8 @@ class Janitor:
         self._cursor = 0
         self._due_s: float | None = None  # when `run` should next reach Redis
         self._grace_until_s = -math.inf
+        self._clock_lead_s = math.inf  # of Redis's clock over the monotonic one, at most, in the last pass
+        self._heartbeat_s_max = 0  # the longest that a heartbeat had left in the last pass
 
     async def run(self) -> None:
         """Every `period_s` seconds, recover the requests held by dead workers and requeue those due for a retry.
@@ -183,11 +188,13 @@ class Janitor:
         async with self._redis.pipeline(transaction=False) as pipe:
             for worker in workers:
                 pipe.ttl(keys.ALIVE_PREFIX + worker)
-            left_s = dict(zip(workers, await pipe.execute(), strict=True))
+            *lives_s, (seconds, microseconds) = await pipe.time().execute()
+        left_s = dict(zip(workers, lives_s, strict=True))
+        skipped_s = self._skipped_s(seconds + microseconds / 1e6, began_s, lives_s)
         late_s = 0.0 if self._due_s is None else monotonic() - self._due_s
         # The workers' retry delays have grown with the outage.
         grace_s = min(RECONNECT_S, 2 * (late_s + self._period_s)) if late_s > OUTAGE_S_MIN else 0
-        must_wait = await self._allow_reconnects(grace_s, began_s)
+        must_wait = await self._allow_reconnects(max(grace_s, skipped_s), began_s)
         if self._due_s is not None:  # Redis has responded, even if the rest of this pass fails
             self._due_s = monotonic() + self._period_s
         if must_wait:
@@ -198,6 +205,14 @@ class Janitor:
             elif left_s[worker] > leases.TRIES_S_MAX:  # longer than any request lives: the clock was set back
                 await self._redis.expire(keys.ALIVE_PREFIX + worker, int(LEASE_S_MAX))
         return [lease for lease in announced if left_s[lease.worker] == _NO_SUCH_KEY]
+
+    def _skipped_s(self, redis_s: float, asked_at_s: float, lives_s: list[int]) -> int:
+        """Return the seconds that a jump of Redis's clock may have taken from a heartbeat since the last pass."""
+        jump_s = redis_s - monotonic() - self._clock_lead_s
+        skipped_s = min(jump_s, max(RECONNECT_S, self._heartbeat_s_max))
+        self._clock_lead_s = redis_s - asked_at_s
+        self._heartbeat_s_max = max((life_s for life_s in lives_s if life_s <= leases.TRIES_S_MAX), default=0)
+        return math.ceil(skipped_s) if jump_s > JUMP_S_MIN else 0
 
     async def _allow_reconnects(self, grace_s: float, read_at_s: float) -> bool:
         """Give workers `grace_s` to reconnect; return whether to ignore the heartbeats read at `read_at_s`.

@@ -130,3 +130,22 @@ async def test_a_lasting_error_late_in_the_pass_is_no_outage(tmp_path, monkeypat
 
     async with valkey(tmp_path, port=0) as (_, redis):
         assert await passes(Failing(redis, StrandedRequests()), redis, monkeypatch, [5]) == [set()]
+
+
+@pytest.mark.parametrize("is_gateway", [False, True])
+@pytest.mark.parametrize(("lease_s", "jump_s"), [(30, 50), (600, 86400)])
+async def test_a_jump_of_the_clock_is_not_silence(tmp_path, monkeypatch, is_gateway, lease_s, jump_s):
+    async with valkey(tmp_path, port=0) as (_, redis):
+        one = GatewayJanitor(redis, StrandedRequests()) if is_gateway else Janitor(redis)
+        await hold(redis)
+        await redis.set(ALIVE, 1, ex=lease_s)
+        monkeypatch.setattr(janitor, "monotonic", lambda: jump_s)
+        assert await one.sweep() == 0
+        await redis.delete(ALIVE)
+        monkeypatch.setattr(janitor, "monotonic", lambda: 0)  # only the difference between the two clocks matters
+        assert await one.sweep() == 0
+        if is_gateway:
+            assert lease_s / 3 < await redis.ttl(ALIVE) <= lease_s
+            await redis.delete(ALIVE)
+        monkeypatch.setattr(janitor, "monotonic", lambda: lease_s + 1)
+        assert await one.sweep() == 1
