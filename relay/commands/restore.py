@@ -15,6 +15,7 @@ from relay.commands.store import add_store_flags
 from relay.settings.config import DATA_FOLDER
 from relay.store.keys import DIRECTORY_REPLACED, PROCESSES, REPLACED_KEYS
 from rmb_peer.embedded.backup_commands import add_check_flag, check_command, restore_command
+from rmb_peer.runtime import installed_units
 from rmb_peer.runtime.settings import path_type
 from rmb_peer.store.backup import BackupFailed, CopyResult, restore
 from rmb_peer.store.data_format import RESTORING
@@ -66,6 +67,7 @@ def main(argv: list[str]) -> int:
     arguments = parser.parse_args(argv)
     if arguments.check:
         return check_command(f"rmb-relay {NAME}", RELAY, arguments.file, verify_restored)
+    installed_units.create_lost_directories(installed_units.RELAY)
     named = arguments.config or arguments.data or arguments.redis
     find_relay(parser, arguments)
     if arguments.replace and not named and (arguments.config or arguments.redis):

@@ -13,6 +13,7 @@ from rmb_peer.commands.app import acl_command
 from rmb_peer.commands.backup import GATEWAY, add_place_flags, bridge_data, last_status, place_of
 from rmb_peer.commands.shared.command_line import make_parser
 from rmb_peer.embedded.backup_commands import EXIT_OK, add_check_flag, check_command, reporting_errors, restore_command
+from rmb_peer.runtime import installed_units
 from rmb_peer.runtime.output_files import ownership_advice
 from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.settings import path_type
@@ -53,6 +54,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 def main(argv: list[str]) -> int:
     """Run `rmb-peer restore` and return its exit code; the help lists the codes."""
+    installed_units.create_lost_directories(installed_units.GATEWAY, installed_units.BRIDGE)
     arguments = build_parser().parse_args(argv)
     if arguments.check:
         return check_command(PROG, GATEWAY, arguments.file, partial(_check, arguments.file))

@@ -24,6 +24,7 @@ RELAY = "RMB relay"
 """The descriptions of the units. They tell the programs apart, also in the units of earlier releases."""
 
 _UNIT = re.compile(r"^Description=(RMB .*?)$.*^ExecStart=(.*?)$.*^WorkingDirectory=(.*?)$", re.M | re.S)
+_USER = re.compile(r"^User=(.+)$", re.M)
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +37,7 @@ class InstalledUnit:
         words: the program and its arguments.
         directory: the working directory.
         is_own_directory: whether systemd creates that directory, as the unit's `StateDirectory`.
+        user: the user of a system service with its own directory.
     """
 
     name: str
@@ -43,6 +45,7 @@ class InstalledUnit:
     words: tuple[str, ...]
     directory: Path
     is_own_directory: bool
+    user: str | None = None
 
     @property
     def config(self) -> Path | None:
@@ -112,7 +115,8 @@ def unit_directories(*, is_root: bool) -> tuple[Path, Path]:
 def read_unit(path: Path, state: Path) -> InstalledUnit | None:
     """Read a unit whose manager keeps state in `state`. Return None if it is missing or another program's."""
     try:
-        found = _UNIT.search(path.read_text(encoding="utf-8"))
+        text = path.read_text(encoding="utf-8")
+        found = _UNIT.search(text)
         if found is None or not path.name.isprintable():
             return None
         words = tuple(word.replace("%%", "%").replace("$$", "$") for word in shlex.split(found[2]))
@@ -124,7 +128,18 @@ def read_unit(path: Path, state: Path) -> InstalledUnit | None:
     former = path.parent.parent.parent / directory.name  # before systemd 254, a user's state is in ~/.config
     if state != SYSTEM_STATE and not os.path.lexists(directory) and os.path.lexists(former):
         directory = former
-    return InstalledUnit(path.stem, found[1], words, directory, True)
+    user = _USER.search(text) if state == SYSTEM_STATE else None
+    return InstalledUnit(path.stem, found[1], words, directory, True, user[1] if user else None)
+
+
+def create_lost_directories(*purposes: str) -> None:
+    """As root, create the missing state directories of system services, as systemd would at their next start."""
+    for unit in (unit for purpose in purposes for unit in installed_units(purpose)):
+        if os.geteuid() == 0 and unit.user is not None:
+            with suppress(OSError, KeyError):  # it exists, or the restore reports what is wrong with it
+                account = pwd.getpwnam(unit.user)
+                unit.directory.mkdir(0o700)
+                os.chown(unit.directory, account.pw_uid, account.pw_gid, follow_symlinks=False)
 
 
 def service_data(purpose: str, config: Path, data: Path) -> Path:

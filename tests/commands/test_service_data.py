@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from relay.settings.config import DATA_FOLDER
-from rmb_peer.commands import backup, service
+from rmb_peer.commands import backup, restore, service
 from rmb_peer.commands.bridge_file import BridgeFile
 from rmb_peer.commands.run import layers_of
 from rmb_peer.commands.shared.secret import write_secret
@@ -114,6 +114,20 @@ def test_a_relay_does_not_come_up_empty(machine):
     (config := machine.root / "relay.toml").write_text("")
     machine.directory("state/restored", "appendonlydir")
     assert "set `data`" in machine.install("relay", "--config", config, "--name", "restored", code=1)
+
+
+@needs_root
+@pytest.mark.slow
+def test_a_restore_makes_a_lost_state_directory_for_the_services_user(machine, capsys):
+    config = machine.site("porto", "")
+    machine.install("--config", config, "--user", "nobody")
+    shutil.chown(config, "nobody")
+    machine.directory("state")
+    (file := machine.root / "backup").write_bytes(b"")
+    restore.main([str(file), "--config", str(config)])
+    assert "root's directory" not in capsys.readouterr().err
+    assert (machine.state / "rmb-peer").owner() == "nobody"
+    assert (machine.state / "rmb-peer").stat().st_mode & 0o777 == 0o700
 
 
 def test_an_installation_keeps_its_data_directory(machine):
