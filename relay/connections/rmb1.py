@@ -253,7 +253,6 @@ class Rmb1(LinkProtocol):
                     run_entries = run_bytes = 0
                     await self._ping_if_due()
             if entries[0].id[0] < self._opened_ms:  # otherwise a client with short connections never confirms them
-                self._opened_ms = 0
                 self._connection.heartbeat.hurry()
             await self._ping_if_due()
 

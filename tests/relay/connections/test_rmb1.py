@@ -211,16 +211,16 @@ async def test_answers_confirm_without_pings(tmp_path: Path) -> None:
         await until(lambda: _is_empty(bed, "9"))
 
 
+@pytest.mark.slow
 async def test_mail_that_waited_is_confirmed_at_once(tmp_path: Path) -> None:
     """Or a client with short connections would get it again each time."""
     async with relay(tmp_path, Directory(7, 9), rhythm=KeepaliveSettings(idle_s=3600.0, calm_s=3600.0)) as bed:
-        await fill(bed, 1)
+        await fill(bed, PAGE_ENTRIES_MAX + 1)
         stored_ms = time.time_ns() // 10**6
         await until(lambda: time.time_ns() // 10**6 > stored_ms)
-        async with mute(bed, 9) as client:
-            assert await envelope_uid(client) == "m0"
-            ping = await frame(client)
-            await client.pong(ping.data)
+        async with bed.client(9) as client:
+            for _ in range(PAGE_ENTRIES_MAX + 1):
+                await receive(client)
             await until(lambda: _is_empty(bed, "9"))
 
 
