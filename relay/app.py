@@ -521,6 +521,7 @@ class RelayApp:
                 awaited=awaited,
                 now_s=self._now_s,
                 payers=parts.payers,
+                is_on_chain=bool(chain_nodes(self._config)),
             )
         )
         self.error_replies.forward = federation.forward

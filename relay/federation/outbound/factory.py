@@ -44,6 +44,7 @@ async def open_federation(
     awaited: ExpectedResponses,
     now_s: Callable[[], float] = time.time,
     payers: Callable[[bytes], str] = lambda data: "",
+    is_on_chain: bool = False,
 ) -> AsyncIterator[Federation]:
     """Start forwarding envelopes to other relays, yield the `Federation` object that accepts them, and stop on exit.
 
@@ -61,6 +62,7 @@ async def open_federation(
         awaited: records the requests forwarded by HTTP POST, so that unsigned posts of their responses are accepted.
         now_s: returns Unix seconds.
         payers: returns the names of the senders whose storage quotas an envelope counts against.
+        is_on_chain: whether the registry is tfchain.
     """
     ranker = Ranker(settings.ranker_period_s, random.random)
     relays = KnownRelays(ranker, settings, now_s)
@@ -96,6 +98,7 @@ async def open_federation(
             now_s,
             border=places.border,
             is_connected=here.delivery.connected_anywhere,
+            is_on_chain=is_on_chain,
         ),
         speakers.speaker,
         settings,

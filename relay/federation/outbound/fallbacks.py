@@ -46,6 +46,7 @@ class Fallbacks:
         *,
         border: "Border | None" = None,
         is_connected: Callable[[Address], Awaitable[bool]] | None = None,
+        is_on_chain: bool = False,
     ) -> None:
         """Set up the rerouting of envelopes that a remote relay has not accepted.
 
@@ -59,7 +60,9 @@ class Fallbacks:
             now_s: returns Unix seconds.
             border: the border to partner networks, if this relay is in a network.
             is_connected: returns whether a session is connected to this relay.
+            is_on_chain: whether the registry is tfchain, where a relay may learn of a new twin late.
         """
+        self._is_on_chain = is_on_chain
         self._is_connected = is_connected
         self._border = border
         self._outboxes = outboxes
@@ -95,10 +98,12 @@ class Fallbacks:
     async def is_premature(self, name: str, queued: QueuedEnvelope, refused: Rejected) -> bool:
         """Return whether relay `name` rejected an envelope only because it has another version of the twin's record.
 
-        One of the two relays has yet to learn of a move, so the envelope must wait.
+        One of the two relays has yet to learn of a move or a new twin, so the envelope must wait.
         """
         _, is_unlisted, relays = refused.text.partition(NOT_LISTED)
-        if not is_unlisted or name in relays.split(", ") or (envelope := _read(queued)) is None:
+        may_lack_move = is_unlisted and name not in relays.split(", ")
+        may_lack_twin = self._is_on_chain and refused.reason == "unknown"
+        if not (may_lack_move or may_lack_twin) or (envelope := _read(queued)) is None:
             return False
         try:
             twin = await self._lookup.refresh(envelope.destination.twin)

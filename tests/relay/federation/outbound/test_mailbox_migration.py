@@ -103,6 +103,22 @@ async def test_the_new_relay_learns_of_the_move_later(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+async def test_on_tfchain_the_new_relay_learns_of_a_new_twin_later(tmp_path: Path) -> None:
+    async with nodes(tmp_path, 2) as [old, new]:
+        await old.stop()
+        await old.start(substrate=("ws://127.0.0.1:1",))
+        await new.stop()
+        new.directory = Directory(7, relays=(old.name,))
+        await new.start()
+        uids = await fill(old, 3)
+        moves(old, 9, new.name)
+        await until(lambda: new.app.metrics.refusals["unknown_twin"] >= 3)
+        new.directory.add(9, relays=(new.name,))
+        async with new.client(9) as receiver:
+            assert [(await receive(receiver)).uid for _ in uids] == uids
+
+
+@pytest.mark.slow
 async def test_a_relay_that_has_the_record_but_not_the_name_rejects_for_good(tmp_path: Path) -> None:
     async with nodes(tmp_path, 2) as [old, new]:
         await new.stop()
