@@ -1,41 +1,36 @@
-"""The processes that a program has left in its process group. Only Linux shows them; elsewhere none is found."""
+"""The processes that a program has left in its process group and its session."""
 
 import os
 import signal
-import stat
+import sys
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-
-def has_running_thread(leader: int) -> bool:
-    """Return whether a thread in the process group of `leader` computes or waits for a disk."""
-    for process in _members(leader):
-        with suppress(OSError):  # it has exited
-            states = (path.read_bytes().rpartition(b") ")[2][:1] for path in process.glob("task/*/stat"))
-            if any(state in (b"R", b"D") for state in states):
-                return True
-    return False
+_SEARCHES = 2  # a process may make a new group during the first
 
 
-def kill_all_but_filters(leader: int, input_inode: int) -> bool:
-    """Kill the members of the process group of `leader` that are no filters, and return whether there were any.
-
-    The standard input of a filter is a pipe, other than the leader's own input, which has the inode `input_inode`.
-    """
-    has_killed = False
-    for process in _members(leader):
-        with suppress(OSError):  # it has exited, or has closed its input as `cat` does just before its exit
-            source = (process / "fd/0").stat()
-            if not stat.S_ISFIFO(source.st_mode) or source.st_ino == input_inode:
-                os.kill(int(process.name), signal.SIGKILL)
-                has_killed = True
-    return has_killed
+def has_members(leader: int) -> bool:
+    """Return whether a process still runs in the process group of `leader`."""
+    try:
+        os.killpg(leader, 0)
+    except (ProcessLookupError, PermissionError):  # macOS gives EPERM for zombies
+        return False
+    return sys.platform != "linux" or any(_running(os.getpgid, leader))
 
 
-def _members(leader: int) -> list[Path]:
-    found = []
+def kill_session(leader: int) -> None:
+    """Kill the session of `leader`, which includes the groups that timeout(1) or job control made. Needs Linux."""
+    for _ in range(_SEARCHES):
+        for pid in _running(os.getsid, leader):
+            with suppress(OSError):
+                os.killpg(os.getpgid(pid), signal.SIGKILL)
+
+
+def _running(leader_of: Callable[[int], int], leader: int) -> Iterator[int]:
+    """Yield the members of a group or session, without zombies: in a container, no process may reap them."""
     for process in Path("/proc").glob("[0-9]*"):
+        pid = int(process.name)
         with suppress(OSError):  # it has exited
-            if os.getpgid(int(process.name)) == leader:
-                found.append(process)
-    return found
+            if leader_of(pid) == leader and (process / "stat").read_bytes().rpartition(b") ")[2][:1] != b"Z":
+                yield pid
