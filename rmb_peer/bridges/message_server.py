@@ -219,15 +219,20 @@ class MessageServer:
     def _whole_share(self, question: MessagesRequest, allowed: dict[str, tuple[str, ...]]) -> tuple[str, ...]:
         """Return the subjects that a reader gets from all streams, if it asks. A mirror serves only its own share."""
         filters = [filter_ for of_stream in allowed.values() for filter_ in of_stream]
-        if question.author != self.author:
-            copied = {
-                filter_
-                for follower in self._followers_of(question.author)
-                for copy in follower.copies.values()
-                for filter_ in copy.progress.coverage.share or (follower.subscription.subject,)
-            }
-            filters = [both for filter_ in filters for other in copied if (both := intersection(filter_, other))]
-        return without_covered(filters) if question.share_digest else ()
+        if not question.share_digest:
+            return ()
+        return without_covered(filters) if question.author == self.author else self._mirrored(question, filters)
+
+    def _mirrored(self, question: MessagesRequest, filters: Sequence[str]) -> tuple[str, ...]:
+        """Return the part of `filters` that this site gets from the requested stream, or else from all streams."""
+        copied = {
+            filter_
+            for follower in self._followers_of(question.author)
+            for stream, copy in follower.copies.items()
+            if question.stream in ("", stream)
+            for filter_ in copy.progress.coverage.share or (follower.subscription.subject,)
+        }
+        return without_covered(both for one in filters for other in copied if (both := intersection(one, other)))
 
     def _offered(self, author: bytes) -> Iterator[tuple[str, str, Readers]]:
         if author == self.author:
@@ -309,8 +314,10 @@ class MessageServer:
                 return reply
             followers = self._copying(question, filters)
             hops = max((follower.copies[source.name].hops for follower in followers), default=0)
+            share = self._mirrored(question, filters)
             return replace(
                 reply,
+                share=() if share == question.filters else share,
                 pending=cursor.pending + len(source.rest),
                 bookmark=source.bookmark,
                 earlier_author=b"" if source.author == question.author else source.author,

@@ -1,16 +1,18 @@
 """Reading of one stream from mirrors, while its publisher is offline or refuses this site (spec bridge 5)."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
+from rmb_peer.bridges.core.coverage import is_within
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.reply_checks import action_for, checked_step, mirrored_step
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.start import NEW
 from rmb_peer.bridges.core.stores import is_kv_stream
+from rmb_peer.bridges.core.subjects import uncovered
 from rmb_peer.bridges.request_pipeline import RequestPipeline
 from rmb_peer.bridges.signing_work import in_thread_unless_small
 from rmb_peer.bridges.stream_copy import StreamCopy
@@ -26,6 +28,7 @@ class MirrorReader:
     Attributes:
         error: why this mirror cannot stand in for the publisher; empty if it can.
         hops: its distance from the publisher.
+        share: the subjects that it serves.
     """
 
     def __init__(
@@ -40,6 +43,7 @@ class MirrorReader:
         self._cursor = Position()  # for a mirror that knows no bookmarks
         self.error = "not asked yet"
         self.hops = 0
+        self.share: tuple[str, ...] = ()
 
     async def steps(
         self,
@@ -97,6 +101,8 @@ class MirrorReader:
                     made = replace(made, records=())
                 self.error = self._error_of(reply)
                 self.hops = reply.hops
+                self.share = tuple(one for one in reply.share if is_within(one, *question.filters)) or question.filters
+                made = replace(made, share=self.share)
                 first_unread = progress.latest.sequence + 1
                 yield made, signatures, reply
                 if reply.removed and progress.is_chained and not is_kv_stream(question.stream):
@@ -119,3 +125,10 @@ class MirrorReader:
         if not reply.bookmark:
             return f"the mirror {self._peer} cannot tell whether it is up to date: upgrade it"
         return "" if 0 < reply.hops < HOPS_MAX else f"the mirror {self._peer} is not up to date: see its status"
+
+
+def error_of_all(mirrors: Sequence[MirrorReader], needed: Sequence[str]) -> str:
+    """Return why `mirrors` cannot stand in for the publisher; empty if the healthy ones have the subjects `needed`."""
+    served = [filter_ for mirror in mirrors if not mirror.error for filter_ in mirror.share]
+    errors = [mirror.error for mirror in mirrors if mirror.error]
+    return "" if served and not uncovered(needed, served) else min(errors, default="")

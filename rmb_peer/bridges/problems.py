@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
+from rmb_peer.bridges.restarts import short
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.runtime.problems import Problem, Severity
 
@@ -48,6 +49,10 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
             cause = f"{count} objects have outgrown `largest`, so {entry['local_bucket']} keeps older versions"
             remedy = "raise `largest`, or delete those copies and restart the bridge"
             yield Problem("copy_outdated", Severity.WARNING, cause, remedy)
+        if subjects := entry.get("only_mirrored"):
+            cause = f"mirrors offer {short(' '.join(subjects))}, but only the publisher's share is copied"
+            remedy = "ask the publisher to share all of it with this site, or none; or narrow the subscription"
+            yield Problem("share_partial", Severity.WARNING, cause, remedy)
         for cause in entry.get("key_warnings", ()):
             remedy = "upgrade an older publisher; `bridge rewind --to all` copies the source's values again"
             yield Problem("keys_unequal", Severity.WARNING, cause, remedy)

@@ -8,6 +8,7 @@ from contextlib import aclosing
 from dataclasses import replace
 from datetime import UTC, datetime
 
+from rmb_peer.bridges.core.coverage import Mark
 from rmb_peer.bridges.core.key_lists import last_gap
 from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.progress import Progress
@@ -15,7 +16,7 @@ from rmb_peer.bridges.core.records import Record, why_unstorable
 from rmb_peer.bridges.core.requests import NUMBER_MAX
 from rmb_peer.bridges.core.start import ALL, NEW, Start
 from rmb_peer.bridges.core.stores import is_kv_stream, is_object_stream, is_whole_object_store
-from rmb_peer.bridges.core.subjects import why_reserved
+from rmb_peer.bridges.core.subjects import uncovered, why_reserved
 from rmb_peer.bridges.core.succession import change_share
 from rmb_peer.bridges.earlier_filters import Sample
 from rmb_peer.bridges.nats.keys import superseding_copy
@@ -288,17 +289,21 @@ class StreamCopy:
         await self.save()
 
     async def take_share(self, share: tuple[str, ...]) -> bool:
-        """Record the filters that the publisher serves. Return whether they have changed: reading must then restart."""
+        """Record the filters that this site is served. Return whether they have changed: reading must then restart."""
         before = self.progress.coverage.share
         if share == before:
             return False
-        if len(self._subscription.twins) > 1 and share != (self._subscription.subject,):
-            self._warn("the publisher shares only a part of the filter, and mirrors do not add the rest")
         change_share(self.progress, self._subscription.scope, share)
         if before:
             self.confirmed = min(self.confirmed, self.progress.position.sequence)  # also if it cannot be saved
             await self.save()
         return bool(before)
+
+    async def widen_for(self, mirrored: Sequence[str]) -> bool:
+        """Go back if a chain brings subjects that the publisher did not serve. Return whether reading must restart."""
+        share = self.progress.coverage.share
+        is_wider = self.progress.is_chained and bool(share and uncovered(mirrored, share))
+        return is_wider and await self.take_share((self._subscription.subject,))
 
     async def rewind(self, start: Start) -> None:
         """Restart copying the remote stream from `start`; messages that the local NATS already has are copied again.
@@ -371,7 +376,7 @@ class StreamCopy:
                 await self.save()
             while wanted := await self._without_outdated(wanted):
                 try:
-                    await self._publish(wanted, stop, from_author=from_author)
+                    await self._publish(wanted, stop, made.share, from_author=from_author)
                     break
                 except NotStored as error:
                     if error.record is None:
@@ -399,7 +404,7 @@ class StreamCopy:
         progress = self.progress
         progress.generation += any(map(progress.set_aside_for, records))
         if self._is_queue and progress.is_chained and progress.ahead.bounds and progress.room < len(records):
-            progress.close_gaps(self._subscription.subject, self._subscription.left_to_others)
+            progress.close_gaps()
         return progress.room if self._is_queue else len(records)
 
     async def authors(self) -> list[bytes]:
@@ -425,7 +430,12 @@ class StreamCopy:
         return current
 
     async def _publish(
-        self, wanted: Sequence[tuple[Record, bytes]], stop: asyncio.Event | None, *, from_author: bool
+        self,
+        wanted: Sequence[tuple[Record, bytes]],
+        stop: asyncio.Event | None,
+        share: tuple[str, ...],
+        *,
+        from_author: bool,
     ) -> None:
         progress = self.progress
         subscription = self._subscription
@@ -458,6 +468,9 @@ class StreamCopy:
                 else:
                     for record, _ in confirmed:
                         progress.add(record)
+                if in_order and share:
+                    end = Position(last.incarnation_ns, last.sequence, last.timestamp_ns)
+                    progress.supplied.add(Mark(share, subscription.left_to_others, end))
                 if not in_order:
                     self._counts["stored out of order"] += len(confirmed)
                     self._warn("messages were stored ahead of a rejected one", first=confirmed[0][0].sequence)

@@ -288,6 +288,7 @@ class Streams:
             "blocked": [] if follower is None else follower.blocked(),
             "repeats": [copy.progress.repeats for copy in copies if copy.progress.repeats],
             "key_warnings": [check.warning for check in key_checks if check.warning],
+            "only_mirrored": [] if follower is None else follower.only_mirrored[:3],
         }
 
     def _direct_link(self, follower: Follower | None) -> dict[str, Any] | None:

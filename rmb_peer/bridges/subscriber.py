@@ -24,10 +24,10 @@ from rmb_peer.bridges.core.reply_checks import action_for, checked_step
 from rmb_peer.bridges.core.requests import FILTERS_MAX, MESSAGES, WAIT_S_MAX, MessagesRequest, Reply, share_digest
 from rmb_peer.bridges.core.start import ALL, NEW
 from rmb_peer.bridges.core.stores import is_kv_stream, is_object_stream
-from rmb_peer.bridges.core.subjects import covers, is_stream_name
+from rmb_peer.bridges.core.subjects import is_stream_name, uncovered
 from rmb_peer.bridges.errors import NotReadable
 from rmb_peer.bridges.key_checks import KeyChecks
-from rmb_peer.bridges.mirror_reader import MirrorReader
+from rmb_peer.bridges.mirror_reader import MirrorReader, error_of_all
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import StreamGone
 from rmb_peer.bridges.nats.stream import streams_with
@@ -137,6 +137,7 @@ class Follower:
         counts: messages stored and responses rejected, by reason.
         copies: the replication state of each of the author's streams.
         pending: the number of messages not stored yet, for each stream.
+        only_mirrored: the subjects that mirrors offer, but that are not copied: the publisher serves others directly.
         accepts_key: returns whether an earlier key of the author is still valid for what mirrors have stored.
     """
 
@@ -174,6 +175,7 @@ class Follower:
         self.pending: dict[str, int] = {}
         self._errors = {_LISTING: "not asked yet"}
         self._target_error = ""
+        self.only_mirrored: list[str] = []
         self.key_checks: dict[str, KeyChecks] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._changing = asyncio.Lock()
@@ -258,15 +260,18 @@ class Follower:
         try:
             while True:
                 try:
-                    names = await self._list_author()
+                    listing = await self._list_author()
+                    names = listing.streams
                     await note_beginning(self._positions, self.subscription, names, self._wall_clock())
                 except Exception as error:  # noqa: BLE001 - must not end other subscriptions
+                    self.only_mirrored = []
                     await self._start_without_author(error)
                     await asyncio.sleep(backoff.next_s())
                     continue
                 backoff.reset()
                 await self._stop(self._tasks.keys() - set(names))
                 self._report(_LISTING, self._start(names))
+                self.only_mirrored = uncovered(await self._mirrored(), listing.share) if self._is_part(listing) else []
                 for _ in range(METERED_LOOK_FACTOR if self._metered else 1):
                     await asyncio.sleep(LOOK_FOR_STREAMS_EVERY_S)
                     if self._errors:  # the publisher may have withdrawn the stream
@@ -345,24 +350,30 @@ class Follower:
         listings = await asyncio.gather(*map(self._list_streams, self.subscription.twins[1:]), return_exceptions=True)
         return [listing for listing in listings if isinstance(listing, Reply)]
 
-    async def _list_author(self) -> Sequence[str]:
-        """Return the publisher's streams.
+    async def _mirrored(self) -> list[str]:
+        """Return the subjects of the mirrors that respond."""
+        return [one for mirror in await self._list_mirrors() for one in mirror.share or (self.subscription.subject,)]
+
+    def _is_part(self, listing: Reply) -> bool:
+        return bool(listing.share and uncovered((self.subscription.subject,), listing.share))
+
+    async def _list_author(self) -> Reply:
+        """Return the publisher's listing.
 
         Raises:
-            NotReadable: it refuses this site; or this is the end of a chain, whose mirrors may have more subjects.
+            NotReadable: it refuses this site; or this is the end of a chain, whose mirrors have more subjects.
         """
         own = self.subscription
         listing = await self._list_streams(own.twins[0])
-        if not listing.share or not _uncovered((own.subject,), listing.share):
-            return listing.streams
+        if not self._is_part(listing):
+            return listing
         loaded = {name: copy.progress for name, copy in self.copies.items() if copy.progress.is_chained}
-        if not any(one.is_chained for one in (await saved_streams(self._positions, own) | loaded).values()):
-            return listing.streams
-        mirrors = await self._list_mirrors()
-        mirrored = [filter_ for mirror in mirrors for filter_ in mirror.share or (own.subject,)]
-        if len(mirrors) == len(own.twins) - 1 and not _uncovered(mirrored, listing.share):
-            return listing.streams
-        if mirrors and (lacking := _uncovered(listing.share, mirrored)):
+        chained = [one for one in (await saved_streams(self._positions, own) | loaded).values() if one.is_chained]
+        mirrored = await self._mirrored() if chained else []
+        supplied = [filter_ for progress in chained for filter_ in progress.supplied_filters]
+        if not uncovered([*mirrored, *supplied], listing.share):
+            return listing
+        if mirrored and (lacking := uncovered(listing.share, mirrored)):
             advice = "ask the publisher to share it with a mirror, or the chain's subjects with this site"
             raise _NotMirrored(f"no mirror has {short(' '.join(lacking))}: {advice}")
         raise NotReadable(f"the publisher shares only a part of {own.subject}, so this site needs its mirrors")
@@ -544,7 +555,8 @@ class Follower:
     async def _read_mirrors(self, stream: str, report: Callable[[str], None]) -> None:
         """Copy a stream's messages from all its mirrors at once, storing one response at a time.
 
-        `report` gets why no mirror stands in for the publisher. Return if the target may have lost messages.
+        `report` gets why no mirror stands in for the publisher. Return if reading must restart: the target may
+        have lost messages, or a chain brings subjects that the position does not hold for.
         """
         copy = self.copies[stream]
         await copy.load()
@@ -560,7 +572,7 @@ class Follower:
                 steps = mirror.steps(requests, partial(self._first_request, stream), UNDER_WAY, IDLE_S)
                 try:
                     async for made, signatures, reply in steps:
-                        if await self._is_target_changed(stream):
+                        if await self._is_target_changed(stream) or await copy.widen_for(made.share):
                             return
                         if copy.progress.overflowed and made.records and last_flow is not steps:
                             if await copy.is_target_changed():
@@ -571,7 +583,7 @@ class Follower:
                         self.pending[stream] = reply.pending
                         copy.note_pending(reply.pending)
                         copy.hops = 1 + min((other.hops for other in mirrors if not other.error), default=0)
-                        report(min(other.error for other in mirrors))
+                        report(error_of_all(mirrors, copy.progress.supplied_filters))
                         backoff.reset()
                         del made, signatures, reply
                 except _PEER_ERRORS as error:
@@ -579,7 +591,7 @@ class Follower:
                     holder = peer_name(mirror.twin)
                     event(_LOG, logging.INFO, "cannot read a holder", holder=holder, reason=_reason(error))
                     mirror.error = f"cannot read the mirror {holder}: {_reason(error)}"
-                    report(min(other.error for other in mirrors))
+                    report(error_of_all(mirrors, copy.progress.supplied_filters))
                 finally:
                     await steps.aclose()
                     await requests.close()
@@ -760,10 +772,6 @@ async def _store(copy: StreamCopy, made: Step, signatures: Mapping[int, bytes], 
     """Store a response. If cancelled, publish no more of it, but await the confirmations and save the progress."""
     stop = asyncio.Event()
     await finish(copy.store(made, signatures, from_author=from_author, stop=stop), STORE_GRACE_S, stop)
-
-
-def _uncovered(filters: Sequence[str], share: Sequence[str]) -> list[str]:
-    return [narrow for narrow in filters if not any(covers(wide, narrow) for wide in share)]
 
 
 def _is_refusal(error: Exception) -> bool:

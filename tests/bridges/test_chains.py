@@ -340,3 +340,58 @@ async def test_a_silent_mirror_does_not_delay_another(chain):
     await write(source, [0])
     async with mirroring(mirror, source), end.following(source, "s.>", also=(3, 2)):
         await holds(end, [0])
+
+
+async def test_a_queue_keeps_the_gaps_that_an_absent_mirror_can_fill(tmp_path, monkeypatch):
+    monkeypatch.setattr(progress, "RANGES_MAX", 3)
+    async with clusters(tmp_path, 4) as (source, first, second, end):
+        source.publish(replace(FOR_THE_MIRROR, readers=frozenset({2, 3})))
+        await write(source, [0], "s.b")
+        await recreate(end, retention="interest")
+        async with mirroring(first, source, "s.a"), mirroring(second, source, "s.b"):
+            async with end.following(source, "s.>", also=(2, 3)) as reader:
+                await until(lambda: reader.counts["stored"] and reader.copies["S"].progress.bookmarks.get("3"))
+            second.reachable = False
+            for number in range(8):
+                await write(source, [number])
+                await write(source, [number], "s.b")
+            async with end.following(source, "s.>", also=(2, 3)) as reader:
+                await until(lambda: reader.counts["stored"], equals=8)
+                await until(lambda: "twin 3" in reader.last_error)
+                second.reachable = True
+                await until(lambda: reader.counts["stored"], equals=16)
+                source.publish(FOR_ALL)
+                await until(lambda: reader.copies["S"].confirmed, equals=17)
+            assert reader.counts["stored"] == 16
+
+
+async def test_a_chain_ends_without_its_mirror_once_the_publisher_shares_as_much(chain):
+    source, mirror, end = chain
+    source.publish(replace(FOR_THE_MIRROR, subject="s.a"))
+    await write(source, [0])
+    async with mirroring(mirror, source), end.following(source, "s.>", also=(2,)):
+        await holds(end, [0])
+        mirror.reachable = False
+        source.publish(replace(FOR_ALL, subject="s.a"))
+        await write(source, [1])
+        await holds(end, [0, 1])
+
+
+async def test_a_partial_reader_is_told_what_its_mirror_has_and_gets_it_in_a_chain(chain, monkeypatch):
+    monkeypatch.setattr("rmb_peer.bridges.subscriber.LOOK_FOR_STREAMS_EVERY_S", 0.05)
+    source, mirror, end = chain
+    source.publish(FOR_THE_MIRROR, replace(FOR_ALL, subject="s.news"))
+    await write(source, [0])
+    await write(source, [1], "s.news")
+    async with mirroring(mirror, source):
+        await holds(mirror, [0, 1])
+        async with end.following(source, "s.>", also=(2,)) as reader:
+            await holds(end, [1])
+            await until(lambda: reader.only_mirrored, equals=["s.>"])
+            source.publish(FOR_THE_MIRROR)
+            await holds(end, [1, 0])
+            await until(lambda: reader.only_mirrored, equals=[])
+            source.publish(FOR_ALL)
+            await write(source, [2])
+            await until(lambda: reader.copies["S"].confirmed, equals=3)
+            await holds(end, [1, 0, 2])

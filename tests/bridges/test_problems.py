@@ -40,15 +40,22 @@ def publication_failing(bridge, patch):
     bridge.reload(replace(bridge.settings, publish=(Publication("a", "A"),)))
 
 
-def keys_unequal(bridge, patch):
+def subscribed_with(bridge, patch, **fields):
     entry = bridge._streams._status_of(
         SimpleNamespace(
             follower=None, last_error="", entry=SimpleNamespace(wanted=SubscriptionSettings("a", "A", bytes(32)))
         ),
         0,
     )
-    entry["key_warnings"] = ["2 keys were changed here"]
-    patch.setattr(bridge._streams, "status", lambda now_s: {"published": [], "subscribed": [entry]})
+    patch.setattr(bridge._streams, "status", lambda now_s: {"published": [], "subscribed": [entry | fields]})
+
+
+def keys_unequal(bridge, patch):
+    subscribed_with(bridge, patch, key_warnings=["2 keys were changed here"])
+
+
+def share_partial(bridge, patch):
+    subscribed_with(bridge, patch, only_mirrored=["a.b"])
 
 
 def reader_absent(bridge, patch):
@@ -131,6 +138,7 @@ SEVERITIES = {
     reload_rejected: "error",
     partner_call_denied: "warning",
     keys_unequal: "warning",
+    share_partial: "warning",
     reader_absent: "warning",
     consumer_unused: "warning",
     copy_outdated: "warning",

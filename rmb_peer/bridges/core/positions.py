@@ -83,12 +83,14 @@ class Step:
         records: the new messages, in order.
         end: the position once all of them are stored.
         missed: upper bound on the messages that the source stream no longer has; fewer may match the filter.
+        share: the subjects that a mirror serves; empty in a response of the author.
     """
 
     start: Position
     records: tuple[Record, ...]
     end: Position
     missed: int = 0
+    share: tuple[str, ...] = ()
 
 
 def step(position: Position, answer: VerifiedResponse) -> Step | None:

@@ -16,7 +16,7 @@ from dataclasses import astuple, dataclass, field, replace
 from operator import attrgetter
 from typing import Self
 
-from rmb_peer.bridges.core.coverage import Coverage, Mark
+from rmb_peer.bridges.core.coverage import Coverage
 from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.records import Record
 from rmb_peer.bridges.core.requests import NUMBER_MAX
@@ -126,6 +126,7 @@ class Progress:
         replaced: `ahead` and `ahead_ns`, as they were each time that the source reused sequences.
         bookmarks: for each mirror's twin, how far its copy was read, in hex.
         is_chained: the author has refused this site, so only mirrors supply it.
+        supplied: for the subjects of each mirror, the last record beyond the position that it has supplied.
     """
 
     position: Position = field(default_factory=Position)
@@ -154,6 +155,7 @@ class Progress:
     bookmarks: dict[str, str] = field(default_factory=dict)
     is_chained: bool = False
     follows_rhio: bool = False
+    supplied: Coverage = field(default_factory=Coverage)
 
     def to_text(self) -> str:
         """Serialize, as JSON, how far the subscription has copied the source stream.
@@ -186,6 +188,7 @@ class Progress:
             "replaced": [(sequences.bounds, time_ns) for sequences, time_ns in self.replaced],
             "bookmarks": self.bookmarks,
             "chained": self.is_chained,
+            "supplied": self.supplied.to_json(),
         }
         return json.dumps({"rereading": saved} if self.coverage.reread_through else saved)
 
@@ -228,6 +231,7 @@ class Progress:
             replaced=[(Sequences(bounds), time_ns) for bounds, time_ns in saved.get("replaced", ())],
             bookmarks=saved.get("bookmarks", {}),
             is_chained=saved.get("chained", False),
+            supplied=Coverage.from_json(*saved.get("supplied", ())),
         )
 
     @property
@@ -323,10 +327,15 @@ class Progress:
         """How many more records `ahead` can list for certain."""
         return max(0, RANGES_MAX - len(self.ahead.bounds) // 2)
 
-    def close_gaps(self, subject: str, excluded: tuple[str, ...]) -> None:
-        """Empty `ahead`, by taking the mirrors' word that its gaps have no messages for this filter."""
-        end = Position(self.ahead_incarnation_ns, self.ahead.bounds[-1] - 1, self.ahead_ns)
-        self.coverage.add(Mark((subject,), excluded, end))
+    @property
+    def supplied_filters(self) -> list[str]:
+        """The subjects of the mirrors that have supplied records beyond the position."""
+        return [filter_ for mark in self.supplied.marks for filter_ in mark.filters]
+
+    def close_gaps(self) -> None:
+        """Empty `ahead`, by taking each mirror's word that it has left out no message on its own subjects."""
+        for mark in self.supplied.marks:
+            self.coverage.add(mark)
         self.ahead = Sequences()
 
     def _saw(self, place: Position) -> None:
@@ -379,6 +388,7 @@ class Progress:
         self.position = Position()
         self.ahead = Sequences()
         self.coverage = Coverage()
+        self.supplied = Coverage()
         self.latest = Position()
         self.replaced = []
         self.bookmarks = {}
@@ -406,6 +416,7 @@ class Progress:
             self.position = position
             self.ahead.remove_through(position.sequence)
             self.replaced = [entry for entry in self.replaced if entry[1] > position.time_ns]
+            self.supplied.marks = [mark for mark in self.supplied.marks if mark.position.time_ns > position.time_ns]
             if position.sequence >= self.coverage.reread_through:
                 self.coverage.reread_through = 0
 

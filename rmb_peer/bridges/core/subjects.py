@@ -3,7 +3,7 @@
 A message is published to a subject. A filter may contain wildcards: `*` matches one token, and a final `>` one or more.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import lru_cache
 
 SUBJECT_BYTES_MAX = 1024
@@ -165,6 +165,11 @@ def intersection(first: str, second: str) -> str | None:
             return None
         shared.append(b[place] if a[place] == ONE else a[place])
     return ".".join(shared)
+
+
+def uncovered(filters: Iterable[str], share: Sequence[str]) -> list[str]:
+    """Return those of `filters` that no filter of `share` covers."""
+    return [narrow for narrow in filters if not any(covers(wide, narrow) for wide in share)]
 
 
 def without_covered(filters: Iterable[str]) -> tuple[str, ...]:
