@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import replace
@@ -19,7 +19,7 @@ from rmb_peer.bridges.core.stores import is_kv_stream, is_object_stream, is_whol
 from rmb_peer.bridges.core.subjects import uncovered, why_reserved
 from rmb_peer.bridges.core.succession import change_share
 from rmb_peer.bridges.earlier_filters import Sample
-from rmb_peer.bridges.nats.keys import superseding_copy
+from rmb_peer.bridges.nats.late_messages import LateMessages
 from rmb_peer.bridges.nats.stamps import stamp_at
 from rmb_peer.bridges.nats.stream import StreamFacts, dated_facts, removed_after, streams_with
 from rmb_peer.bridges.nats.target import NotStored, Placement, StreamPosition, Target
@@ -166,14 +166,16 @@ class StreamCopy:
             return True
         return False
 
-    async def _unlisted_in(self, target: str) -> AsyncGenerator[Record, None]:
-        """Yield the copies that the stream `target` has received since the last save, under any of the twin's keys."""
+    def _unlisted_in(self, target: str) -> AsyncGenerator[Record, None]:
+        """Yield the copies that the stream `target` has received since the last save."""
         since = self.progress.local.get(target, 0)
         since = min([since, *(local.get(target, since) for local in self._record.unsearched)])
+        return self._copies_in(StreamPosition(target, since))
+
+    async def _copies_in(self, after: StreamPosition) -> AsyncGenerator[Record, None]:
+        """Yield the copies in a target stream, under any of the twin's keys."""
         for author in await self._record.authors():
-            records = self._target.stored_since(
-                StreamPosition(target, since), author, self._stream, self._record.is_others_copy
-            )
+            records = self._target.stored_since(after, author, self._stream, self._record.is_others_copy)
             async with aclosing(records):
                 async for record in records:
                     yield record
@@ -229,6 +231,8 @@ class StreamCopy:
         progress = self.progress
         if not await self._went_back(facts):
             return False
+        searched = min(progress.local.get(facts.name, 0), facts.last)
+        newest = await self._newest_in(facts.name) if facts.retention == "limits" else None
         progress.local[facts.name] = 0
         progress.written_ns.pop(facts.name, None)
         if progress.written.pop(facts.name, None) is None:
@@ -239,12 +243,26 @@ class StreamCopy:
         self._warn("a target stream was recreated or restored", target=facts.name, copying_again=refills)
         if refills:
             self._note_repeats(f"the target {facts.name} was restored or recreated, and gets the missing messages")
-            progress.restart(Start(time_ns=progress.floor_ns + 1) if progress.floor_ns else Start(), is_repeat=False)
             progress.follows_rhio = not is_kv_stream(self._stream)  # until a search finds no such copy
             self._rhio = None
+            if newest is not None and progress.return_to(newest):
+                progress.local[facts.name] = searched
+                return False
+            progress.restart(Start(time_ns=progress.floor_ns + 1) if progress.floor_ns else Start(), is_repeat=False)
         else:
             progress.lost = facts.name
         return refills and progress.created.get(facts.name) == facts.incarnation_ns and facts.first > 1
+
+    async def _newest_in(self, target: str) -> Record | None:
+        """Return the newest message that this subscription has copied to the stream `target`."""
+        newest = None
+        async with aclosing(self._copies_in(StreamPosition(target, 0))) as records:
+            async for record in records:
+                if self._subscription.takes(record.subject) and (
+                    not newest or record.timestamp_ns > newest.timestamp_ns
+                ):
+                    newest = record
+        return newest
 
     async def _went_back(self, facts: StreamFacts) -> bool:
         """Return whether a target stream was restored or recreated since this copy last wrote to it.
@@ -412,22 +430,29 @@ class StreamCopy:
         return await self._record.authors()
 
     async def _without_outdated(self, wanted: list[tuple[Record, bytes]]) -> list[tuple[Record, bytes]]:
-        """Leave out the late messages that a stored one supersedes, as after a rejection, restore or lagging mirror."""
+        """Leave out the late messages that would displace newer ones, as after a rejection or a mirror's omission."""
         progress = self.progress
         if not progress.ahead.bounds:
             return wanted
         authors = await self._record.authors()
-        newest: dict[str, int] = {}
-        for subject in {record.subject for record, _ in wanted if record.sequence < progress.ahead.bounds[-1]}:
-            held = await superseding_copy(self._target.connection, self._subscription.target_of(subject))
-            if held and held.author in authors and held.stream == self._stream and progress.has(held):
-                newest[subject] = held.sequence if held.incarnation_ns == progress.ahead_incarnation_ns else 0
-        current = [
-            (record, signature) for record, signature in wanted if record.sequence > newest.get(record.subject, 0)
-        ]
-        if outdated := len(wanted) - len(current):
-            self._counts["outdated values"] += outdated
-        return current
+
+        def sequence_of(held: Record) -> int:
+            is_own = held.author in authors and held.stream == self._stream and progress.has(held)
+            return held.sequence if is_own and held.incarnation_ns == progress.ahead_incarnation_ns else 0
+
+        by_subject = defaultdict[str, list[int]](list)
+        for record, _ in wanted:
+            if record.sequence < progress.ahead.bounds[-1]:
+                by_subject[self._subscription.target_of(record.subject)].append(record.sequence)
+        late = LateMessages(self._target.connection, sequence_of)
+        await late.check(by_subject)
+        for record, _ in wanted:
+            if record.sequence in late.surplus:
+                self.skip(record, "it came late, and would push a newer message out of the target")
+        if late.replaced:
+            self._counts["outdated values"] += len(late.replaced)
+        left_out = late.replaced | late.surplus
+        return [(record, signature) for record, signature in wanted if record.sequence not in left_out]
 
     async def _publish(
         self,
@@ -474,6 +499,8 @@ class StreamCopy:
                 if not in_order:
                     self._counts["stored out of order"] += len(confirmed)
                     self._warn("messages were stored ahead of a rejected one", first=confirmed[0][0].sequence)
+                for record, place in confirmed:  # a lower sequence shows a restore that has not been noticed yet
+                    progress.note_order(record, is_late=place.sequence <= progress.written.get(place.stream, 0))
                 ends = dict(place for _, place in confirmed)
                 progress.wrote(ends.items())
                 progress.written.update(ends)

@@ -395,3 +395,22 @@ async def test_a_partial_reader_is_told_what_its_mirror_has_and_gets_it_in_a_cha
             await write(source, [2])
             await until(lambda: reader.copies["S"].confirmed, equals=3)
             await holds(end, [1, 0, 2])
+
+
+@pytest.mark.parametrize(("limit", "kept"), [("max_msgs_per_subject", [0, 8, 6, 7]), ("max_msgs", [8, 6, 7])])
+async def test_late_messages_do_not_push_out_a_newer_one(chain, limit, kept):
+    source, mirror, end = chain
+    source.publish(FOR_ALL)
+    await recreate(mirror, max_msgs=1)
+    await recreate(end, **{limit: 3})
+    await write(source, [0], "s.b")
+    await copy_through(source, end, 1)
+    await write(source, range(1, 9))
+    await copy_through(source, mirror, 9)
+    source.reachable = False
+    async with mirroring(mirror, source), end.following(source, "s.>", also=(2,)) as reader:
+        await holds(end, [0, 8])
+        source.reachable = True
+        await until(lambda: reader.copies["S"].confirmed, equals=9)
+    await holds(end, kept)
+    assert reader.skipped()["total"] == 5

@@ -13,7 +13,17 @@ from rmb_peer.bridges.core.start import Start
 from rmb_peer.bridges.errors import OriginAway
 from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.stream_commands import rewind, skip
-from tests.bridges.test_replication import back_up, holds, pair, recreate, restore, short_pauses, update, write
+from tests.bridges.test_replication import (
+    back_up,
+    clusters,
+    holds,
+    pair,
+    recreate,
+    restore,
+    short_pauses,
+    update,
+    write,
+)
 from tests.support.bridges import NETWORK
 from tests.support.nats import make_stream
 from tests.support.waiting import until
@@ -339,7 +349,7 @@ async def test_a_restored_target_gets_no_message_that_its_limit_per_subject_has_
     await restore(target)
     async with target.following(source, "s.>") as follower:
         await holds(target, [0, *range(5 - limit, 6)])
-    assert follower.counts["outdated values"] == 4 - limit
+    assert not follower.counts["outdated values"]
 
 
 async def test_a_restored_target_keeps_the_copies_by_rhio_single(pair):
@@ -354,3 +364,35 @@ async def test_a_restored_target_keeps_the_copies_by_rhio_single(pair):
     await restore(target)
     async with target.following(source, "s.>"):
         await holds(target, range(3))
+
+
+@pytest.mark.parametrize("is_chain", [False, True])
+async def test_a_restored_target_gets_nothing_back_that_was_purged_before_its_backup(tmp_path, is_chain):
+    async with clusters(tmp_path, 3) as (source, mirror, target):
+        source.publish(Publication("s.>", "S", frozenset({2}) if is_chain else None))
+        await recreate(target, duplicate_window=10**8)
+        for number, subject in enumerate(("s.a", "s.purged", "s.a")):
+            await write(source, [number], subject)
+        async with mirror.following(source, "s.>", readers=None) as near, target.following(source, "s.>", also=(2,)):
+            mirror.publish(followers=[near])
+            await holds(target, range(3))
+            await target.connection.api("STREAM.PURGE.S", {"filter": "s.purged"})
+            back_up(target)
+            await write(source, [3])
+            await holds(target, [0, 2, 3])
+            await restore(target)
+            await holds(target, [0, 2, 3])
+
+
+async def test_a_restored_target_gets_the_late_messages_that_followed_its_backup(pair):
+    source, target = pair
+    await write(source, [0], "s.b")
+    await write(source, [1, 2])
+    await copy_through(source, target, 3, "s.a")
+    back_up(target)
+    await copy_through(source, target, 3)
+    await write(source, [3])
+    await copy_through(source, target, 4)
+    await restore(target)
+    async with target.following(source, "s.>"):
+        await holds(target, [1, 2, 0, 3])

@@ -127,6 +127,8 @@ class Progress:
         bookmarks: for each mirror's twin, how far its copy was read, in hex.
         is_chained: the author has refused this site, so only mirrors supply it.
         supplied: for the subjects of each mirror, the last record beyond the position that it has supplied.
+        stored_ns: the newest timestamp among the stored records.
+        late_ns: `stored_ns` at the last time that a record was stored out of order.
     """
 
     position: Position = field(default_factory=Position)
@@ -156,6 +158,8 @@ class Progress:
     is_chained: bool = False
     follows_rhio: bool = False
     supplied: Coverage = field(default_factory=Coverage)
+    stored_ns: int = 0
+    late_ns: int = 0
 
     def to_text(self) -> str:
         """Serialize, as JSON, how far the subscription has copied the source stream.
@@ -189,6 +193,8 @@ class Progress:
             "bookmarks": self.bookmarks,
             "chained": self.is_chained,
             "supplied": self.supplied.to_json(),
+            "stored_ns": self.stored_ns,
+            "late_ns": self.late_ns,
         }
         return json.dumps({"rereading": saved} if self.coverage.reread_through else saved)
 
@@ -232,6 +238,8 @@ class Progress:
             bookmarks=saved.get("bookmarks", {}),
             is_chained=saved.get("chained", False),
             supplied=Coverage.from_json(*saved.get("supplied", ())),
+            stored_ns=saved.get("stored_ns", 0),
+            late_ns=saved.get("late_ns", 0),
         )
 
     @property
@@ -400,6 +408,28 @@ class Progress:
             self.lost = ""
             self.rejected = []
 
+    def note_order(self, record: Record, *, is_late: bool = False) -> None:
+        """Note whether a stored record is in order. Nothing is known about the order before the first."""
+        is_late = is_late or not 0 < self.stored_ns <= record.timestamp_ns
+        self.stored_ns = max(self.stored_ns, record.timestamp_ns)
+        if is_late:
+            self.late_ns = self.stored_ns
+
+    def return_to(self, newest: Record) -> bool:
+        """Forget what followed the `newest` copy in a restored target; return false if it may lack earlier ones too."""
+        marked_ns = (max(mark.position.time_ns, mark.ahead_ns) for mark in self.coverage.marks)
+        is_undated = self.position.sequence and not self.position.time_ns
+        if self.replaced or is_undated or not max([self.late_ns, *marked_ns]) < newest.timestamp_ns <= self.stored_ns:
+            return False
+        if self.position.time_ns >= newest.timestamp_ns:
+            self.position = _place(newest)
+            self.ahead = Sequences()
+        self.ahead.remove_from(newest.sequence + 1)
+        self.latest = _place(newest)
+        self.stored_ns = newest.timestamp_ns
+        self.bookmarks = {}
+        return True
+
     def replace_target(self, deleted: str, successor: str) -> None:
         """Record that a new target stream has taken the place of a deleted one, so that it counts as recreated."""
         self.written[successor] = self.written.pop(deleted)
@@ -438,6 +468,7 @@ class Progress:
         """
         if not self._is_passed(record) and not self.has(record):
             self.set_aside_for(record)
+            self.note_order(record)
             self._saw(_place(record))
             self._remember(record)
 

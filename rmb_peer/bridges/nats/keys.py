@@ -5,9 +5,9 @@ from collections.abc import Callable
 import orjson
 
 from rmb_peer.bridges.core.key_lists import OPERATION, Held
-from rmb_peer.bridges.core.records import PUBLIC_KEY, Record, from_stored, is_unchanged
+from rmb_peer.bridges.core.records import PUBLIC_KEY, from_stored, is_unchanged
 from rmb_peer.bridges.core.signatures import Verifier
-from rmb_peer.bridges.core.stores import ROLLUP, allows_rollup, is_kv_stream, is_object_stream, keeps_subjects
+from rmb_peer.bridges.core.stores import ROLLUP, allows_rollup, is_kv_stream, keeps_subjects
 from rmb_peer.bridges.nats.connection import ANSWER_S_MAX, NatsConnection
 from rmb_peer.bridges.nats.cursor import Cursor, StreamMessage
 from rmb_peer.bridges.nats.stamps import message_at
@@ -44,27 +44,6 @@ async def latest_in(
     finally:
         await cursor.close()
     return latest
-
-
-async def superseding_copy(connection: NatsConnection, subject: str) -> Record | None:
-    """Return the record whose copy on a local subject makes all earlier ones outdated, if there is one.
-
-    In a KV bucket or an object store that is the latest. At a limit per subject, it is the oldest that is left.
-    """
-    names = await streams_with(connection, [subject])
-    if len(names) != 1:
-        return None
-    stream = names[0]
-    info = await connection.api(f"STREAM.INFO.{stream}", {"subjects_filter": subject})
-    config = info["config"]
-    count = (info["state"].get("subjects") or {}).get(subject, 0)
-    message = None
-    if is_kv_stream(stream) or is_object_stream(stream):
-        message = await message_at(connection, stream, subject)
-    elif 0 < config.get("max_msgs_per_subject", 0) <= count and not config.get("discard_new_per_subject"):
-        message = await message_at(connection, stream, subject, is_oldest=True)
-    found = from_stored(subject, message.headers, message.payload) if message and keeps_subjects(config) else None
-    return None if found is None else found[0]
 
 
 async def is_intact(connection: NatsConnection, bucket: str, key: str, held: Held) -> bool:

@@ -30,11 +30,12 @@ async def stamp_at(connection: NatsConnection, stream: str, sequence: int) -> St
 
 
 async def message_at(
-    connection: NatsConnection, stream: str, place: int | str, *, is_oldest: bool = False
+    connection: NatsConnection, stream: str, place: int | str, *, after: int | None = None
 ) -> StreamMessage | None:
-    """Return the message at a sequence, or the last or oldest on a subject; `None` if the stream has none there."""
-    by_subject = "next_by_subj" if is_oldest else "last_by_subj"
-    request = {"seq" if isinstance(place, int) else by_subject: place}
+    """Return the message at a sequence, or on a subject the last or the next `after` a sequence; else `None`."""
+    request = {"seq" if isinstance(place, int) else "last_by_subj": place}
+    if after is not None:
+        request = {"seq": after + 1, "next_by_subj": place}
     try:
         message = (await connection.api(f"STREAM.MSG.GET.{stream}", request))["message"]
     except JetStreamRefused as error:
