@@ -26,6 +26,10 @@ class ClockLags:
         ages_s.append(self._wall_clock() - sent_s)
         self._ages_s.put(peer, ages_s)
 
+    def knows(self, peer: PeerId) -> bool:
+        """Return whether the clock of `peer` has been measured."""
+        return self._ages_s.get(peer) is not None
+
     def lag_s(self, peer: PeerId) -> float:
         """Return the seconds to add to a time by the clock of `peer`; 0 if it is not known to be behind."""
         lag_s = min(self._ages_s.get(peer) or (0.0,))

@@ -9,12 +9,13 @@ from functools import partial
 import orjson
 
 from rmb_peer.gossip.arrivals import ReceivedPublication
+from rmb_peer.gossip.clock_lags import ClockLags
 from rmb_peer.gossip.core.messages import Digest, PeerId, Stamp, TopicId
 from rmb_peer.gossip.core.publication import Publication
 from rmb_peer.gossip.core.tickets import HINT_BYTES
 from rmb_peer.gossip.gap_ledger import GapLedger, Loss, Mark
 from rmb_peer.gossip.membership import KEPT_S, JoinedTopic, JoinedTopics
-from rmb_peer.gossip.store import TopicStore
+from rmb_peer.gossip.store import Push, TopicStore
 from rmb_peer.queues.base import Delivery, DeliveryResult, LocalQueues
 from rmb_peer.queues.topic_messages import SubscriptionInterrupted, complete, topic_message
 from rmb_peer.runtime.logs import event, get_logger
@@ -22,9 +23,11 @@ from rmb_peer.runtime.logs import event, get_logger
 CONTACT_STEP_S = 60
 """The time of the last contact is rounded down to this, so that an idle topic is written once a minute."""
 
+DOUBT_S = 20.0
+"""Seconds that a notice waits for a measurement of its publisher's clock, which can show that nothing is missing."""
+
 _AWAY = "the gateway was stopped or offline for longer than messages are retained: some may be missing"
 _MOVED = "the topic's ticket has changed: messages may be missing until all sites use the same one"
-_DROPPED = "messages did not fit into this list before the gateway restarted, and may be missing"
 
 _LOG = get_logger("topics")
 
@@ -39,6 +42,8 @@ class _Watch:
         owed: by list, the text of a notice that is yet to be pushed.
         recalled: the ledger's marks when the gateway started.
         had_contact: whether it has had a relay or a neighbor since it started.
+        behind: the entries of `Subscriber.behind` from before the start, until the subscribers have them again.
+        doubts: what is lost only if its publisher's clock is slow, with the Unix time at which the doubt arose.
     """
 
     ledger: GapLedger
@@ -47,6 +52,8 @@ class _Watch:
     owed: dict[str, str] = field(default_factory=dict)
     recalled: dict[PeerId, Mark] = field(default_factory=dict)
     had_contact: bool = False
+    behind: list[tuple[PeerId, Push]] = field(default_factory=list)
+    doubts: dict[Loss, float] = field(default_factory=dict)
 
 
 class GapNotices:
@@ -60,6 +67,7 @@ class GapNotices:
         wall_clock: Callable[[], float],
         lacks: Callable[[TopicId, PeerId], bool],
         ignores: Callable[[PeerId], bool],
+        lags: ClockLags,
     ) -> None:
         """`lacks` returns whether a publisher's messages are being fetched, and `ignores` whether none is expected."""
         self._membership = membership
@@ -68,6 +76,7 @@ class GapNotices:
         self._wall_clock = wall_clock
         self._lacks = lacks
         self._ignores = ignores
+        self._lags = lags
         self._watches: dict[str, _Watch] = {}
         self._stored: dict[str, bytes] = {}
 
@@ -75,10 +84,11 @@ class GapNotices:
         """Load the state from Redis. Call this before any topic is joined."""
         self._stored = await self._store.gaps()
         for name, value in self._stored.items():
-            began_s, contact_s, rows, owed, hint = orjson.loads(value)
+            began_s, contact_s, rows, owed, hint, *missed = orjson.loads(value)
             marks = {author: Mark((life, number), given_s) for author, life, number, given_s in rows}
             ledger = GapLedger(began_s, marks, away_s=self._wall_clock())
-            self._watches[name] = _Watch(ledger, contact_s, hint, owed, dict(marks))
+            behind = [(author, Push(*fields)._replace(value=b"")) for author, *fields in missed]
+            self._watches[name] = _Watch(ledger, contact_s, hint, owed, dict(marks), behind=behind)
 
     async def rewrite(self) -> None:
         """Store the state again, after Redis has lost data."""
@@ -89,16 +99,15 @@ class GapNotices:
         for held in digest.entries if topic.subscribers else ():
             self._watch(topic).ledger.claimed(held, self._wall_clock())
 
-    def delivered(
-        self, topic: JoinedTopic, stamp: Stamp, first: Publication, *, replayed: bool, lag_s: float = 0.0
-    ) -> None:
+    def delivered(self, topic: JoinedTopic, stamp: Stamp, first: Publication, *, replayed: bool) -> None:
         """Note a batch that has arrived and begins with the publication `first`."""
         if topic.subscribers:
             now_s = self._wall_clock()
-            sent_s = min(first.sent_at_s + lag_s, now_s) if replayed else now_s
+            sent_s = min(first.sent_at_s + self._lags.lag_s(stamp.author), now_s) if replayed else now_s
             ledger = self._watch(topic).ledger
-            if replayed and stamp.author not in ledger.marks:  # a slow clock can make it pass for history
-                self._owe(topic, Loss(stamp.author, sent_s, ledger.away_s))
+            if replayed and stamp.author not in ledger.marks and not self._lags.knows(stamp.author):
+                # A slow clock can make it pass for history.
+                self._watch(topic).doubts[Loss(stamp.author, sent_s, ledger.away_s)] = now_s
             loss = ledger.delivered(stamp, sent_s, now_s)
             if loss and first.number > 1:
                 self._owe(topic, loss._replace(after_s=max(loss.after_s, first.local_s(first.epoch, now_s))))
@@ -117,6 +126,8 @@ class GapNotices:
             if not in_contact and topic.counts["published"]:  # only our digest can tell others what has expired here
                 topic.stays_until_s = time.monotonic() + KEPT_S
             if topic.subscribers:
+                self._restore_behind(topic)
+                self._settle_doubts(topic)
                 if in_contact:
                     self._review(topic)
                 elif self._watch(topic).had_contact:
@@ -129,9 +140,16 @@ class GapNotices:
         for topic, marked in rows.items():
             watch = self._watch(topic)
             await self._push(topic, watch.owed)
-            behind = {name: _DROPPED for name, subscriber in topic.subscribers.items() if subscriber.behind}
+            owed = dict(watch.owed)
+            for loss in watch.doubts:  # a restart ends the wait
+                self._owe(topic, loss, owed)
+            missed = [
+                (author, *push[:5], "", *push[6:])
+                for subscriber in topic.subscribers.values()
+                for author, push in subscriber.behind.items()
+            ]
             values[topic.name] = orjson.dumps(
-                (watch.ledger.began_s, watch.contact_s, marked, behind | watch.owed, watch.hint)
+                (watch.ledger.began_s, watch.contact_s, marked, owed, watch.hint, *missed)
             )
         before = self._stored
         self._stored = values
@@ -143,6 +161,22 @@ class GapNotices:
             now_s = self._wall_clock()
             self._watches[topic.name] = _Watch(GapLedger(now_s), now_s, topic.id[:HINT_BYTES].hex())
         return self._watches[topic.name]
+
+    def _restore_behind(self, topic: JoinedTopic) -> None:
+        behind = self._watch(topic).behind
+        while behind:
+            author, push = behind.pop()
+            if subscriber := topic.subscribers.get(push.list_name):
+                subscriber.behind.setdefault(author, push)
+
+    def _settle_doubts(self, topic: JoinedTopic) -> None:
+        doubts = self._watch(topic).doubts
+        for loss, since_s in list(doubts.items()):
+            is_measured = self._lags.knows(loss.author)
+            if is_measured or abs(self._wall_clock() - since_s) >= DOUBT_S:
+                del doubts[loss]
+                if not is_measured or self._lags.lag_s(loss.author):
+                    self._owe(topic, loss)
 
     def _review(self, topic: JoinedTopic) -> None:
         watch = self._watch(topic)
@@ -159,10 +193,10 @@ class GapNotices:
         for loss in watch.ledger.settle(partial(self._lacks, topic.id)):
             self._owe(topic, loss)
 
-    def _owe(self, topic: JoinedTopic, loss: Loss) -> None:
+    def _owe(self, topic: JoinedTopic, loss: Loss, owed: dict[str, str] | None = None) -> None:
         if self._ignores(loss.author) or not self._membership.closed.lists(topic.id, loss.author):
             return
-        owed = self._watch(topic).owed
+        owed = self._watch(topic).owed if owed is None else owed
         text = f"messages of twin {loss.author} may be missing"
         for name, subscriber in topic.subscribers.items():
             is_concerned = subscriber.accepts(loss.author) and loss.after_s <= subscriber.since_s < loss.before_s

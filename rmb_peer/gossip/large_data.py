@@ -24,9 +24,10 @@ from rmb_peer.gossip.pieces import REQUEST, Pieces
 from rmb_peer.gossip.quota import Quota
 from rmb_peer.protocol.compression import compress
 from rmb_peer.protocol.errors import InvalidPayloadData, RmbError
+from rmb_peer.protocol.names import TOPIC_DATA_COMMAND
 from rmb_peer.runtime.tasks import is_set_within
 
-COMMAND = "rmb.topic.data"
+COMMAND = TOPIC_DATA_COMMAND
 
 DATA_BYTES_MAX = 1024 * 1024
 """Maximum size in bytes of the payload of one message published to a topic."""

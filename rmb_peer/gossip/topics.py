@@ -182,7 +182,13 @@ class Topics:
         self._publisher = Publisher(*parts, self._subscriptions.give, wall_clock, names)
         self._has_relay = endpoint.pool.anyone_connected.is_set
         self._gaps = GapNotices(
-            self._membership, queues, store, wall_clock, node.lacks, lambda author: author == me or self._denies(author)
+            self._membership,
+            queues,
+            store,
+            wall_clock,
+            node.lacks,
+            lambda author: author == me or self._denies(author),
+            self._lags,
         )
         self._arrivals = Arrivals(
             self._large,
@@ -403,7 +409,7 @@ class Topics:
         topic.counts["batches"] += 1
         topic.counts["received"] += len(batch)
         if batch:
-            self._gaps.delivered(topic, event.id, batch[0], replayed=event.replayed, lag_s=self._lags.lag_s(author))
+            self._gaps.delivered(topic, event.id, batch[0], replayed=event.replayed)
         for publication in batch:
             complete = number if publication is batch[-1] else number - 1
             self._arrivals.came(

@@ -28,6 +28,9 @@ TOPIC_COMMAND = "rmb.topic"
 There may be hundreds per second, so the gateway's per-message event log (its journal) omits them.
 """
 
+TOPIC_DATA_COMMAND = "rmb.topic.data"
+"""The command that fetches the large payload of a topic message."""
+
 DURABLE_COMMAND = "rmb.durable"
 """The command that carries durable messages between gateways. The journal omits its probes of offline twins."""
 

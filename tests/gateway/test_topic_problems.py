@@ -3,6 +3,8 @@
 import pytest
 
 from rmb_peer.gateway.configuration.topic_problems import SETTLE_S, TopicProblems
+from rmb_peer.gossip.closed_topics import ClosedTopics
+from rmb_peer.gossip.core.tickets import SECRET_BYTES, Ticket
 from rmb_peer.gossip.membership import JoinedTopic
 from rmb_peer.protocol.directory.facts import Membership
 from tests.gateway.test_network_groups import OWN, Site
@@ -22,6 +24,8 @@ RULE = '"*:rmb.topic*"'
         ({"allow": ["7:*"]}, [], ("warning", RULE)),
         ({"deny": ["*:rmb.*"]}, [], ("error", "`deny`")),
         ({"deny": ["7:*"]}, [], None),
+        ({"allow": ["*:rmb.topic"]}, [7], None),
+        ({"deny": ["*:rmb.topic.*"]}, [7], ("error", "rmb.topic.data")),
         ({"allow": ["8:*"], "topic_members": ["news=1,@shops"]}, [], ("error", RULE)),
         ({"allow": ["8:*"], "topic_members": ["news=1,7,8"]}, [], ("warning", RULE)),
         ({"own_sites": "deny", "topic_members": ["news=1"]}, [], None),
@@ -48,3 +52,18 @@ def test_a_group_that_is_not_loaded_excludes_nobody():
     topic = JoinedTopic("news", rules.closed_topics.id_of("news"))
     watch = TopicProblems(iter([0, SETTLE_S]).__next__)
     assert not any(watch.find([topic], rules.closed_topics, rules.access, OWN) for _ in range(2))
+
+
+def test_a_rule_for_topics_includes_their_large_data():
+    access = Site(allow=["7:rmb.topic", "8:pg"]).rules.access
+    assert [access.permits(twin, "rmb.topic.data") for twin in (7, 8)] == [True, False]
+    assert not access.permits(7, "rmb.topic.direct")
+
+
+@pytest.mark.parametrize(("neighbors", "codes"), [([], ["topic_without_ticket_holder"]), ([7], [])])
+def test_a_ticket_that_reaches_no_other_site(neighbors, codes):
+    closed = ClosedTopics([Ticket("news", bytes(SECRET_BYTES), ())])
+    topic = JoinedTopic("news", closed.id_of("news"), closed.keys_of("news"), neighbors=dict.fromkeys(neighbors))
+    watch = TopicProblems(iter([0, SETTLE_S]).__next__)
+    _, found = (watch.find([topic], closed, Site().rules.access, OWN) for _ in range(2))
+    assert [problem.code for problem in found] == codes

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from rmb_peer.gossip.arrivals import ReceivedPublication
+from rmb_peer.gossip.clock_lags import ClockLags
 from rmb_peer.gossip.core.messages import Digest, Held, Stamp
 from rmb_peer.gossip.core.publication import Publication
 from rmb_peer.gossip.gap_notices import GapNotices
@@ -40,16 +41,23 @@ class Site:
     async def start(self, after_s=0):
         self.now_s += after_s
         joined = SimpleNamespace(topics={"news": self.topic}, closed=SimpleNamespace(lists=lambda *_: True))
+        self.lags = ClockLags(lambda: self.now_s)
         self.gaps = GapNotices(
-            joined, self, self.store, lambda: self.now_s, lambda *_: self.is_fetching, lambda _: self.is_denied
+            joined,
+            self,
+            self.store,
+            lambda: self.now_s,
+            lambda *_: self.is_fetching,
+            lambda _: self.is_denied,
+            self.lags,
         )
         await self.gaps.recall()
         return await self.run()
 
-    async def run(self, minutes=1, has_relay=True):
+    async def run(self, steps=1, has_relay=True, step_s=60):
         """Return the number of notices so far."""
-        for _ in range(minutes):
-            self.now_s += 60
+        for _ in range(steps):
+            self.now_s += step_s
             await self.gaps.look_after(Subscribers(self.store, print).written, has_relay=has_relay)
         return self.notices
 
@@ -61,6 +69,10 @@ class Site:
 
     def deliver(self, life, number):
         self.gaps.delivered(self.topic, Stamp(AUTHOR, life, number), self.publication(), replayed=True)
+
+    def deliver_history(self):
+        first = self.publication()._replace(number=1, sent_at_ms=int(self.subscriber.since_s - 30) * 1000)
+        self.gaps.delivered(self.topic, Stamp(AUTHOR, 1, 1), first, replayed=True)
 
 
 @pytest.fixture
@@ -104,9 +116,26 @@ async def test_a_young_subscription_loses_a_start_during_an_absence(site, restar
 
 async def test_a_slow_clock_makes_a_message_from_an_absence_look_like_history(site):
     await site.start()
-    first = site.publication()._replace(number=1, sent_at_ms=int(site.subscriber.since_s - 30) * 1000)
-    site.gaps.delivered(site.topic, Stamp(AUTHOR, 1, 1), first, replayed=True)
+    site.deliver_history()
     assert await site.run() == 1
+
+
+@pytest.mark.parametrize(("age_s", "is_known_early", "notices"), [(0, True, 0), (0, False, 0), (40, False, 1)])
+async def test_history_after_a_restart_is_judged_by_the_authors_clock(site, age_s, is_known_early, notices):
+    await site.start()
+    if is_known_early:
+        site.lags.note(AUTHOR, site.now_s - age_s)
+    site.deliver_history()
+    assert await site.run(step_s=1) == 0
+    site.lags.note(AUTHOR, site.now_s - age_s)
+    assert await site.run() == notices
+
+
+async def test_a_doubt_about_a_clock_survives_a_restart(site):
+    await site.start()
+    site.deliver_history()
+    assert await site.run(step_s=1) == 0
+    assert await site.start() == 1
 
 
 async def test_a_lost_middle_is_left_to_the_numbers(site):
@@ -143,14 +172,22 @@ async def test_a_long_absence_needs_no_witness(site):
     assert await site.run(20) == 2
 
 
-async def test_an_overflow_is_reported_after_restarts_once_there_is_room(site, store):
+async def test_a_notice_waits_for_room_over_restarts(site):
     site.is_full = True
-    Subscribers(store, print).missed(site.subscriber, AUTHOR, site.publication())
-    await site.run()
-    site.subscriber.behind.clear()
+    assert await site.start(after_s=660) == 0
     assert await site.start() == 0
     site.is_full = False
     assert await site.start() == 1
+
+
+async def test_a_list_is_still_behind_after_restarts(site, store):
+    Subscribers(store, print).missed(site.subscriber, AUTHOR, site.publication())
+    await site.run()
+    behind = site.subscriber.behind
+    for _ in range(2):
+        site.subscriber.behind = {}
+        await site.start()
+        assert site.subscriber.behind == behind
 
 
 async def test_large_data_that_nobody_has(site):

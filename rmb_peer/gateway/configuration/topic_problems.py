@@ -8,7 +8,7 @@ from rmb_peer.gateway.access_control.access import Access, matches
 from rmb_peer.gossip.closed_topics import ClosedTopics, Members
 from rmb_peer.gossip.membership import JoinedTopic
 from rmb_peer.protocol.live_sets import TwinSet
-from rmb_peer.protocol.names import TOPIC_COMMAND
+from rmb_peer.protocol.names import TOPIC_COMMAND, TOPIC_DATA_COMMAND
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.problems import Problem, Severity
 
@@ -37,8 +37,7 @@ class TopicProblems:
         found: list[Problem] = []
         for topic in topics:
             found += _full_lists(topic)
-            if not any(lenient.permits(peer, TOPIC_COMMAND) for peer in topic.neighbors):
-                found += _reasons_for_isolation(topic.name, closed.members_of(topic.id), lenient, me)
+            found += obstacles(topic, closed, lenient, me)
         self._since_s = {problem: self._since_s.get(problem, now_s) for problem in found}
         lasting = [problem for problem, since_s in self._since_s.items() if now_s - since_s >= SETTLE_S]
         for problem in lasting:
@@ -46,6 +45,28 @@ class TopicProblems:
                 event(_LOG, logging.WARNING, "a topic does not work", reason=problem.cause, advice=problem.remedy)
         self._logged = set(lasting)
         return lasting
+
+
+def obstacles(topic: JoinedTopic, closed: ClosedTopics, access: Access, me: int) -> list[Problem]:
+    """Return what keeps a topic's messages from other sites now. `access` must be lenient."""
+    neighbors = [peer for peer in topic.neighbors if access.permits(peer, TOPIC_COMMAND)]
+    if not neighbors:
+        members = closed.members_of(topic.id)
+        return list(_reasons_for_isolation(topic.name, members, access, me)) or list(_lone_ticket(topic, members, me))
+    if any(access.permits(peer, TOPIC_DATA_COMMAND) for peer in neighbors):
+        return []
+    cause = f"This gateway's rules let no neighbor fetch large messages of the topic {topic.name!r}"
+    return [
+        Problem("topic_shut_out", Severity.ERROR, cause, f"narrow the `deny` rule that covers {TOPIC_DATA_COMMAND}")
+    ]
+
+
+def _lone_ticket(topic: JoinedTopic, members: Members | None, me: int) -> Iterator[Problem]:
+    """Only a warning: a site with another ticket responds like one that is not in the topic."""
+    if topic.keys is not None and members != {me}:
+        cause = f"The topic {topic.name!r} reaches no other site that has the same ticket"
+        remedy = "if other sites subscribe to it, compare their `topic-ticket-file` with this site's"
+        yield Problem("topic_without_ticket_holder", Severity.WARNING, cause, remedy)
 
 
 def _full_lists(topic: JoinedTopic) -> Iterator[Problem]:
