@@ -190,6 +190,8 @@ async def _publish(arguments: argparse.Namespace) -> int:
         if arguments.text == "-":
             return await _publish_lines(topic)
         await topic.say(os.fsencode(arguments.text))
+        if topic.warning:
+            _warn(topic.warning)
     finally:
         await topic.close()
     return EXIT_OK
@@ -212,6 +214,7 @@ async def _publish_lines(topic: "Topic") -> int:
                 _warn(f"line {number} is skipped: a message has at most {LINE_BYTES_MAX} bytes")
                 code = EXIT_FAILED
         count += len(lines)
+        shown = topic.warning
         try:
             if await topic.say_all([line for line in lines if len(line) <= LINE_BYTES_MAX], on_wait=on_wait):
                 on_wait = _warn
@@ -220,6 +223,8 @@ async def _publish_lines(topic: "Topic") -> int:
                 raise
             _warn(f"lines {count - len(lines) + 1} to {count} may be lost: {error.text}")
             code = EXIT_FAILED
+        if topic.warning not in (None, shown):
+            _warn(topic.warning)
     return code
 
 

@@ -25,6 +25,7 @@ from rmb_peer.gateway.builtin_commands.peers import Peers
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.configuration.live_rules import LiveRules
 from rmb_peer.gateway.configuration.name_refresher import site_names
+from rmb_peer.gateway.configuration.topic_problems import warning_for_author
 from rmb_peer.gateway.failover.standby import HANDOVER_S_MAX, Standby, standing_by
 from rmb_peer.gateway.failover.standby_status import StandbyStatus
 from rmb_peer.gateway.features.feature import Feature, load_features, start_features
@@ -410,6 +411,7 @@ class Gateway:
             socket=socket,
             permits=rules.permits,
             denies=lambda twin, command: rules.access.denies(twin, command),
+            warning_for=lambda topic: warning_for_author(topic, rules.closed_topics, rules.access, twin_id),
             compression=config.compression == "auto",
             metered=config.metered,
         )

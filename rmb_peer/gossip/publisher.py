@@ -4,6 +4,7 @@ import logging
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
+from functools import cache
 
 import orjson
 
@@ -66,10 +67,12 @@ class Publisher:
         give: DeliverPublication,
         wall_clock: Callable[[], float],
         names: SiteNames | None = None,
+        warning_for: Callable[[JoinedTopic], str | None] = lambda topic: None,
     ) -> None:
-        """Create the publisher; `give` delivers a publication to this gateway's own subscribers, and `names`
-        resolves site names.
+        """Create the publisher; `give` delivers a publication to this gateway's own subscribers, `names`
+        resolves site names, and `warning_for` returns the warning for a topic's receipts.
         """
+        self._warning_for = warning_for
         self._me = me
         self._names = names
         self._membership = membership
@@ -320,17 +323,18 @@ class Publisher:
 
     async def _distribute(self, made: Sequence[tuple[NewPublication, Publication]], *, again: bool = False) -> None:
         confirmations = []
+        warning_for = cache(self._warning_for)
         for new, publication in made:
             outbox = self._outbox(new)
             outbox.topic.counts["published"] += not again
             outbox.add(publication)
             self._give(outbox.topic, self._me, publication, replayed=again)
             if new.reply_to is not None:
-                confirmations.append(self._confirmation(new, publication))
+                confirmations.append(self._confirmation(new, publication, warning_for(outbox.topic)))
         if confirmations:
             await self._queues.conclude(confirmations, (), ())
 
-    def _confirmation(self, new: NewPublication, publication: Publication) -> Delivery:
+    def _confirmation(self, new: NewPublication, publication: Publication, warning: str | None) -> Delivery:
         value = topic_message(
             new.topic,
             source=str(self._me),
@@ -338,6 +342,7 @@ class Publisher:
             now_s=int(publication.sent_at_s),
             reference=new.reference,
             run=publication.run,
+            warning=warning,
         )
         mark = f"topic:{publication.run or publication.epoch}:{_entry(new.topic, publication.number)}"
         return Delivery(new.reply_to or "", complete(value), (mark,), TELL_MARK_S)

@@ -114,6 +114,7 @@ class Topics:
         compression: bool = True,
         metered: bool = False,
         names: SiteNames | None = None,
+        warning_for: Callable[[JoinedTopic], str | None] = lambda topic: None,
     ) -> None:
         """Create the gateway's publish/subscribe service. Call this before the endpoint runs.
 
@@ -133,6 +134,7 @@ class Topics:
             compression: whether messages may be compressed, in both directions.
             metered: whether this gateway and its neighbors are to send each other little while a topic is idle.
             names: resolves the site names in programs' publications and subscriptions.
+            warning_for: returns why a topic's messages may reach no other site. Receipts include it.
         """
         who = endpoint.who
         me = endpoint.who.twin_id
@@ -179,7 +181,7 @@ class Topics:
         parts = (me, self._membership, swarm, self._large, queues, store)
         self._lags = ClockLags(wall_clock)
         self._subscriptions = Subscriptions(*parts, wall_clock, self._denies, names, share, self._lags.lag_s)
-        self._publisher = Publisher(*parts, self._subscriptions.give, wall_clock, names)
+        self._publisher = Publisher(*parts, self._subscriptions.give, wall_clock, names, warning_for)
         self._has_relay = endpoint.pool.anyone_connected.is_set
         self._gaps = GapNotices(
             self._membership,

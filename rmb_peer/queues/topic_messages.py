@@ -122,6 +122,7 @@ class TopicEntry(NamedTuple):
     missed: tuple[int, int] | None
     run: int = 0
     restarted: bool = False
+    warning: str | None = None
 
 
 def read_publication(raw: bytes) -> NewPublication:
@@ -168,6 +169,7 @@ def topic_message(
     reference: str | None = None,
     error: tuple[int, str] | None = None,
     run: int = 0,
+    warning: str | None = None,
 ) -> bytes:
     """Serialise a topic message for a subscriber's list, leaving the last JSON field unfinished.
 
@@ -186,6 +188,8 @@ def topic_message(
         "now": now_s,
         "err": None if error is None else {"code": error[0], "message": error[1]},
     }
+    if warning is not None:
+        fields["warning"] = warning
     return plain_json.with_declared_json(orjson.dumps(fields), data, schema)[:-1] + _MISSED
 
 
@@ -221,6 +225,7 @@ def read_message(raw: bytes) -> TopicEntry:
         (int(missed[0]), int(missed[1])) if isinstance(missed, list) and len(missed) == 2 else None,
         json_fields.integer(fields, "run", json_fields.U64_MAX) if "run" in fields else 0,
         fields.get("restarted") is True,
+        json_fields.optional_text(fields, "warning"),
     )
 
 

@@ -81,6 +81,7 @@ class Topic:
         twin: the local twin id, once subscribed.
         on_gap: called during iteration to report that messages were lost, without waiting for the next message; by
             default it logs a warning.
+        warning: why the last published message may reach no other site, if the gateway knows a reason.
     """
 
     def __init__(
@@ -96,6 +97,7 @@ class Topic:
     ) -> None:
         self.name = name
         self.twin = 0
+        self.warning: str | None = None
         self.on_gap: Callable[[TopicGap], None] = lambda gap: _LOG.warning("topic %r: %s", name, gap)
         self._url = url
         self._via = split_sites(via)
@@ -224,7 +226,9 @@ class Topic:
             try:
                 receipts = await self._pop_replies(self._receipts, len(pending))
                 # Ignore receipts for an earlier call that gave up.
-                numbers += [_accepted(each).number for each in receipts if pending.pop(each.reference, None)]
+                accepted = [_accepted(each) for each in receipts if pending.pop(each.reference, None)]
+                numbers += [each.number for each in accepted]
+                self.warning = accepted[-1].warning if accepted else self.warning
             except asyncio.CancelledError:
                 with contextlib.suppress(StoreUnavailable, TimeoutError):
                     await asyncio.wait_for(self._withdraw([*pending.values()]), _WITHDRAW_S)

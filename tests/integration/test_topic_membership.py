@@ -216,3 +216,14 @@ async def assert_outside(outsider, a, b, topic):
     for place in (a, b, outsider):
         await subscribe(place, another)
     await joined(a, b, outsider, topic=another)
+
+
+async def test_say_warns_if_the_site_is_shut_out(sites, files):
+    a = sites[0]
+    await configure(a, files[0], 'deny = ["*:rmb.topic"]')
+    try:
+        said = await run_here(topic_command.main, "say", "unheard", "hello", "--redis", a.store.url)
+    finally:
+        await configure(a, files[0], "")
+    assert said.code == 0
+    assert "narrow the `deny` rule" in said.err

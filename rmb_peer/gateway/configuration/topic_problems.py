@@ -37,7 +37,7 @@ class TopicProblems:
         found: list[Problem] = []
         for topic in topics:
             found += _full_lists(topic)
-            found += obstacles(topic, closed, lenient, me)
+            found += _obstacles(topic, closed, lenient, me)
         self._since_s = {problem: self._since_s.get(problem, now_s) for problem in found}
         lasting = [problem for problem, since_s in self._since_s.items() if now_s - since_s >= SETTLE_S]
         for problem in lasting:
@@ -47,7 +47,16 @@ class TopicProblems:
         return lasting
 
 
-def obstacles(topic: JoinedTopic, closed: ClosedTopics, access: Access, me: int) -> list[Problem]:
+def warning_for_author(topic: JoinedTopic, closed: ClosedTopics, access: Access, me: int) -> str | None:
+    """Return why a message that is accepted now may reach no other site, and what to do."""
+    is_new = not topic.subscribers and topic.search.is_looking  # it has had no time to find a neighbor
+    for problem in _obstacles(topic, closed, access.lenient(), me):
+        if problem.severity is Severity.ERROR or not is_new:
+            return f"{problem.cause}: {problem.remedy}"
+    return None
+
+
+def _obstacles(topic: JoinedTopic, closed: ClosedTopics, access: Access, me: int) -> list[Problem]:
     """Return what keeps a topic's messages from other sites now. `access` must be lenient."""
     neighbors = [peer for peer in topic.neighbors if access.permits(peer, TOPIC_COMMAND)]
     if not neighbors:
