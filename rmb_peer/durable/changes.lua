@@ -140,8 +140,7 @@ function actions.shift_key(twin, key, now_s, seconds, left_s)
   local known = DURABLE .. "keys:" .. twin
   local until_s = math.max(redis.call("ZSCORE", known, key) or 0, now_s) + seconds
   redis.call("ZADD", known, math.max(until_s, now_s + left_s), key)
-  local life_s = redis.call("ZRANGE", known, -1, -1, "WITHSCORES")[2] - now_s
-  for _, name in ipairs({ known, DURABLE .. "key-uses:" .. twin }) do redis.call("EXPIRE", name, life_s) end
+  for _, name in ipairs({ known, DURABLE .. "key-uses:" .. twin }) do redis.call("PERSIST", name) end
 end
 
 redis.call("XLEN", DEAD) -- a key of a wrong type fails here, before anything is removed

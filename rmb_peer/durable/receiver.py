@@ -44,7 +44,7 @@ class ReceiverLimits(NamedTuple):
         series: positions; a sender starts a new series at each start.
         results: results of messages that were not pushed; twice a sender's window.
         keys: idempotency keys, of about 200 bytes each. Those that expire first are evicted.
-        senders: twins that are notified at a reconnect.
+        senders: twins that are notified at a reconnect. The keys of others expire with their positions.
     """
 
     series: int = 1024

@@ -15,7 +15,7 @@ local signer_bytes = tonumber(ARGV[7])
 local twin, now_s, series, after_series, after_number, signers, repeats_wait = unpack(ARGV, 12, 18)
 local POSITIONS, RESULTS, KNOWN, USES = ARGV[8] .. twin, ARGV[9] .. twin, ARGV[10] .. twin, ARGV[11] .. twin
 local STORED, KNOWN_KEY, OTHER_PAYLOAD, OTHER_COMMAND, FAILED = 0, 1, 2, 409, 500
-local GAP, FULL, CODES, CONTENT_BYTES = 1, 2, 1000, 16
+local GAP, FULL, CODES, CONTENT_BYTES, FORGET_MAX = 1, 2, 1000, 16, 1000
 
 local function position(of) return tonumber(string.match(redis.call("HGET", POSITIONS, of) or "", "^%d+") or 0) end
 
@@ -35,10 +35,11 @@ local function repeat_result(key, use)
   return #first > last and first:sub(last + 1) ~= use:sub(last + 1) and OTHER_COMMAND or OTHER_PAYLOAD
 end
 
-local function forget(keys)
+local function forget(sender, ...)
+  local keys = redis.call("ZRANGE", ARGV[10] .. sender, ...)
   for _, key in ipairs(keys) do
-    redis.call("ZREM", KNOWN, key)
-    redis.call("HDEL", USES, key)
+    redis.call("ZREM", ARGV[10] .. sender, key)
+    redis.call("HDEL", ARGV[11] .. sender, key)
   end
   return #keys
 end
@@ -103,11 +104,11 @@ for list, life_s in pairs(lives) do -- a list without an expiry holds a local pr
   end
 end
 
+-- Keys have no TTL, which a wrong clock would end. A batch arrives only while the clock agrees with its sender's.
 if added_key then
-  forget(redis.call("ZRANGE", KNOWN, "-inf", now_s, "BYSCORE"))
-  reply[2] = forget(redis.call("ZRANGE", KNOWN, 0, -keys_max - 1))
-  local latest_s = redis.call("ZRANGE", KNOWN, -1, -1, "WITHSCORES")[2]
-  for _, name in ipairs({ KNOWN, USES }) do redis.call("EXPIRE", name, math.min(state_s, latest_s - now_s)) end
+  forget(twin, "-inf", now_s, "BYSCORE")
+  reply[2] = forget(twin, 0, -keys_max - 1)
+  for _, name in ipairs({ KNOWN, USES }) do redis.call("PERSIST", name) end
 end
 
 -- A twin whose messages have all been rejected leaves nothing behind.
@@ -130,5 +131,11 @@ if #unusual > 0 then
   redis.call("EXPIRE", RESULTS, state_s)
 end
 redis.call("EXPIRE", POSITIONS, state_s)
-if redis.call("ZADD", KEYS[2], now_s, twin) == 1 then redis.call("ZREMRANGEBYRANK", KEYS[2], 0, -senders_max - 1) end
+redis.call("ZADD", KEYS[2], now_s, twin)
+for _, former in ipairs(redis.call("ZRANGE", KEYS[2], 0, -senders_max - 1)) do
+  redis.call("ZREM", KEYS[2], former)
+  for prefix = 10, 11 do redis.call("EXPIRE", ARGV[prefix] .. former, state_s) end
+end
+local turn = tick % redis.call("ZCARD", KEYS[2]) -- a sender that has fallen silent has no batches of its own
+forget(redis.call("ZRANGE", KEYS[2], turn, turn)[1], "-inf", now_s, "BYSCORE", "LIMIT", 0, FORGET_MAX)
 return reply

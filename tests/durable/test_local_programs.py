@@ -300,7 +300,7 @@ async def test_a_key_outlives_the_senders_doubt(site: Site, fate: str, monkeypat
     if fate != "waits":
         await site.local.conclude([Outcome(ids[0], record, 7, (102, "") if fate == "expired" else None)])
     assert await site.receive_with_key(2) == wire.KNOWN_KEY
-    assert (await site.redis.ttl(f"{keys.KEYS_PREFIX}7") > 20 * DAY_S) == (fate != "delivered")
+    assert await site.redis.ttl(f"{keys.KEYS_PREFIX}7") == -1  # a jump of the clock must not delete it
     monkeypatch.setattr("rmb_peer.durable.receiver.time", SimpleNamespace(time=lambda: time.time() + 2 * DAY_S))
     assert await site.receive_with_key(3) == (wire.STORED if fate == "delivered" else wire.KNOWN_KEY)
 

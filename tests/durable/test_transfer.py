@@ -321,13 +321,27 @@ async def test_what_the_receiver_remembers_of_a_sender_is_bounded(pair):
     assert (await receive(pair, {"key": b"5"}, {"key": b"4"}, series=10)).results == [1, 0]
 
 
+async def test_keys_expire_only_with_a_batch_and_also_those_of_a_silent_sender(pair):
+    pair.start_receiver()
+    silent = [f"{prefix}999" for prefix in (keys.KEYS_PREFIX, keys.KEY_USES_PREFIX)]
+    await pair.redis.zadd(keys.SENDERS, {"999": 1})
+    await pair.redis.zadd(silent[0], {"expired": 1, "valid": 2**40})
+    await pair.redis.hset(silent[1], mapping={"expired": "", "valid": ""})
+    for number in (1, 2):
+        await receive(pair, {"key": b"%d" % number}, first=number, signers=Signers(b"o" * 12, b"o" * 12))
+    assert [await pair.redis.ttl(f"{prefix}{SOURCE}") for prefix in (keys.KEYS_PREFIX, keys.KEY_USES_PREFIX)] == [
+        -1,
+        -1,
+    ]
+    assert await pair.redis.zrange(silent[0], 0, -1) == await pair.redis.hkeys(silent[1]) == [b"valid"]
+
+
 async def test_the_signers_of_keys_are_forgotten_with_them_and_older_keys_have_none(pair):
     thief, owner = (Signers(name * 12, name * 12) for name in (b"t", b"o"))
     pair.start_receiver(keys=2)
     await receive(pair, {"key": b"older release", "keep_s": 200_000})
     await receive(pair, {"key": b"evicted"}, {"key": b"k", "keep_s": 100_000}, first=2, signers=thief)
     assert await pair.redis.hkeys(f"{keys.KEY_USES_PREFIX}{SOURCE}") == [wire.key_digest(b"k")]
-    assert await pair.redis.ttl(f"{keys.KEY_USES_PREFIX}{SOURCE}") > 0
     messages = ({"key": key, "command": "other"} for key in (b"older release", b"k"))
     assert (await receive(pair, *messages, first=4, signers=owner)).results == [1, 0]
 
