@@ -66,7 +66,8 @@ async def await_workers(redis: Redis, *, is_embedded: bool) -> None:
 async def let_workers_finish(redis: Redis) -> None:
     """Hand out no more requests, and wait at most `FINISH_S_MAX` for those that live workers hold now.
 
-    Workers with plain commands can still take others, which do not count. A second call returns at once.
+    Workers with plain commands can still take others, which do not count. Nor does an open stream: it may never end,
+    and continues after the restart. A second call returns at once.
     """
     until_s = time.monotonic() + FINISH_S_MAX
     try:

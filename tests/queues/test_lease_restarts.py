@@ -48,6 +48,18 @@ async def test_a_stop_waits_for_the_running_request_but_not_for_the_next(tmp_pat
         await asyncio.wait_for(stopping, PATIENCE_S)
 
 
+@pytest.mark.parametrize(("uid", "waits"), [("u1", False), ("other", True)])
+async def test_a_stop_does_not_wait_for_an_open_stream(tmp_path, monkeypatch, caplog, uid, waits):
+    monkeypatch.setattr(lease_upkeep, "FINISH_S_MAX", 0)
+    async with valkey(tmp_path, port=0) as (_, redis):
+        await redis.sadd(keys.LEASES, LEASE)
+        await redis.lpush(LEASE, b'{"ver":1,"ref":"u1","src":"7","stream":true}')
+        await redis.set(ALIVE, 1)
+        await redis.hset(keys.STREAMS_SENT, mapping={"id": f'["7","{uid}",[]]', "damaged": "x"})
+        await lease_upkeep.let_workers_finish(redis)
+    assert ("workers have not finished" in caplog.text) is waits
+
+
 async def test_the_wait_is_bounded(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(lease_upkeep, "FINISH_S_MAX", 0)
     async with AsyncExitStack() as stack, await start(stack, tmp_path) as redis:
