@@ -149,15 +149,22 @@ class Outcomes:
                 outcomes.append(Outcome(MessageId(uid, twin, 0, 0, 0), record, int(twin), _CANCELLED, uncertain=True))
         return outcomes
 
-    async def first_with_key(self, repeat: Outcome) -> str | None:
-        """Return the uid of an earlier message without an outcome that has the key of a withdrawn one, if any."""
-        if not (key := repeat.record.message.key):
+    async def other_with_key(self, copy: Outcome) -> str | None:
+        """Return the uid of another message without an outcome that has the key and site of a withdrawn one, if any."""
+        message = copy.record.message
+        if not message.key:
             return None
-        group = keys.REPEATS_PREFIX + _key_name(repeat.twin, repeat.record.message)
-        for member in await self._store.call(("SMEMBERS", group)):
-            if member.startswith(b"first "):
-                return str(member.decode().split(" ", 2)[2])
-        return await self._queue.earlier_with_key(repeat.id, key)
+        if leader := await self._leader(copy.twin, message):
+            return leader.partition(" ")[2]
+        return await self._queue.other_with_key({copy.id.site, str(copy.twin), copy.record.destination}, message)
+
+    async def _leader(self, twin: int, request: Message) -> str | None:
+        """Return the name of the awaited request whose outcome the repeats of the key of `request` get."""
+        for member in await self._store.call(("SMEMBERS", keys.REPEATS_PREFIX + _key_name(twin, request))):
+            role, _, name = member.decode().partition(" ")
+            if role == "first" and await self._store.call(("ZSCORE", keys.AWAITED_DEADLINES, name)) is not None:
+                return str(name)
+        return None
 
     async def run(self) -> None:
         """End the waits that are due, and delete expired spare values, until cancelled."""
@@ -185,21 +192,30 @@ class Outcomes:
     async def _postpone_owed(self, names: Sequence[str], now_s: float) -> set[str]:
         """Extend the waits for the one-way messages on which their receivers will yet report, and return their names.
 
-        A worker may hold such a message for any time.
+        A worker may hold such a message for any time. The repeats of a key wait as long as its first message.
         """
         by_twin: defaultdict[int, dict[str, Record]] = defaultdict(dict)
-        for name, record in zip(names, await self._awaited(names), strict=True):
-            if record and record.message.one_way and not record.duplicate:
-                by_twin[int(name.partition(" ")[0])][record.message.uid] = record
         postponed: dict[str, Change] = {}
+
+        def postpone(name: str, record: Record, *guard: str) -> None:
+            until_s = int(now_s) + record.keep_s + TRANSFER_S
+            postponed[name] = Change(record.message.uid, "call", *guard)
+            for deadlines in (keys.AWAITED_DEADLINES, keys.SPARES):
+                postponed[name].do("call", "ZADD", deadlines, "XX", until_s, name)
+
+        for name, record in zip(names, await self._awaited(names), strict=True):
+            twin = int(name.partition(" ")[0])
+            if record and record.duplicate:
+                follows = "SISMEMBER", keys.REPEATS_PREFIX + _key_name(twin, record.message), name
+                if await self._store.call(follows) and await self._leader(twin, record.message):
+                    postpone(name, record, *follows)
+            elif record and record.message.one_way:
+                by_twin[twin][record.message.uid] = record
 
         async def ask(twin: int, records: dict[str, Record]) -> None:
             with suppress(RmbError, TimeoutError):
                 for uid in await self.still_owed(twin, list(records)) if self.still_owed else ():
-                    name = f"{twin} {uid}"
-                    until_s = int(now_s) + records[uid].keep_s + TRANSFER_S
-                    postponed[name] = Change(uid, "call", "ZADD", keys.AWAITED_DEADLINES, "XX", "CH", until_s, name)
-                    postponed[name].do("call", "ZADD", keys.SPARES, "XX", until_s, name)
+                    postpone(f"{twin} {uid}", records[uid], "EXISTS", f"{keys.AWAITED_PREFIX}{twin} {uid}")
 
         await asyncio.gather(*starmap(ask, by_twin.items()))
         await self._writer.apply(list(postponed.values()))

@@ -5,7 +5,7 @@ import hashlib
 import itertools
 import os
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
 from contextlib import asynccontextmanager
 from importlib.resources import files
 from typing import NamedTuple
@@ -14,6 +14,7 @@ from google.protobuf.message import DecodeError
 
 from rmb_peer.durable import keys
 from rmb_peer.durable.base import MessageId
+from rmb_peer.durable.lanes import site_of
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.queues.keys import PROBE
 from rmb_peer.queues.retrying_store import RetryingStore
@@ -170,18 +171,17 @@ class DurableQueue:
             after = int(found[-1])
             yield list(map(MessageId.parse, found[::2]))
 
-    async def earlier_with_key(self, message: MessageId, key: bytes) -> str | None:
-        """Return the uid of the oldest message with an idempotency key, if it was queued before `message`."""
-        field = Message(key=key).SerializeToString()
-        after = 0
-        while found := await self.store.run(
-            self._steps, ("keyed", message.destination, after, STOP_MESSAGES_MAX, field)
-        ):
-            after, *candidates = found
-            for one in map(MessageId.parse, candidates):
-                if (record := (await self.records([one]))[0]) and record.message.key == key:
-                    is_earlier = one.number < message.number or one.series != message.series
-                    return one.uid if is_earlier and one.accepted_s <= message.accepted_s else None
+    async def other_with_key(self, sites: Collection[str], message: Message) -> str | None:
+        """Return the uid of another message that waits for one of `sites` and has the idempotency key of `message`."""
+        field = Message(key=message.key).SerializeToString()
+        for queue in (name for name in await self.destinations() if site_of(name) in sites):
+            after = 0
+            while found := await self.store.run(self._steps, ("keyed", queue, after, STOP_MESSAGES_MAX, field)):
+                after, *candidates = found
+                for one in map(MessageId.parse, candidates):
+                    (record,) = await self.records([one])
+                    if record and record.message.key == message.key and one.uid != message.uid:
+                        return one.uid
         return None
 
     async def expired(self, now_s: float) -> list[MessageId]:

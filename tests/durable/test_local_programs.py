@@ -368,6 +368,24 @@ async def test_a_one_way_message_is_awaited_while_its_receiver_owes_the_report(s
     assert (await site.told(), [letter["ref"] for letter in await site.letters()]) == ([7], ["lost", "held"])
 
 
+@pytest.mark.parametrize("is_first_lost", [False, True])
+async def test_a_repeat_waits_as_long_as_the_first_message(site: Site, is_first_lost: bool) -> None:
+    first = await site.send(one_way=True, key="k", receipt="finished")
+    await site.conclude()
+    await site.send(one_way=True, key="k", receipt="finished")
+    await site.conclude(duplicate=True)
+    await site.told()
+    site.local.outcomes.still_owed = lambda twin, uids: asyncio.sleep(0, {first})
+    await site.local.outcomes.sweep(time.time() + 3 * DAY_S)
+    assert await site.told() == []
+    if is_first_lost:
+        await site.redis.zrem(keys.AWAITED_DEADLINES, f"7 {first}")
+    else:
+        await site.report(first, kind=Message.FINISHED)
+    await site.local.outcomes.sweep(time.time() + 6 * DAY_S * is_first_lost)
+    assert await site.told() == ([409] if is_first_lost else ["finished", "finished"])
+
+
 async def test_an_audit_of_the_own_site_does_not_take_the_wait_for_a_debt(site: Site) -> None:
     uid = await site.send()
     await site.conclude()
@@ -389,15 +407,21 @@ async def test_without_exp_a_message_waits_only_for_keep_but_its_worker_has_long
     assert [report.untaken for report in await site.queued("7/reports")] == [not is_taken]
 
 
-async def test_the_first_message_of_a_key_is_found_anywhere_before_its_repeat(site: Site, monkeypatch) -> None:
+@pytest.mark.parametrize("ordering_key", [None, "other"])
+async def test_another_message_with_a_key_is_found_in_any_queue_of_its_site(
+    site: Site, monkeypatch, ordering_key
+) -> None:
     monkeypatch.setattr("rmb_peer.durable.queue.STOP_MESSAGES_MAX", 2)
     key = "k" * 256
     for other in "abc":
         await site.send(key=other)
     first = await site.send(key=key, json="x" * 5000, ref="r" * 1000)
-    await site.send(key=key)
-    ids = [MessageId.parse(one) for one in await site.redis.zrange(keys.QUEUE_PREFIX + "7", -2, -1)]
-    assert [await site.local.queue.earlier_with_key(one, key.encode()) for one in ids] == [None, first]
+    repeat = await site.send(key=key, ordering_key=ordering_key)
+    alone = await site.send(key=key, dst=8)
+    ids = list(map(MessageId.parse, await site.redis.zrange(keys.INDEX, 0, -1)))
+    copies = [Outcome(*pair, int(pair[0].site)) for pair in zip(ids, await site.local.queue.records(ids), strict=True)]
+    found = {copy.id.uid: await site.local.outcomes.other_with_key(copy) for copy in copies}
+    assert [found[uid] for uid in (first, repeat, alone)] == [repeat, first, None]
 
 
 async def test_a_repeated_key_without_a_stored_outcome_is_an_error(site: Site) -> None:

@@ -63,6 +63,7 @@ If a timeout repeats the request, the last is an array of that list, the command
 """
 
 _REPEAT = "it only repeated the key of an earlier message, which may still run: cancel that one"
+_SHARED_KEY = "it was removed, but another message has its key and may still run: cancel that one too"
 
 _LOG = get_logger("gateway")
 
@@ -171,7 +172,7 @@ class Cancellations:
         sent = await tell(await self.durable.sent_copies(uid))
         told = {result.site for result in sent}
         others = [outcome for outcome in await self.durable.withdraw(uid) if _site_of(outcome) not in told]
-        removed = [_removal(one, await self.durable.first_with_key(one)) for one in others if not one.uncertain]
+        removed = [_removal(one, await self.durable.other_with_key(one)) for one in others if not one.uncertain]
         return removed + sent + await tell([outcome for outcome in others if outcome.uncertain])
 
     async def _cancel_by_reference(self, entries: Sequence[tuple[Cancellation, bytes]]) -> None:
@@ -305,11 +306,11 @@ def _site_of(copy: Outcome) -> int | str:
     return copy.twin or copy.id.site
 
 
-def _removal(copy: Outcome, first: str | None) -> CancelResult:
-    """Return the result for a copy that was never sent. `first` is the uid of an earlier message with its key."""
-    if first is None:
+def _removal(copy: Outcome, other: str | None) -> CancelResult:
+    """Return the result for a copy that was never sent. `other` is the uid of another message with its key."""
+    if other is None:
         return CancelResult(copy.id.uid, _site_of(copy), "removed")
-    return CancelResult(copy.id.uid, _site_of(copy), "unconfirmed", f"{_REPEAT} ({first})")
+    return CancelResult(copy.id.uid, _site_of(copy), "unconfirmed", f"{_SHARED_KEY} ({other})")
 
 
 def _result_of(uid: str, site: int | str, response: Answer) -> CancelResult:
