@@ -225,11 +225,11 @@ async def test_a_request_that_nobody_takes_is_taken_back(redis_url: str, redis: 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
+@pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143), (signal.SIGHUP, 129)])
 async def test_an_interrupted_call_leaves_nothing_behind(
     redis_url: str, redis: Redis, number: signal.Signals, code: int
 ) -> None:
-    """Ctrl-C and SIGTERM end the call at once, without a traceback, and its list and request are removed."""
+    """A signal ends the call at once, without a traceback, and its list and request are removed."""
     process = await start_peer("call", "7", "x", "-r", redis_url)
     async with background(process), asyncio.timeout(PATIENCE_S):
         while not await redis.llen("msgbus.system.local"):

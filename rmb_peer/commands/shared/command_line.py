@@ -201,24 +201,28 @@ def exit_on_sigterm() -> None:
 
 @contextmanager
 def cancelled_by_sigterm(on_signal: Callable[[], None] = lambda: None) -> Iterator[None]:
-    """Make SIGTERM cancel the current task, as Ctrl-C does, and raise SystemExit(143) once it has cleaned up."""
+    """Make SIGTERM and SIGHUP cancel the current task, as Ctrl-C does, and raise SystemExit once it has cleaned up."""
     import asyncio
 
     work = asyncio.current_task()
-    terminated = False
+    received = 0
 
-    def terminate() -> None:
-        nonlocal terminated
-        terminated = True
+    def terminate(number: int) -> None:
+        nonlocal received
+        if number == signal.SIGHUP and received:  # the terminal and the shell each send one
+            return
+        received = number
         on_signal()
         assert work is not None
         work.cancel()
 
     if threading.current_thread() is threading.main_thread():
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminate)
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminate, signal.SIGTERM)
+        if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup
+            asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, terminate, signal.SIGHUP)
     try:
         yield
     except asyncio.CancelledError:
-        if terminated:
-            raise SystemExit(128 + signal.SIGTERM) from None
+        if received:
+            raise SystemExit(128 + received) from None
         raise
