@@ -93,8 +93,8 @@ else as application/octet-stream, unless --schema is given. TypeScript peers rea
 Other exit codes: the caller gets an error with that code and the end of standard error as its message. Errors from
 serve itself: 400 malformed request, 102 request expired, 413 too much output, 500 the program did not start or was
 killed by a signal, 503 the service was stopped, 504 timeout. A timeout or cancellation kills the program and its
-children. After its exit, the response waits for the rest of its process group, such as tee or gzip, for up to 10 s or
-half the time that is left. Then that is killed, with a warning in the log: make the program wait for slower children.
+children. After its exit, the response waits for the rest of its process group, such as tee or gzip. That is killed
+after 10 s without output, or half the time that was left, with a warning in the log: wait for slower children.
 
 With --stream, a caller that accepts a stream (rmb-peer call --stream) gets the output as it appears, without a size
 limit, as application/octet-stream unless --schema is given. --timeout then limits the time without output. The program

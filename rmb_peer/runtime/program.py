@@ -26,7 +26,7 @@ PIPE_GRACE_S = 0.5
 REAP_S_MAX = 2.0
 """Seconds to wait for a killed program to exit, since it may hang in the kernel. The value is an estimate."""
 CHILDREN_S_MAX = 10.0
-"""Seconds that an exited program's children get to finish. Nothing shows whether a child is a filter or a daemon."""
+"""Seconds without output that an exited program's children get. Nothing shows whether one is a filter or a daemon."""
 LOOK_EVERY_S = 0.02
 
 _LOG = get_logger("serve")
@@ -79,7 +79,7 @@ async def run(
         executable: the file to run, instead of searching the `PATH` of `environment`.
         ends_with_us: terminate the program when this process dies.
         may_leave_children: let children outlive the program, and return once all have closed the output pipes.
-            Otherwise its process group has `CHILDREN_S_MAX` to finish, and is then killed.
+            Otherwise its process group has a limited time to finish, and is then killed.
         attach: receives the pipe of standard output, to pause and resume reading from it.
         is_paused: returns whether reading is paused, which blocks the children. That time does not count.
         time_left_s: returns the seconds until the result is needed. The children get at most half of them.
@@ -138,6 +138,7 @@ class _Watcher(asyncio.SubprocessProtocol):
     def __init__(self, output: Write, errors: Write | None) -> None:
         self._writes = {_STDOUT: output} | ({} if errors is None else {_STDERR: errors})
         self._open_pipes = set(self._writes)
+        self._has_written = False
         self._transport: Any = None
         self.over = asyncio.Event()
         self.exited = asyncio.Event()
@@ -154,20 +155,24 @@ class _Watcher(asyncio.SubprocessProtocol):
         """After the program's exit, wait a limited time for its process group to end, kill it, and wait for `over`."""
         await self.exited.wait()
         leader = self._transport.get_pid()
-        left_s = min(CHILDREN_S_MAX, time_left_s() / 2)
+        left_s = time_left_s() / 2
+        silent_s = 0.0
         while has_members(leader):
-            if left_s <= 0:
+            if left_s <= 0 or silent_s >= CHILDREN_S_MAX:
                 text = "the program left processes running; they were killed, so their output or work may be incomplete"
                 event(_LOG, logging.WARNING, text, advice="wait for them in the program, or end them there")
                 break
             began_s = time.monotonic()
+            self._has_written = False
             await asyncio.sleep(LOOK_EVERY_S)
-            if not is_paused():
-                left_s -= time.monotonic() - began_s
+            passed_s = 0.0 if is_paused() else time.monotonic() - began_s
+            left_s -= passed_s
+            silent_s = 0.0 if self._has_written else silent_s + passed_s
         kill_group(leader)
         await self.over.wait()
 
     def pipe_data_received(self, fd: int, data: bytes) -> None:
+        self._has_written |= fd == _STDOUT
         self._writes[fd](data)
 
     def pipe_connection_lost(self, fd: int, exc: Exception | None) -> None:

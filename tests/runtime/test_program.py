@@ -85,6 +85,15 @@ async def test_serve_responds_in_time_although_a_child_stays(now_s, ended_s, mon
         assert await serve(Request("7", "x", b"", None, None, "u", 100)) == handler.Payload(b"hi\n", None)
 
 
+async def test_output_renews_the_time_of_the_children(monkeypatch) -> None:
+    written = bytearray()
+    # By this clock, each byte takes 9 s.
+    monkeypatch.setattr(program, "time", SimpleNamespace(monotonic=lambda: 9 * len(written)))
+    script = "(while kill -0 $$; do :; done; for i in 1 2 3 4 5 6; do printf .; sleep 0.05; done) 2>&- &"
+    await run([*SHELL, script], PATH, written.extend, stop=asyncio.Event())
+    assert written == b"......"
+
+
 @pytest.mark.parametrize("target", ["", "> file"])
 async def test_a_child_finishes_its_work_after_the_exit(target, tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(program, "CHILDREN_S_MAX", NEVER_S)
