@@ -28,7 +28,7 @@ from rmb_peer.bridges.nats.cursor import Cursor, StreamGone, StreamMessage
 from rmb_peer.bridges.nats.durable import Durable
 from rmb_peer.bridges.nats.history import History
 from rmb_peer.bridges.nats.peeker import Peeker, reader
-from rmb_peer.bridges.nats.stream import removed_after, stream_facts, streams_with
+from rmb_peer.bridges.nats.stream import Holes, stream_facts, streams_with
 from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.signing_work import in_thread_unless_few
 from rmb_peer.bridges.sources import REMOVED, BookmarkedStream, MirroredStream, OwnStream, Source
@@ -284,7 +284,9 @@ class MessageServer:
                 if removed := cursor.take_missed() if question.author == self.author else 0:
                     self.counts[REMOVED] += removed
                 if isinstance(source, BookmarkedStream):
-                    removed = await self._take_dropped(source, after)
+                    # Two mirrors of each other would otherwise pass one skip back and forth.
+                    feeding = (one for one in self._copying(question, filters) if twin not in one.subscription.twins)
+                    removed = await source.take_lacking(after, [one.copies[source.name].progress for one in feeding])
                 self.counts += source.dropped
                 source.dropped.clear()
             except (NatsUnavailable, StreamGone):
@@ -323,13 +325,6 @@ class MessageServer:
                 earlier_author=b"" if source.author == question.author else source.author,
                 hops=0 if any(follower.last_error for follower in followers) else hops,
             )
-
-    async def _take_dropped(self, source: BookmarkedStream, after: int) -> int:
-        """Return at most how many messages a replica has dropped unread since the response that ended at `after`."""
-        in_gaps = source.gaps and await removed_after(self._connection, source.replica, after, by_hand=False)
-        dropped = source.removed + min(source.gaps, in_gaps)
-        source.removed = source.gaps = 0
-        return dropped
 
     def _copying(self, question: MessagesRequest, filters: Sequence[str]) -> list[Follower]:
         """Return the subscriptions that copy some of `filters` from the requested stream."""
@@ -503,7 +498,9 @@ class MessageServer:
                 raise OriginAway("the mirror is not up to date: see its status")
             ends = [Position(1), *(copy.progress.latest for copy in copies)]  # an empty position would not be saved
             raise _Moved(max(ends, key=lambda end: end.time_ns))
-        source = BookmarkedStream(question, flow.filters, await copies[0].authors(), facts.name)
+        source = BookmarkedStream(
+            question, flow.filters, await copies[0].authors(), Holes(self._connection, facts.name)
+        )
         place = await History(self._connection, facts).resume(source.place)
         source.place = replace(place, sequence=max(place.sequence, facts.first - 1 if facts.first else facts.last))
         source.removed = source.place.sequence - place.sequence

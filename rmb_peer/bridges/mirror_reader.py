@@ -11,7 +11,6 @@ from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.reply_checks import action_for, checked_step, mirrored_step
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.start import NEW
-from rmb_peer.bridges.core.stores import is_kv_stream
 from rmb_peer.bridges.core.subjects import uncovered
 from rmb_peer.bridges.request_pipeline import RequestPipeline
 from rmb_peer.bridges.signing_work import in_thread_unless_small
@@ -105,8 +104,10 @@ class MirrorReader:
                 made = replace(made, share=self.share)
                 first_unread = progress.latest.sequence + 1
                 yield made, signatures, reply
-                if reply.removed and progress.is_chained and not is_kv_stream(question.stream):
-                    self._copy.list_missed(first_unread, reply.removed, "were removed", f"the mirror {self._peer}")
+                if reply.removed and progress.is_chained:
+                    self._copy.list_missed(
+                        first_unread, reply.removed, "were removed or skipped", f"the mirror {self._peer}"
+                    )
                 cursor = self._cursor = made.end
                 progress.bookmarks[str(self.twin)] = reply.bookmark.hex()
                 await self._copy.save()

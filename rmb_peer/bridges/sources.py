@@ -11,7 +11,9 @@ from typing import TYPE_CHECKING, Protocol
 
 from rmb_peer.bridges.core.headers import value_of
 from rmb_peer.bridges.core.positions import Position
+from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.records import (
+    PUBLIC_KEY,
     SUBJECT,
     Origin,
     Record,
@@ -21,12 +23,13 @@ from rmb_peer.bridges.core.records import (
     is_signed,
     is_unchanged,
 )
-from rmb_peer.bridges.core.requests import MessagesRequest, share_digest
+from rmb_peer.bridges.core.requests import NUMBER_MAX, MessagesRequest, share_digest
 from rmb_peer.bridges.core.signatures import DIGEST_BYTES, Signing, Verifier, sign
+from rmb_peer.bridges.core.stores import is_kv_stream
 from rmb_peer.bridges.core.subjects import matches
 from rmb_peer.bridges.nats.cursor import Cursor, StreamMessage
 from rmb_peer.bridges.nats.peeker import Peeker
-from rmb_peer.bridges.nats.stream import StreamFacts
+from rmb_peer.bridges.nats.stream import Holes, StreamFacts
 from rmb_peer.runtime.former_names import keep_former_names
 
 keep_former_names(__name__)
@@ -38,7 +41,7 @@ SMALL_RECORD_BYTES = 8 * 1024
 """Maximum size of a record in a large group. The headers of a larger one may leave no room for a longer signature."""
 
 _BEGINNING = Position()
-_BOOKMARK = struct.Struct(">QQQ")
+_BOOKMARK = struct.Struct(">QQQQ")
 
 LOOPS = "not sent: stored by a bridge"
 REMOVED = "removed before they were read"
@@ -157,19 +160,20 @@ class BookmarkedStream:
         author: the key of the latest records.
         place: how far the replica has been processed.
         rest: the messages that must wait for the next response.
-        replica: the name of the local stream.
         removed: how many messages the replica had dropped after the subscriber's bookmark, when it was opened.
+        unsigned: how many of its messages were passed for lack of the author's signature.
         gaps: how many sequences of the replica were passed without a message: removed ones, and other subjects.
+        skips: how many of this site's skipped messages the subscriber knows of; `None` without a bookmark.
     """
 
     signing = Signing.EACH
-    first = time_ns = incarnation_ns = removed = gaps = 0
+    first = time_ns = incarnation_ns = removed = gaps = unsigned = 0
 
     def __init__(
-        self, question: MessagesRequest, filters: Sequence[str], authors: Sequence[bytes], replica: str
+        self, question: MessagesRequest, filters: Sequence[str], authors: Sequence[bytes], holes: Holes
     ) -> None:
         """Serve the subjects `filters` under any of the keys `authors`. A bookmark holds only for the same filters."""
-        self.replica = replica
+        self._holes = holes
         self._question = question
         self._filters = filters
         self._verifiers = {author: Verifier(author) for author in authors}
@@ -179,12 +183,30 @@ class BookmarkedStream:
         self.rest: Sequence[StreamMessage] = ()
         bookmark = question.bookmark or b""
         is_usable = bookmark[_BOOKMARK.size :] == share_digest(filters)
-        self.place = Position(*_BOOKMARK.unpack_from(bookmark)) if is_usable else _BEGINNING
+        *place, skips = _BOOKMARK.unpack_from(bookmark) if is_usable else (None,)
+        self.place = Position(*place)
+        self.skips: int | None = skips
 
     @property
     def bookmark(self) -> bytes:
         """What the subscriber sends in order to continue at `place`."""
-        return _BOOKMARK.pack(*astuple(self.place)) + share_digest(self._filters)
+        return _BOOKMARK.pack(*astuple(self.place), self.skips or 0) + share_digest(self._filters)
+
+    async def take_lacking(self, after: int, copies: Sequence[Progress]) -> int:
+        """Return at most how many messages cannot be served, since the response that ended at `after`.
+
+        That includes the new skips of `copies`, unless a new subscriber is past them all.
+        """
+        in_gaps = self.gaps and await self._holes.count(after, self.place.sequence)
+        if self.skips is None:
+            passed = (one for one in copies if all(sequence <= self._question.after for sequence, _ in one.skipped))
+            self.skips = sum(progress.skipped_total for progress in passed)
+        skips = min(sum(progress.skipped_total for progress in copies), NUMBER_MAX)
+        dropped = 0 if is_kv_stream(self.name) else self.removed + min(self.gaps, in_gaps)  # a bucket drops old values
+        lacking = dropped + self.unsigned + max(0, skips - self.skips)
+        self.skips = skips
+        self.removed = self.gaps = self.unsigned = 0
+        return lacking
 
     def records(self, messages: Sequence[StreamMessage]) -> list[tuple[bytes, bytes]]:
         """Return (encoding, signature) for the wanted messages that can share a response."""
@@ -203,6 +225,8 @@ class BookmarkedStream:
                 self.author = record.author
                 self.incarnation_ns = record.incarnation_ns
                 last = record.sequence
+            elif held is None and value_of(message.headers, PUBLIC_KEY) == self._question.author.hex().encode():
+                self.unsigned += 1  # rhio's copy, or the delete marker of a repair
             self.gaps += message.sequence - self.place.sequence - 1
             self.place = Position(self.place.incarnation_ns, message.sequence, message.timestamp_ns)
         return found
@@ -213,12 +237,13 @@ class BookmarkedStream:
             return False
         is_passed = record.sequence <= question.after and record.timestamp_ns <= (question.after_time_ns or 0)
         if is_passed or record.timestamp_ns < question.start_time_ns:
-            self.removed = 0  # the subscriber needs none of the earlier ones either
+            self.removed = self.gaps = self.unsigned = 0  # the subscriber needs none of the earlier ones either
             return False
         if not any(matches(filter_, record.subject) for filter_ in self._filters):
             return False
         if not (is_genuine := is_signed(record, signature, self._verifiers[record.author])):
             self.dropped[UNSIGNED if len(signature) == DIGEST_BYTES else ALTERED] += 1
+            self.unsigned += 1
         return is_genuine
 
     def through(self, cursor: Cursor | Peeker) -> int:

@@ -15,7 +15,7 @@ from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.stream import stream_facts
 from rmb_peer.bridges.positions import FilePositions
 from tests.bridges.test_discontinuities import copy_through
-from tests.bridges.test_replication import back_up, clusters, holds, recreate, restore, write
+from tests.bridges.test_replication import back_up, clusters, holds, numbers, recreate, restore, write
 from tests.bridges.test_replication import short_pauses as short_pauses
 from tests.support.bridges import NETWORK
 from tests.support.nats import make_stream
@@ -414,3 +414,35 @@ async def test_late_messages_do_not_push_out_a_newer_one(chain, limit, kept):
         await until(lambda: reader.copies["S"].confirmed, equals=9)
     await holds(end, kept)
     assert reader.skipped()["total"] == 5
+
+
+@pytest.mark.parametrize(("cause", "subject"), [("purge", "s.a"), ("skip", "s.>"), ("rhio", "s.>")])
+async def test_a_chain_reports_once_what_its_mirror_lacks(chain, cause, subject):
+    source, mirror, end = chain
+    await recreate(mirror, max_msg_size=2000)
+    await write(source, [0])
+    await write(source, [1], padding=3000 * (cause == "skip"))
+    if cause == "rhio":
+        client = await mirror.connection.client()
+        await client.request("s.a", b"1", timeout=30, headers={"X-Rhio-PublicKey": source.author.hex()})
+    await write(source, [2])
+    async with mirror.following(source, "s.>", readers=None, skip_oversized=True) as near:
+        mirror.publish(followers=[near])
+        await until(lambda: near.streams.get("S") and near.streams["S"].sequence == 3 and not near.last_error)
+        if cause == "purge":
+            await mirror.connection.api("STREAM.MSG.DELETE.S", {"seq": 2})
+        async with end.following(source, subject, also=(2,)) as reader:
+            await until(lambda: reader.skipped()["total"])
+        await write(source, [9], "s.b")
+        async with end.following(source, subject, also=(2,)) as reader:
+            for number in (3, 4):
+                await write(source, [number])
+                await holds_number(end, number)
+        assert reader.skipped()["total"] == 1
+
+
+async def holds_number(side, number):
+    async def is_stored():
+        return number in await numbers(side)
+
+    await until(is_stored)

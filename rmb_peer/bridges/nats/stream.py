@@ -1,12 +1,17 @@
 """JetStream API queries for stream names and stream state."""
 
 import re
-from collections.abc import Sequence
+from bisect import bisect_right
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import NamedTuple
 
+from rmb_peer.bridges.core.stores import is_object_stream
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection
 from rmb_peer.bridges.nats.cursor import StreamGone
+
+HOLES_MAX = 100_000
+"""Maximum number of a stream's removed sequences that are listed. Beyond that, all of them count."""
 
 _TIME = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d{1,9}))?(Z|[+-]\d\d:\d\d)")
 
@@ -49,16 +54,39 @@ async def dated_facts(connection: NatsConnection, name: str) -> tuple[StreamFact
     return StreamFacts(name, created_ns, first, state["last_seq"], response["config"]["retention"]), state["last_ts"]
 
 
-async def removed_after(connection: NatsConnection, name: str, sequence: int, *, by_hand: bool = True) -> int:
-    """Return at most how many of a stream's messages after `sequence` it no longer has.
+async def removed_after(connection: NatsConnection, name: str, sequence: int) -> int:
+    """Return at most how many of a stream's messages after `sequence` it no longer has."""
+    return _removed_after((await connection.api(f"STREAM.INFO.{name}"))["state"], sequence)
 
-    Without `by_hand`, holes in the stream count only if its configuration makes such holes.
-    """
-    info = await connection.api(f"STREAM.INFO.{name}")
-    state = info["state"]
-    has_holes = by_hand or info["config"]["retention"] != "limits" or info["config"].get("max_msgs_per_subject", 0) > 0
+
+def _removed_after(state: Mapping[str, int], sequence: int) -> int:
     at_start = max(0, state["first_seq"] - 1 - sequence)
-    return int(max(0, min(state["last_seq"] - sequence, at_start + has_holes * state.get("num_deleted", 0))))
+    return max(0, min(state["last_seq"] - sequence, at_start + state.get("num_deleted", 0)))
+
+
+class Holes:
+    """Counts the messages that a stream has removed from a range, for a reader whose filter also causes gaps."""
+
+    def __init__(self, connection: NatsConnection, name: str) -> None:
+        self._connection = connection
+        self._name = name
+        self._listed: list[int] = []
+
+    async def count(self, after: int, through: int) -> int:
+        """Return at most how many are missing. The purged chunks of an object store's former versions do not count."""
+        info = await self._connection.api(f"STREAM.INFO.{self._name}")
+        state = info["state"]
+        at_start = max(0, state["first_seq"] - 1 - after)
+        holes = state.get("num_deleted", 0)
+        if is_object_stream(self._name):
+            return int(at_start)
+        is_routine = info["config"]["retention"] != "limits" or info["config"].get("max_msgs_per_subject", 0) > 0
+        if is_routine or holes > HOLES_MAX:
+            return _removed_after(state, after)
+        if holes != len(self._listed):
+            info = await self._connection.api(f"STREAM.INFO.{self._name}", {"deleted_details": True})
+            self._listed = sorted(info["state"].get("deleted") or ())
+        return int(at_start + bisect_right(self._listed, through) - bisect_right(self._listed, after))
 
 
 async def subject_counts(connection: NatsConnection, name: str, filter_: str) -> dict[str, int]:
