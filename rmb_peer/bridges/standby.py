@@ -193,7 +193,7 @@ class Standby:
         return [key for key in (await local.load(OWN_KEYS) or "").split() if key != self._author.hex()]
 
     async def _share_files(self, shared: Positions, local: Positions) -> None:
-        """Give the other processes the positions that this bridge has saved while it ran without `--standby`."""
+        """Give the other processes the positions that this bridge saved without `--standby`, or the server has lost."""
         files = [local]
         settings = self._settings()
         if settings.configured_data and (configured := left_in(settings.configured_data)):
@@ -247,29 +247,34 @@ class Standby:
     @asynccontextmanager
     async def _shared(self, lease: FencedLease | NatsLease, local: Positions) -> AsyncIterator[Positions]:
         if isinstance(lease, NatsLease):
-            yield _NatsPositions(lease, local)
+            yield _CopiedPositions(lease, local)
         else:
             async with open_positions(self._settings().redis, self._settings().data, lease.fence) as positions:
-                yield positions
+                yield _CopiedPositions(positions, local)
 
 
-class _NatsPositions:
-    """Positions in NATS, with a copy in the data directory, for backups and in case NATS loses them."""
+class _CopiedPositions:
+    """The shared positions, with a copy in the data directory, for backups and in case the server loses them."""
 
-    def __init__(self, shared: NatsLease, local: Positions) -> None:
+    def __init__(self, shared: Positions, local: Positions) -> None:
         self._shared = shared
         self._local = local
+        self._is_in_nats = isinstance(shared, NatsLease)
 
     async def load(self, name: str) -> str | None:
         return await self._shared.load(name)
 
     async def load_all(self) -> dict[str, str]:
-        """Return the current values of the names in the local copy; NATS has only hashes of the names."""
+        """Return all values. NATS has only hashes of the names, so take those from the local copy."""
+        if not self._is_in_nats:
+            return await load_all(self._shared)
         return {name: text for name in await load_all(self._local) if (text := await self.load(name)) is not None}
 
     async def save(self, name: str, text: str) -> None:
-        if name != STATUS:
-            await self._shared.save(name, text)
+        if name == STATUS:
+            await (self._local if self._is_in_nats else self._shared).save(name, text)
+            return
+        await self._shared.save(name, text)
         if name != TERM:
             await self._local.save(name, text)
 

@@ -13,10 +13,12 @@ import pytest
 from rmb_peer.bridges.app import Bridge
 from rmb_peer.bridges.bucket_settings import BucketSettings
 from rmb_peer.bridges.core.object_requests import BYTES
+from rmb_peer.bridges.core.positions import Position
+from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.bridges.health import health, readiness
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.positions import LEASE_KEY
+from rmb_peer.bridges.positions import KEY, LEASE_KEY
 from rmb_peer.bridges.preflight import check_configuration
 from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.s3.store import S3Store
@@ -263,3 +265,21 @@ async def test_faults_under_load_store_each_message_once(tmp_path, lease, role):
                 active, standby = standby, await sites.start(side, "standby")
         await sites.replicate()
         assert await sites.stored() == list(range(1, sites.sent + 1))
+
+
+@pytest.mark.slow
+async def test_positions_outlive_a_redis_that_goes_back(tmp_path):
+    loaded = []
+    async with valkey(tmp_path / "valkey") as (server, redis):
+        settings = replace(OFFLINE, redis=server.url, data=tmp_path / "a")
+
+        async def once(stop, term):
+            loaded.append(Progress.from_text(await term.positions.load("p")).position.sequence)
+            await term.positions.save("p", Progress(Position(1, 5)).to_text())
+            stop.set()
+
+        for _ in range(2):
+            await redis.hset(KEY, "p", Progress(Position(1, 2)).to_text())
+            stop = asyncio.Event()
+            await Standby(lambda: settings, b"a").run(stop, partial(once, stop), dict)
+    assert loaded == [2, 5]
