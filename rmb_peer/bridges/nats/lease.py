@@ -35,6 +35,12 @@ _EARLIER = "earlier leases"
 _WRONG_SEQUENCE = 10071
 _NOT_CLUSTERED = 10074
 _NO_PEERS = 10005
+_NEEDS_MAX_BYTES = 10113
+_FALLBACKS: dict[int, dict[str, object]] = {
+    _NOT_CLUSTERED: {"num_replicas": 1},
+    _NO_PEERS: {"num_replicas": 1},
+    _NEEDS_MAX_BYTES: {"max_bytes": 16 * 1024 * 1024, "discard": "new"},  # never drop a position to make room
+}
 _ACCOUNT_FULL = 10002
 _WHEN_FULL = "; raise the limit, or drain the queues with one bridge without --standby, and then set their max_bytes"
 _ERRORS = (NatsUnavailable, JetStreamRefused)
@@ -180,14 +186,16 @@ class NatsLease(BaseLease):
             self._expires_s = self._now_s() + (0 if is_released else self._lease_s)
         return self._now_s() >= self._expires_s
 
-    async def _create_stream(self) -> None:
+    async def _create_stream(self, **options: object) -> None:
+        """Create the stream with three replicas and no size limit, as far as server and account allow that."""
         config = {"name": STREAM, "subjects": [f"{SUBJECTS}.>"], "max_msgs_per_subject": 1, "storage": "file"}
         try:
-            await self._connection.api(f"STREAM.CREATE.{STREAM}", config | {"num_replicas": 3})
+            await self._connection.api(f"STREAM.CREATE.{STREAM}", config | {"num_replicas": 3} | options)
         except JetStreamRefused as error:
-            if error.code not in (_NOT_CLUSTERED, _NO_PEERS):
+            fallback = _FALLBACKS.get(error.code, {})
+            if fallback.keys() <= options.keys():
                 raise
-            await self._connection.api(f"STREAM.CREATE.{STREAM}", config)
+            await self._create_stream(**options, **fallback)
 
     async def _read(self, token: str, prefix: str = "") -> tuple[int, bytes]:
         subject = f"{prefix or self._prefix}.{token}"

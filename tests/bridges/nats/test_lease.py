@@ -115,3 +115,12 @@ async def test_a_full_account_is_reported_with_a_way_out(tmp_path):
         lease = NatsLease(connection, "bridge", 30)
         assert not await lease.take()
         assert "without --standby" in lease.trouble
+
+
+async def test_the_stream_gets_a_size_if_the_account_requires_one(tmp_path):
+    account = "accounts { A { jetstream { max_bytes_required: true }, users: [{user: a, password: b}] } }"
+    async with (
+        nats_server(tmp_path, account) as server,
+        connected(NatsLogin((server.url.replace("//", "//a:b@"),))) as connection,
+    ):
+        assert await NatsLease(connection, "bridge", 30).take()
