@@ -12,12 +12,17 @@ from rmb_peer.bridges.nats.target import StreamPosition, Target
 
 
 class RhioCopies:
-    """Matches each copy with at most one source message that has its content and is older than the last copy."""
+    """Matches each copy with at most one source message that has its content and is older than the last copy.
+
+    Attributes:
+        doubtful: how many later messages equal a copy. They are new, or the source's clock is ahead.
+    """
 
     def __init__(self) -> None:
         self._unmatched: Counter[bytes] = Counter()
         self._matched: set[tuple[int, int]] = set()
         self._last_ns = 0
+        self.doubtful = 0
         self._lacks_oldest = False
 
     async def search(self, target: Target, streams: Iterable[StreamFacts], author: bytes) -> bool:
@@ -41,9 +46,12 @@ class RhioCopies:
         """Return whether a copy stands for this message. Call it in source order; a retry gets the same result."""
         digest = _digest(record.subject, record.headers, record.payload)
         place = record.sequence, record.timestamp_ns
-        if self._unmatched[digest] and record.timestamp_ns <= self._last_ns and place not in self._matched:
+        if self._unmatched[digest] and place not in self._matched:
             self._unmatched[digest] -= 1
-            self._matched.add(place)
+            if record.timestamp_ns <= self._last_ns:
+                self._matched.add(place)
+            else:
+                self.doubtful += 1
         if self._lacks_oldest and not self._matched:  # older messages follow, and may push the copies out
             self._unmatched.clear()
         return place in self._matched

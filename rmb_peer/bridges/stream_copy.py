@@ -156,6 +156,12 @@ class StreamCopy:
     def note_pending(self, pending: int) -> None:
         """Note how many messages are still to come. After the last, a message like one of rhio's copies is new."""
         if not pending:
+            if count := self._rhio and self._rhio.doubtful:
+                self._counts["may be repeated"] += count
+                self._warn("messages may be repeated, because they equal older copies by rhio", at_most=count)
+                self._note_repeats(
+                    f"rhio's copies look older than their source, so the bridge may have copied {count} messages"
+                )
             self.progress.follows_rhio = False
             self._rhio = None
 

@@ -47,6 +47,7 @@ async def test_each_copy_by_rhio_stands_for_one_earlier_message(sites):
     await sites.say("a9")
     async with sites.following("s.a") as follower:
         assert (await copied_through(sites, follower, 5))[4:] == ["a1", "a0", "a9"]
+    assert follower.counts["may be repeated"] == 1
 
 
 async def test_copies_by_rhio_still_count_after_a_restart(sites):
