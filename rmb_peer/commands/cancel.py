@@ -61,7 +61,7 @@ exit codes (the highest, if there are several destinations):
 _OUTCOMES = {
     "removed": (EXIT_OK, "it was waiting for a first attempt or a retry, and no service will get it"),
     "stopped": (EXIT_OK, "its handler is being cancelled, and it will not be retried"),
-    "finished": (EXIT_FAILED, "it had already ended"),
+    "finished": (EXIT_FAILED, "it had already ended; `dead retry` gives it a new uid, which `rmb-peer where` lists"),
     "not-found": (EXIT_FAILED, "it has finished, has not arrived yet, or a service without leases has taken it"),
     "unconfirmed": (EXIT_TIMEOUT, ""),
     "unknown": (EXIT_UNKNOWN, "this gateway has no record of sending it; only the caller's site can cancel a request"),

@@ -67,7 +67,7 @@ async def cancel_request(
     finally:
         await redis.close()
     silent = (
-        f"no response within {timeout_s:g} s: the site is offline, or does not support cancellation; "
+        f"no response within {timeout_s:g} s: the site is offline or overloaded, or does not support cancellation; "
         "an offline site gets the cancellation when it returns"
     )
     return [

@@ -321,7 +321,7 @@ def _result_of(uid: str, site: int | str, response: Answer) -> CancelResult:
     if code == UnknownBuiltin.code and response.source not in ("", "0"):
         detail = "the site does not support cancellation"
     elif code == NoAnswer.code and not response.source:
-        detail = "the site did not respond: it is offline, or does not support cancellation"
+        detail = "the site did not respond: it is offline or overloaded, or does not support cancellation"
     else:
         detail = one_line(f"error {code}: {text}")
     return CancelResult(uid, site, "unconfirmed", detail)
