@@ -17,6 +17,7 @@ from rmb_peer.durable.base import LocalSide, MessageId, Outcome
 from rmb_peer.durable.lanes import site_of
 from rmb_peer.durable.link import Link, Response
 from rmb_peer.durable.queue import DurableQueue, Selection, placeholder
+from rmb_peer.durable.window import WindowSize
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.compression import BadCompression
 from rmb_peer.protocol.discovery import one_line
@@ -148,7 +149,8 @@ def batch_of(selection: Selection, records: Sequence[Record], after: MessageId |
         message = batch.messages.add()
         message.CopyFrom(record.message)
         message.number = one.number
-        message.keep_s = min(max(1, math.ceil(deadline_s - now_s)), wire.KEEP_S_MAX)
+        keep_s_max = record.keep_s + 1 if record.keep_s else wire.KEEP_S_MAX  # the clock may have been set back
+        message.keep_s = min(max(1, math.ceil(deadline_s - now_s)), keep_s_max, wire.KEEP_S_MAX)
     return batch
 
 
@@ -169,6 +171,8 @@ class _Sent(NamedTuple):
     selection: Selection
     records: list[Record]
     response: Response
+    at_s: float
+    in_flight_bytes: int
 
 
 class Transfer:
@@ -211,6 +215,7 @@ class Transfer:
         self._twin = twin
         self._added = added
         self._window: deque[_Sent] = deque()
+        self._size = WindowSize(WINDOW_BYTES)
         self._batches_max = 1 if was_full else wire.WINDOW_BATCHES_MAX
         self._messages_max = 1 if was_full else wire.BATCH_MESSAGES_MAX
         self._one_by_one = False
@@ -243,7 +248,7 @@ class Transfer:
     async def _fill_window(self) -> None:
         shared = self._shared
         window = self._window
-        while len(window) < self._batches_max and self._window_bytes() * self._parallel() < WINDOW_BYTES:
+        while len(window) < self._batches_max and self._window_bytes() * self._parallel() < self._size.size_bytes:
             if self._aliases is not None:
                 self._other_destinations = await self._aliases.of(self._twin) - {site_of(self._destination)}
             if (shared.waiting and self._batches >= TURN_BATCHES) or not self._is_current():
@@ -252,7 +257,7 @@ class Transfer:
             after = window[-1].selection.ids[-1] if window else None
             count = self._messages_max
             limit = self._limits.bytes_max
-            batch_bytes = min(shared.batch_bytes, limit // 2 or shared.batch_bytes)
+            batch_bytes = min(shared.batch_bytes, limit // 2 or shared.batch_bytes, self._size.size_bytes // 4)
             selection = await shared.queue.select(
                 self._destination,
                 after,
@@ -276,7 +281,9 @@ class Transfer:
                     return  # a large message is sent alone
                 await self._reserve_large(selection.size_bytes)
             if records := await read_intact(shared, self._twin, selection.ids):
-                window.append(_Sent(selection, records, self._send(selection, records, after)))
+                in_flight_bytes = (self._window_bytes() + selection.size_bytes) * self._parallel()
+                response = self._send(selection, records, after)
+                window.append(_Sent(selection, records, response, time.monotonic(), in_flight_bytes))
             else:
                 self._large.close()
 
@@ -323,6 +330,7 @@ class Transfer:
         elif (ack := wire.parse_ack(result, len(sent.records))) is None:
             return Interruption("the destination sent an invalid acknowledgement")
         else:
+            self._size.acknowledged(sent.in_flight_bytes, time.monotonic() - sent.at_s)
             await self._conclude(list(map(self._outcome, sent.selection.ids, sent.records, ack.results)))
             if ack.stop == Ack.GAP:
                 return Interruption("an earlier batch has not arrived")

@@ -7,12 +7,13 @@ import pytest
 
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.backlog import find_ids, find_message, read_backlog
-from rmb_peer.durable.base import NO_PUSH, STRAY, Push
+from rmb_peer.durable.base import NO_PUSH, STRAY, MessageId, Push
+from rmb_peer.durable.queue import Selection
 from rmb_peer.durable.signers import Signers
-from rmb_peer.durable.transfer import BATCH_BYTES, LOSSES_MAX, PROBE
+from rmb_peer.durable.transfer import BATCH_BYTES, LOSSES_MAX, PROBE, batch_of
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.errors import InvalidPayloadData, MessageTooLarge, RefusedByRelay
-from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message
+from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message, Record
 from rmb_peer.queues.base import Delivery
 from tests.support.durable_pair import OFFLINE, SOURCE, TWIN, durable_pair
 
@@ -461,3 +462,8 @@ async def test_an_unacknowledged_message_arrives_once_whatever_id_its_sender_has
     await pair.drained()
     assert await pair.delivered() == ["sent", "unsent"]
     assert await pair.outcomes() == [("sent", outcome), ("unsent", "delivered")]
+
+
+async def test_no_more_than_keep_is_left_of_a_message_that_a_fast_clock_accepted():
+    selection = Selection(1, 0, [MessageId("u", "7", 1, 1, 0)], [time.time() + 7200])
+    assert batch_of(selection, [Record(keep_s=5)]).messages[0].keep_s == 6
