@@ -543,14 +543,17 @@ class Follower:
         backoff = Backoff(RETRY_S_FIRST, PROBE_S_MAX, random.random)
         while True:
             await asyncio.sleep(backoff.next_s())
+            was_chained = self.copies[stream].progress.is_chained
             try:
-                if self.copies[stream].progress.is_chained:
+                if was_chained:
                     await self._list_author()
                 await self._ask(self.subscription.twins[0], MESSAGES, question.to_bytes(), RESPONSE_TIMEOUT_S)
                 self._timeouts.pop(stream, None)  # they were caused by an outage, not by a large message
                 return
             except _PEER_ERRORS as error:
                 failed(error)
+                if self.copies[stream].progress.is_chained and not was_chained:
+                    return  # start again, so that the mirrors respond at once with their subjects
 
     async def _read_mirrors(self, stream: str, report: Callable[[str], None]) -> None:
         """Copy a stream's messages from all its mirrors at once, storing one response at a time.
