@@ -239,7 +239,7 @@ class AdminHandler:
         return True
 
     def _is_still_needed(self) -> bool:
-        """Return whether a majority of the remaining voters may not have committed this member's removal yet."""
+        """Return whether a majority of the remaining voters may not have this member's removal on disk yet."""
         replica = self._replica
         notices = self._links.removals.notices if self._links.removals else {}
         if not self._lost_vote_at:

@@ -2,6 +2,7 @@
 
 import asyncio
 import shutil
+from types import SimpleNamespace
 
 import pytest
 
@@ -10,6 +11,7 @@ from rmb_peer.protocol.pb import paxos_pb2 as pb
 from rmb_peer.px.api.socket_client import MemberUnavailable, connected
 from rmb_peer.px.cli import main
 from rmb_peer.px.codec import decode_message, encode_message
+from rmb_peer.px.commands import control
 from rmb_peer.px.commands.member_change import MemberChange
 from rmb_peer.px.core import events as ev
 from rmb_peer.px.core import messages as msg
@@ -145,6 +147,10 @@ async def test_a_member_is_not_done_with_its_own_removal_while_the_voters_lack_i
         changing = asyncio.ensure_future(px(members, "members", "a", "set", "b"))
         await until(lambda: members["a"].status()["voters"] == ["b"])
         assert not MemberChange(members["a"].status(), ["a"], []).is_done(members["a"].status())
+        state = members["a"].status()
+        patch.setattr(control, "TIMEOUT_S", 2 * control.ASK_S)
+        assert control._wait_for(SimpleNamespace(ask=lambda **_: state), lambda _: False, "another hint") is None
+        assert "keep this member and its data until it exits" in capsys.readouterr().err
     assert await changing == 0
     assert members.words["b"].words == ["before", "only at"]
 
@@ -157,6 +163,17 @@ async def test_a_removal_needs_a_majority_if_changes_do_and_may_name_an_unknown_
     assert await px(members, "members", "b", "remove", "x") == 0
     assert members["b"].status()["removed"] == ["x"]
     assert "check the spelling" in capsys.readouterr().err
+
+
+def test_a_removed_member_learns_only_how_much_of_the_log_is_on_disk() -> None:
+    member = member_with(Configuration(("a#1", "b#1", "c#1")), Configuration(("a#1", "b#1", "c#1")))
+    actions = member.handle(ev.Received("b#1", msg.Chosen(3, (WITHOUT_C,))), 0)
+    assert 0 < member.removals.rejects_as_of("c") < 3
+    (write,) = (action for action in actions if type(action) is ev.Write)
+    member.handle(ev.Synced(write.token - 1), 0)
+    assert member.removals.rejects_as_of("c") == 2
+    member.handle(ev.Synced(write.token), 0)
+    assert member.removals.rejects_as_of("c") == 3
 
 
 def test_a_submission_is_rejected_when_an_outdated_member_forwards_it() -> None:

@@ -14,6 +14,9 @@ class Outbox:
     """Buffer for the actions (journal writes, sends, deliveries) that a member produces while it handles one event.
 
     A message is sent only after the state that it reports is durable.
+
+    Attributes:
+        synced_mark: the highest commit index that a restart would find in the journal.
     """
 
     def __init__(self, me: str, handle: Callable[[str, Message], None]) -> None:
@@ -25,7 +28,9 @@ class Outbox:
         self._handle = handle
         self._actions: list[Action] = []
         self._records: list[Record] = []
+        self.synced_mark = 0
         self._marked = 0
+        self._marks_by_write: deque[tuple[int, int]] = deque()
         self._written = 0
         self._synced = 0
         self._disk_moved_s = 0.0
@@ -77,6 +82,8 @@ class Outbox:
         """
         self._synced = max(self._synced, token)
         self._disk_moved_s = now_s
+        while self._marks_by_write and self._marks_by_write[0][0] <= self._synced:
+            self.synced_mark = self._marks_by_write.popleft()[1]
         while self._to_myself and self._to_myself[0][0] <= self._synced:
             self._handle(self._me, self._to_myself.popleft()[1])
 
@@ -97,7 +104,7 @@ class Outbox:
 
         Also record `mark` as the commit index that is already on disk.
         """
-        self._marked = mark
+        self._marked = self.synced_mark = mark
         self._actions.clear()
 
     def take(self, mark: int, now_s: float) -> list[Action]:
@@ -114,6 +121,7 @@ class Outbox:
             if self._written == self._synced:
                 self._disk_moved_s = now_s
             self._written += 1
+            self._marks_by_write.append((self._written, self._marked))
             self._actions.insert(0, Write(tuple(self._records), self._written))
             self._records.clear()
         actions, self._actions = self._actions, []

@@ -3,6 +3,7 @@
 from rmb_peer.px.core import messages as msg
 from rmb_peer.px.core.admission import Admission
 from rmb_peer.px.core.entries import name_of
+from rmb_peer.px.core.outbox import Outbox
 from rmb_peer.px.core.replica import Replica
 from rmb_peer.px.core.state import Snapshot
 
@@ -11,17 +12,21 @@ class Removals:
     """The rules for connections and messages between this member and removed members.
 
     Attributes:
-        notices: the commit index of each member that rejects this member as removed, by name.
+        notices: the synced commit index of each member that rejects this member as removed, by name.
     """
 
-    def __init__(self, replica: Replica, admission: Admission) -> None:
+    def __init__(self, replica: Replica, admission: Admission, outbox: Outbox) -> None:
         self.notices: dict[str, int] = {}
         self._replica = replica
         self._admission = admission
+        self._out = outbox
 
     def rejects_as_of(self, name: str) -> int:
-        """Return this member's commit index if `name` must not be connected, and otherwise 0."""
-        return self._replica.acceptor.mark if self._is_removed(name) and not self._may_be_replaying() else 0
+        """Return this member's synced commit index, at least 1, if `name` must not be connected, and otherwise 0.
+
+        The removed member exits when a majority has its removal, so an index that is only in memory must not count.
+        """
+        return max(1, self._out.synced_mark) if self._is_removed(name) and not self._may_be_replaying() else 0
 
     def covers(self, cluster: str) -> bool:
         """Return whether the removals apply to a member of `cluster`: none, this one, or one before a recovery."""
