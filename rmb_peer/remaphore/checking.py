@@ -16,13 +16,16 @@ from rmb_peer.remaphore.core import durations, subjects
 from rmb_peer.remaphore.core.envelopes import CannotSign, MessageDraft, Refused, check_draft, open_reply, sign
 from rmb_peer.remaphore.core.settings import ANY_VERB, Settings
 from rmb_peer.remaphore.core.text import to_bytes, to_text, without_controls
-from rmb_peer.remaphore.durable import JETSTREAM_S, REPLICAS, ask_if_permitted
+from rmb_peer.remaphore.durable import JETSTREAM_S, REPLICAS, ask_if_permitted, message_bytes_max
 from rmb_peer.remaphore.intake import CLOCK_DESTINATION
 from rmb_peer.remaphore.links import Connection, Denied, Dialer, LinkError, Lost
 from rmb_peer.remaphore.timeouts import UNREACHABLE_S
 
 ANSWER_S = 1.5
 """Seconds that `remaphore check` waits for peers to reply with their current time."""
+NEARLY_FULL = 0.95
+"""The used share of a bucket above which the check warns."""
+
 CLOCK_DOUBT = 0.5
 """Fraction of the permitted clock skew (`allow_skew`) above which a peer's clock offset causes a warning."""
 _UUID_BYTES = 12
@@ -157,6 +160,8 @@ async def _bucket(report: Report, connection: Connection, name: str, users: str)
     except LinkError as error:
         report.fail(f"{what} cannot be opened ({error}): start the NATS servers that store it")
         return False
+    if info is not None and 0 < NEARLY_FULL * message_bytes_max(info.config) < info.state.bytes:
+        report.warn(f"{what} is full or nearly full: run `nats stream edit KV_{name} --max-bytes SIZE`")
     if info is None or info.cluster is None or not info.cluster.name:
         return True
     if not info.cluster.leader:

@@ -24,7 +24,7 @@ from rmb_peer.remaphore.core import durations, subjects
 from rmb_peer.remaphore.core.durations import NS_PER_S
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.core.wire import Message
-from rmb_peer.remaphore.links import Connection, Denied, LinkError
+from rmb_peer.remaphore.links import Connection, Denied, LinkError, Unanswered
 
 DEFAULT_RETENTION_NS = 24 * 3600 * NS_PER_S
 """Default time for which NATS stores a `--durable` message for receivers that start later: 24 hours.
@@ -38,6 +38,10 @@ BUCKET_BYTES_MAX = 256 * 1024 * 1024
 
 The value is an estimate. A full bucket rejects new messages rather than dropping old ones.
 """
+CLAIM_ROOM_FACTOR = 3
+"""How many times the room for messages a full bucket may grow by for claims. Two claims can outweigh a message."""
+_CLAIM_ROOM = "remaphore-claim-bytes"
+"""The key in a bucket's metadata for the part of its size limit that receivers have added."""
 JETSTREAM_S = 5.0
 REPLICAS = 3
 """The fewest servers of a cluster that must store a bucket so that one of them can stop."""
@@ -46,6 +50,23 @@ ELECTION_S = 30.0
 _ELECTION_RETRY_S = 0.2
 
 T = TypeVar("T")
+
+
+class BucketFull(Denied):
+    """A bucket has reached its size limit."""
+
+    def __init__(self) -> None:
+        super().__init__("JetStream: maximum bytes exceeded: raise the limit of the bucket")
+
+
+def message_bytes_max(config: StreamConfig) -> int:
+    """Return the size up to which a bucket accepts messages; 0 if it has no limit."""
+    return max(0, (config.max_bytes or 0) - _claim_room(config))
+
+
+def _claim_room(config: StreamConfig) -> int:
+    text = (config.metadata or {}).get(_CLAIM_ROOM, "")
+    return int(text) if text.isdecimal() else 0
 
 
 async def ask(connection: Connection, call: Awaitable[T]) -> T:
@@ -70,7 +91,7 @@ async def ask(connection: Connection, call: Awaitable[T]) -> T:
         nats.js.errors.NoStreamResponseError,
     ) as error:
         if "maximum bytes exceeded" in str(error):  # has the code of an outage
-            raise Denied("JetStream: maximum bytes exceeded: raise the limit of the bucket") from None
+            raise BucketFull from None
         raise LinkError("JetStream is not available on this server: --durable, wait and lock need it") from None
     except nats.js.errors.APIError as error:
         raise LinkError(f"JetStream: {error.description or error}") from None
@@ -98,11 +119,13 @@ class Bucket:
         store: the key-value client.
         config: the configuration of its stream.
         why_not_changed: the server's error, if it rejected an update of the configuration.
+        size_bytes: its size when it was opened.
     """
 
     store: KeyValue
     config: StreamConfig
     why_not_changed: str = ""
+    size_bytes: int = 0
 
     @property
     def name(self) -> str:
@@ -125,17 +148,18 @@ async def open_bucket(
         LinkError, Lost: see `ask`.
     """
     store = await _open_or_make(connection, config)
-    has = (await ask(connection, store.status())).stream_info.config
+    info = (await ask(connection, store.status())).stream_info
+    has = info.config
     age_s = max(has.max_age or 0, age_s_min) if has.max_age else 0
     allow_ttl = has.allow_msg_ttl or (needs_message_ttl and knows_message_ttl(connection))
     if age_s == (has.max_age or 0) and allow_ttl == has.allow_msg_ttl:
-        return Bucket(store, has)
+        return Bucket(store, has, "", info.state.bytes)
     try:
         wanted = has.evolve(max_age=age_s, allow_msg_ttl=allow_ttl)
         changing = connection.client.jetstream(timeout=JETSTREAM_S).update_stream(wanted)
-        return Bucket(store, (await ask_if_permitted(connection, changing)).config)
+        return Bucket(store, (await ask_if_permitted(connection, changing)).config, "", info.state.bytes)
     except LinkError as error:
-        return Bucket(store, has, str(error))
+        return Bucket(store, has, str(error), info.state.bytes)
 
 
 async def ask_if_permitted(connection: Connection, call: Awaitable[T]) -> T:
@@ -256,6 +280,9 @@ class DurableMessages:
                 f"cannot keep for {wanted}: the bucket {self._has.name} was made for {has}; ask for less, or delete it "
                 f"({self._has.why_not_changed})"
             )
+        config = self._has.config
+        if _claim_room(config) and self._has.size_bytes + len(encoded) > message_bytes_max(config):
+            raise BucketFull
         lasts_ns = min(wanted_ns, self._kept_ns)
         ttl_s = -(-lasts_ns // NS_PER_S) if self._has.config.allow_msg_ttl else None
         # The key contains the message's hash, so a conflict means that an unconfirmed attempt already stored it.
@@ -295,7 +322,7 @@ class DurableMessages:
         key = subjects.claim_key(scope, encoded)
         while True:
             with suppress(nats.js.errors.KeyWrongLastSequenceError):
-                await ask(self._connection, self._bucket.create(key, mark))
+                await self._write_claim(lambda: self._bucket.create(key, mark))
                 return None
             with suppress(nats.js.errors.KeyNotFoundError):  # released meanwhile, or not yet replicated
                 earlier = (await ask(self._connection, self._bucket.get(key))).value or b""
@@ -307,7 +334,34 @@ class DurableMessages:
         with suppress(nats.js.errors.KeyNotFoundError):
             entry = await ask(self._connection, self._bucket.get(key))
             if entry.value == mark:
-                await ask(self._connection, self._bucket.delete(key, last=entry.revision))
+                await self._write_claim(lambda: self._bucket.delete(key, last=entry.revision))
+
+    async def _write_claim(self, write: Callable[[], Awaitable[object]]) -> None:
+        """Await `write()`, after adding room if the bucket is full. Otherwise nobody could handle its messages."""
+        while True:
+            try:
+                await ask(self._connection, write())
+                return
+            except BucketFull:
+                if not await self._add_claim_room():
+                    raise
+
+    async def _add_claim_room(self) -> bool:
+        has = (await ask(self._connection, self._bucket.status())).stream_info.config
+        step_bytes = message_bytes_max(has) // 4
+        room_bytes = _claim_room(has) + step_bytes
+        if not step_bytes or room_bytes > CLAIM_ROOM_FACTOR * message_bytes_max(has):
+            return False
+        metadata = (has.metadata or {}) | {_CLAIM_ROOM: str(room_bytes)}
+        wanted = has.evolve(max_bytes=message_bytes_max(has) + room_bytes, metadata=metadata)
+        changing = self._connection.client.jetstream(timeout=JETSTREAM_S).update_stream(wanted)
+        try:
+            await ask_if_permitted(self._connection, changing)
+        except Unanswered:
+            raise
+        except LinkError:  # no permission, or a limit of the account
+            return False
+        return True
 
     async def follow(
         self, on_subject: str, uuid: bytes, handle: Callable[[bytes, int], None], caught_up: asyncio.Event

@@ -58,6 +58,10 @@ class Denied(LinkError):
     """The NATS server denied permission to publish or subscribe to a subject."""
 
 
+class Unanswered(LinkError):
+    """The NATS server did not respond in time. It may only be paused."""
+
+
 class Lost(Exception):
     """The NATS connection was lost; the caller may reconnect."""
 
@@ -171,7 +175,7 @@ class Connection:
 
         Raises:
             Denied: the call timed out after the server had reported a permissions violation.
-            LinkError: the call timed out.
+            Unanswered: the call timed out.
             Lost: the connection was lost.
         """
         try:
@@ -184,7 +188,7 @@ class Connection:
                 raise Lost(self.why_lost) from None
             if self._denied:
                 raise Denied(self._denied.pop(0)) from None
-            raise LinkError("nats: timeout") from None
+            raise Unanswered("nats: timeout") from None
         except (nats.errors.ConnectionClosedError, nats.errors.OutboundBufferLimitError, OSError):
             raise Lost(self.why_lost) from None
 

@@ -125,6 +125,11 @@ class Listener:
         return following
 
     @property
+    def is_connected(self) -> bool:
+        """Whether the subscription has a connection that is not known to be lost."""
+        return self._connection is not None and not self._connection.lost.done()
+
+    @property
     def max_payload(self) -> int | None:
         """The maximum message size that the server accepts; `None` while disconnected."""
         return None if self._connection is None else self._connection.max_payload

@@ -28,7 +28,7 @@ from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.core.text import to_text
 from rmb_peer.remaphore.diagnostics import StderrWriter
 from rmb_peer.remaphore.durable import ELECTION_S, JETSTREAM_S, REPLICAS, ask, knows_message_ttl, open_bucket
-from rmb_peer.remaphore.links import Connection, Denied, Dialer, LinkError, Lost
+from rmb_peer.remaphore.links import Connection, Denied, Dialer, LinkError, Lost, Unanswered
 from rmb_peer.remaphore.supervised import Supervised
 from rmb_peer.remaphore.timeouts import RunDeadlines
 from rmb_peer.runtime.former_names import keep_former_names
@@ -167,7 +167,9 @@ class Lock:
             except LinkError as error:
                 if self.failure is None:
                     give_up_s = loop.time() + ELECTION_S
-                if isinstance(error, Denied) or not self._may_be_replicated or loop.time() > give_up_s:
+                may_be_electing = self._may_be_replicated and loop.time() <= give_up_s
+                is_paused = isinstance(error, Unanswered) and self._what.waits
+                if isinstance(error, Denied) or not (may_be_electing or is_paused):
                     raise
                 self.failure = error
                 self._notes.log(f"lock {self._what.name} could not be requested: {error}")

@@ -27,7 +27,6 @@ from rmb_peer.remaphore.links import FLUSH_S, Denied, Dialer, LinkError, Lost
 from rmb_peer.remaphore.listening import AGAIN_S, Listener, until_ready
 from rmb_peer.remaphore.timeouts import RunDeadlines
 from rmb_peer.runtime.former_names import keep_former_names
-from rmb_peer.runtime.hangups import end_at_once
 from rmb_peer.runtime.tasks import TaskSet, is_set_within
 
 keep_former_names(__name__)
@@ -88,7 +87,6 @@ class Receiver:
         self._live_bytes = 0
         self._reply_tasks: TaskSet[asyncio.Task[None]] = TaskSet()
         self._claims = what.retention_ns is not None and not what.once  # every run with `once` gets it
-        self._is_terminating = False
         self.handled = 0
         self.stop = asyncio.Event()
         intake = Intake(
@@ -158,9 +156,12 @@ class Receiver:
         """
         await self.listener.ready.wait()
         while not self.stop.is_set():
+            if not self.listener.is_connected:  # once a claim is begun, a signal has to wait for NATS
+                await is_set_within(self.stop, AGAIN_S)
+                continue
             mark = self._claimant.new_mark()
             scopes = self._claimant.scopes(message.verb)
-            with self._sigterm_postponed():
+            with self._signals_postponed():
                 if not await self._claim(*scopes, encoded, mark):
                     return
                 if not self.stop.is_set() and await self._handle(message, encoded):
@@ -190,30 +191,38 @@ class Receiver:
             except LinkError as error:
                 self._notes.log(f"Waiting for NATS: {error}")
                 await self.listener.reconnect()
-            if self._is_terminating or await is_set_within(self.stop, AGAIN_S):
+            if await is_set_within(self.stop, AGAIN_S):
                 raise LinkError(
                     "stopped before NATS confirmed a claim: if the next start skips a message, send it again"
                 )
 
     @contextmanager
-    def _sigterm_postponed(self) -> Iterator[None]:
-        """Let a first SIGTERM end the process only after the block, unless the caller handles that signal."""
-        if threading.current_thread() is not threading.main_thread() or signal.getsignal(signal.SIGTERM):
-            yield
-            return
+    def _signals_postponed(self) -> Iterator[None]:
+        """Let a first SIGTERM or SIGINT take effect only after the block. A second one does so at once."""
+        is_main = threading.current_thread() is threading.main_thread()
+        handlers = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT) if is_main}
+        handlers = {number: handler for number, handler in handlers.items() if _ends_us(number, handler)}
+        postponed: list[int] = []
 
-        def postpone(*_: object) -> None:
-            self._is_terminating = True
-            signal.signal(signal.SIGTERM, signal.SIG_DFL)
-            asyncio.get_running_loop().call_soon_threadsafe(self._notes.log, "Stopping after this message")
+        def restore() -> None:
+            for number, handler in handlers.items():
+                signal.signal(number, handler)
 
-        signal.signal(signal.SIGTERM, postpone)
+        def postpone(number: int, _frame: object) -> None:
+            postponed.append(number)
+            restore()
+            text = "Stopping after this message; a second signal stops at once, and it will not run again"
+            asyncio.get_running_loop().call_soon_threadsafe(self._notes.log, text)
+
+        for number in handlers:
+            signal.signal(number, postpone)
         try:
             yield
         finally:
-            signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        if self._is_terminating:
-            end_at_once(signal.SIGTERM)
+            restore()
+        if postponed:
+            self.stop.set()
+            signal.raise_signal(postponed[0])
 
     async def _handle(self, message: Message, encoded: bytes) -> bool:
         """Run the command and reply. Return false if the message must wait until the command can be started."""
@@ -231,8 +240,7 @@ class Receiver:
         matched = self._what.passing.matched_name(message.destination)
         limit = self._reply_bytes_max() if message.wants_reply else 0
         environment = program.environment(message, matched)
-        captures = message.wants_reply or self._what.once
-        outcome = await execute.run(argv, environment, limit, self.stop, captures=captures)
+        outcome = await execute.run(argv, environment, limit, self.stop, captures=message.wants_reply)
         self._notes.log(program.log_line(outcome.exit_code, argv))
         if outcome.failure:
             self._notes.log(f"ERROR: {outcome.failure}")
@@ -272,6 +280,11 @@ class Receiver:
             self._notes.log("Reply error: nats: timeout")
         except (LinkError, CannotSign) as error:
             self._notes.log(f"Reply error: {error}")
+
+
+def _ends_us(number: int, handler: object) -> bool:
+    """Return whether a signal ends the process. For SIGINT, Python and asyncio install handlers that do."""
+    return handler is signal.SIG_DFL or (number == signal.SIGINT and callable(handler))
 
 
 async def receive(what: ReceiveOptions, dialer: Dialer, notes: StderrWriter) -> int:

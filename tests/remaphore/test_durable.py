@@ -7,6 +7,7 @@ import shutil
 import signal
 import time
 from dataclasses import replace
+from functools import partial
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -15,14 +16,14 @@ import pytest
 from nats.js.client import JetStreamContext
 from nats.js.kv import KeyValue
 
-from rmb_peer.remaphore import intake, listening, receiving, sending
+from rmb_peer.remaphore import intake, listening, locking, receiving, sending
 from rmb_peer.remaphore.core import subjects, wire
 from rmb_peer.remaphore.core.envelopes import MessageDraft, Refused
 from rmb_peer.remaphore.core.filters import Filter
 from rmb_peer.remaphore.core.seen import SeenSet
 from rmb_peer.remaphore.durable import DEFAULT_RETENTION_NS
 from rmb_peer.remaphore.links import Connection, Dialer, LinkError
-from tests.support.remaphore import Nodes, nats
+from tests.support.remaphore import Nodes, Running, nats
 from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.slow
@@ -174,16 +175,35 @@ async def test_the_timeout_kills_the_command_and_says_that_its_message_is_used_u
     assert site.ran() == ["2"]
 
 
-async def test_a_background_process_does_not_hold_up_the_receiver(site):
+@pytest.mark.parametrize("once", [False, True])
+async def test_a_background_process_does_not_hold_up_the_receiver(site, once):
     await site.send("1")
     site.script.write_text(site.script.read_text().replace('echo "$2"', "sleep 600 & echo $!"))
-    receiver = asyncio.ensure_future(site.receive_one(timeout_ns=0))
+    receiver = asyncio.ensure_future(site.receive_one(once=once, timeout_ns=0))
     await until(site.ran)
     try:
         await until(receiver.done)
     finally:
         os.kill(int(site.ran()[0]), signal.SIGKILL)
         await receiver
+
+
+async def test_a_waiter_for_a_lock_outlasts_a_pause_of_the_server(site, monkeypatch):
+    create = KeyValue.create
+
+    async def paused(*_, **__):
+        monkeypatch.setattr(KeyValue, "create", create)
+        raise nats_library.errors.TimeoutError
+
+    monkeypatch.setattr(KeyValue, "create", paused)
+    monkeypatch.setattr(locking, "ASK_AGAIN_S", 0.01)
+    what = locking.LockOptions(site.nodes.settings("a"), "job", 60, 0, ["true"])
+    lock = locking.Lock(what, Dialer([site.url], ""), site.notes)
+    try:
+        await lock.acquire()
+    finally:
+        await lock.close()
+    assert lock.revision
 
 
 async def test_waiting_for_one_message_uses_nothing_up(site):
@@ -228,6 +248,25 @@ async def test_sigterm_lets_the_command_finish(site):
         assert (ended.code, site.ran()) == (-signal.SIGTERM, expected)
 
 
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+async def test_a_signal_during_an_unconfirmed_claim_loses_nothing(site, monkeypatch, request, number):
+    request.addfinalizer(partial(signal.signal, number, signal.signal(number, signal.SIG_DFL)))
+    await site.send("1")
+    create = KeyValue.create
+    raised = []
+
+    async def unconfirmed(*arguments):
+        monkeypatch.setattr(KeyValue, "create", create)
+        await create(*arguments)
+        signal.getsignal(number)(number, None)
+        raise nats_library.errors.TimeoutError
+
+    monkeypatch.setattr(KeyValue, "create", unconfirmed)
+    monkeypatch.setattr(signal, "raise_signal", raised.append)
+    await site.receive_one()
+    assert (site.ran(), raised) == (["1"], [number])
+
+
 async def test_an_unconfirmed_claim_and_an_offline_bucket_lose_nothing(site, monkeypatch):
     await site.send("1", "2")
     create = KeyValue.create
@@ -263,11 +302,29 @@ async def test_senders_and_receivers_in_a_cluster_wait_for_a_new_buckets_leader(
     assert site.ran() == ["1"]
 
 
-async def test_a_full_bucket_is_no_outage(site):
-    await site.send("1")
+async def fill_bucket(site, *payloads):
+    await site.send(*payloads)
     async with await nats_library.connect(site.url) as client:
         info = await client.jetstream().stream_info(f"KV_{BUCKET}")
         await client.jetstream().update_stream(info.config.evolve(max_bytes=info.state.bytes + 1))
+
+
+async def test_a_full_bucket_gets_room_for_claims_but_not_for_messages(site):
+    payloads = [digit * 20_000 for digit in "12"]
+    await fill_bucket(site, *payloads)
+    for _ in payloads:
+        await site.receive_one()
+    assert site.ran() == payloads
+    with pytest.raises(LinkError, match=r"^JetStream: maximum bytes exceeded"):
+        await site.send("3")
+    checking = await Running.start("check", "-c", str(site.nodes.path("b")))
+    assert b"nearly full" in (await checking.end()).out
+
+
+async def test_a_full_bucket_that_cannot_grow_is_no_outage(site, monkeypatch):
+    await fill_bucket(site, "1")
+    refusal = nats_library.js.errors.ServerError(description="insufficient storage")
+    monkeypatch.setattr(JetStreamContext, "update_stream", AsyncMock(side_effect=refusal))
     with pytest.raises(LinkError, match=r"^JetStream: maximum bytes exceeded"):
         await site.receive_one()
 
