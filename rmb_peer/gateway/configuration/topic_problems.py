@@ -72,7 +72,7 @@ def _obstacles(topic: JoinedTopic, closed: ClosedTopics, access: Access, me: int
 
 def _lone_ticket(topic: JoinedTopic, members: Members | None, me: int) -> Iterator[Problem]:
     """Only a warning: a site with another ticket responds like one that is not in the topic."""
-    if topic.keys is not None and members != {me}:
+    if topic.keys is not None and members != frozenset([me]):
         cause = f"The topic {topic.name!r} reaches no other site that has the same ticket"
         remedy = "if other sites subscribe to it, compare their `topic-ticket-file` with this site's"
         yield Problem("topic_without_ticket_holder", Severity.WARNING, cause, remedy)
