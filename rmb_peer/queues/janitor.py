@@ -188,7 +188,8 @@ class Janitor:
         async with self._redis.pipeline(transaction=False) as pipe:
             for worker in workers:
                 pipe.ttl(keys.ALIVE_PREFIX + worker)
-            *lives_s, (seconds, microseconds) = await pipe.time().execute()
+            pipe.time()
+            *lives_s, (seconds, microseconds) = await pipe.execute()
         left_s = dict(zip(workers, lives_s, strict=True))
         skipped_s = self._skipped_s(seconds + microseconds / 1e6, began_s, lives_s)
         late_s = 0.0 if self._due_s is None else monotonic() - self._due_s
