@@ -97,6 +97,7 @@ async def test_output_is_bounded() -> None:
         assert outcome.exit_code == 0
 
 
+@pytest.mark.slow
 async def test_a_background_process_delays_no_reply_and_may_go_on_writing(tmp_path: Path) -> None:
     gate = tmp_path / "gate"
     os.mkfifo(gate)
