@@ -52,6 +52,9 @@ CHANGES = 500
 STARTING_S = 10.0
 """Seconds that a subscriber's request waits while a bucket's publication is starting; then the request is rejected."""
 
+FAILED_READS_MAX = 4
+"""Number of failed reads of objects with equal content after which a request gives up: S3 itself may be down."""
+
 _CHANGED = "the object has changed"
 _CHANGE_BYTES = 300  # typical size of a change with its signature
 
@@ -93,6 +96,10 @@ class Holder(Protocol):
 
     def place(self, root: bytes) -> tuple[str, str, str, int] | None:
         """Return bucket, key, ETag and size of a local S3 object whose BLAKE3 content hash is `root`, or `None`."""
+        ...
+
+    def places(self, root: bytes, count: int) -> list[tuple[str, str, str, int]]:
+        """Return the same for up to `count` such objects."""
         ...
 
 
@@ -263,6 +270,7 @@ class ObjectServer:
         async with self._finding:
             places = await publisher.places(piece.root)
         why = ARCHIVED if places else _CHANGED
+        failures = 0
         for place in places:
             try:
                 found = await self._read_published(publisher, place, piece)
@@ -274,8 +282,13 @@ class ObjectServer:
             except (StoreError, OSError) as error:  # checking the key again corrects the log, or reports an outage
                 if isinstance(error, _NoTree):
                     await asyncio.to_thread(publisher.bucket.doubt, place.key)
+                elif isinstance(error, StoreError) and len(places) > 1:  # the next request starts with another key
+                    publisher.served(place.key, None if isinstance(error, ObjectChanged | ObjectGone) else error)
                 publisher.look([place.key])
-                return _why_missing(error)
+                why = _why_missing(error)
+                failures += 1
+                if failures == FAILED_READS_MAX:
+                    break
             else:
                 if not piece.is_outboard:
                     publisher.served(place.key, None)
@@ -306,15 +319,16 @@ class ObjectServer:
 
     async def _mirrored_piece(self, holder: Holder, piece: Piece) -> bytes | str:
         async with self._finding:
-            place = await asyncio.to_thread(holder.place, piece.root)
-        if place is None:
-            return "the object is not here yet"
-        try:
-            return await self._read(*place, piece)
-        except ObjectArchived:
-            return "the copy of the object is archived here"
-        except StoreError as error:
-            return _why_missing(error)
+            places = await asyncio.to_thread(holder.places, piece.root, FAILED_READS_MAX)
+        why = "the object is not here yet"
+        for place in places:
+            try:
+                return await self._read(*place, piece)
+            except ObjectArchived:
+                why = "the copy of the object is archived here"
+            except StoreError as error:
+                why = _why_missing(error)
+        return why
 
     async def _read(self, bucket: str, key: str, etag: str, size: int, piece: Piece) -> bytes:
         if not piece.is_outboard:

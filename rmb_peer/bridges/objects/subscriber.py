@@ -269,10 +269,12 @@ class BucketFollower:
         """Return bucket, key, ETag and size of the local copy of an object with the BLAKE3 content hash `root`, or
         `None`.
         """
-        held = self.notes.find(root)
-        if held is None:
-            return None
-        return self.subscription.local, self.subscription.prefix + held.key, held.etag, held.size
+        return next(iter(self.places(root, 1)), None)
+
+    def places(self, root: bytes, count: int) -> list[tuple[str, str, str, int]]:
+        """Return what `place` returns for up to `count` local copies."""
+        policy = self.subscription
+        return [(policy.local, policy.prefix + one.key, one.etag, one.size) for one in self.notes.find_all(root, count)]
 
     async def run(self) -> None:
         """Replicate the bucket until cancelled."""
@@ -484,7 +486,7 @@ class BucketFollower:
             return False
         try:
             etag = await self._copy(one, there[:2], there[2], fetch)
-        except (ObjectChanged, ObjectGone):
+        except StoreError:  # the download does not need that object, and reports what is wrong with the target
             return False
         await self._mark_stored([(one, etag)], "copied")
         return True

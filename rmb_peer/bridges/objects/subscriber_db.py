@@ -477,13 +477,17 @@ class SubscribedBucket:
 
     def find(self, root: bytes) -> LocalObjectRef | None:
         """Return the key, ETag and size of a replicated local object whose BLAKE3 content hash is `root`, or `None`."""
+        return next(iter(self.find_all(root, 1)), None)
+
+    def find_all(self, root: bytes, count: int) -> list[LocalObjectRef]:
+        """Return up to `count` replicated local objects with the content hash `root`."""
         with self._database.look() as rows:
             found = rows.execute(
                 "SELECT key, held_etag, held_size FROM objects INDEXED BY objects_by_held_root"
-                " WHERE held_root = ? AND subscription = ? LIMIT 1",
-                (root, self.id),
-            ).fetchone()
-        return None if found is None else LocalObjectRef(*found)
+                " WHERE held_root = ? AND subscription = ? LIMIT ?",
+                (root, self.id, count),
+            )
+            return [LocalObjectRef(*row) for row in found]
 
     def etags_of(self, keys: Sequence[str]) -> dict[str, tuple[int, str | None]]:
         """Map each of these S3 object keys to its database row id and its local copy's ETag (`None` if no copy).

@@ -5,14 +5,16 @@ import random
 from urllib.parse import urlsplit
 
 import pytest
+from blake3 import blake3
 
 from rmb_peer.bridges.core import parts
+from rmb_peer.bridges.core.object_requests import BytesQuestion, Piece, read_bytes_answer
 from rmb_peer.bridges.objects import failures
 from rmb_peer.bridges.objects import publisher as publisher_module
 from rmb_peer.bridges.s3.headers import TAGS, WriteOptions
 from tests.bridges.objects import test_verifying
 from tests.bridges.objects.test_verifying import OBJECTS, problems
-from tests.support.objects import becomes, sides
+from tests.support.objects import NETWORK, becomes, sides
 from tests.support.s3 import contents, intercept, rejection, s3_store
 from tests.support.waiting import NEVER_S, until
 
@@ -79,18 +81,31 @@ async def test_without_overwrite_a_server_that_rejects_conditions_gets_its_objec
         await becomes(b.store, "into", OBJECTS | {"a": content})
 
 
-@pytest.mark.parametrize("code", ["InvalidObjectState", "AccessDenied"])
-async def test_an_unreadable_duplicate_does_not_hide_a_readable_object(pair, server, tmp_path, monkeypatch, code):
+@pytest.mark.parametrize("error", [(403, "InvalidObjectState"), (403, "AccessDenied"), (400, "ObjectCorrupted")])
+async def test_an_unreadable_duplicate_does_not_hide_a_readable_object(pair, server, tmp_path, monkeypatch, error):
     monkeypatch.setattr(publisher_module, "CACHE_BYTES", 0)
     async with s3_store(server[0]) as source, sides([source, pair[1].store], tmp_path) as (a, b):
         async with a.publishing("out") as publisher:
             await until(lambda: publisher.bucket.is_whole)
             await source.put("out", "old", OBJECTS["a"])
             await until(lambda: publisher.bucket.totals()[0] > len(OBJECTS))
-            intercept(source, lambda request: rejection(403, code) if request.url.endswith("/out/old") else None)
+            intercept(source, lambda request: rejection(*error) if request.url.endswith("/out/old") else None)
             async with b.following(a, "out", "into") as follower:
                 await until(lambda: follower.has_caught_up and (follower.stuck or not follower.notes.totals().wanted))
         assert await contents(b.store, "into") == OBJECTS | {"old": OBJECTS["a"]}
+
+
+async def test_an_unreadable_local_duplicate_hides_no_object_from_a_mirror_or_its_readers(pair):
+    a, b = pair
+    async with a.publishing("out"), b.following(a, "out", "into", readers=None) as follower:
+        await until(lambda: follower.is_complete)
+        intercept(b.store, lambda request: rejection(403, "AccessDenied") if request.url.endswith("/into/a") else None)
+        await a.store.put("out", "new", OBJECTS["a"])
+        await until(lambda: follower.stuck or follower.notes.totals().held > len(OBJECTS))
+        assert not follower.stuck
+        piece = Piece(blake3(OBJECTS["a"]).digest(), 0, len(OBJECTS["a"]))
+        answer = await b.server.contents(3, BytesQuestion(NETWORK, a.author, "out", [piece]).to_bytes())
+        assert read_bytes_answer(answer, piece.length) == [OBJECTS["a"]]
 
 
 @pytest.mark.parametrize("size", [SMALL, MEDIUM])
