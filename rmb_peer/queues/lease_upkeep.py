@@ -19,7 +19,7 @@ from rmb_peer.queues.leases import LeaseList
 from rmb_peer.queues.scripts import script_source, with_constants
 from rmb_peer.queues.stranded import StrandedRequests, held_id
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.store.full import call_despite_full
+from rmb_peer.store.full import DESPITE_FULL, call_despite_full
 from rmb_peer.store.heartbeats import FILE_STATE
 from rmb_peer.store.library import AWAY
 
@@ -42,6 +42,11 @@ _POLL_S = 0.2
 _READ_S_MAX = 3.0
 _SEND_S_MAX = 1.0
 _STOPPING_S = 60
+_PAUSE = f"""{FILE_STATE} {DESPITE_FULL}
+if redis.call('EXISTS', KEYS[1]) == 1 then return 0 end
+write(false, 'SET', KEYS[1], 1, 'EX', {_STOPPING_S}) -- unsaved, because earlier releases would not delete it
+return 1
+"""
 _HELD = script_source("held.lua")
 _LOG = get_logger("leases")
 _SOURCE = (FILE_STATE + with_constants("expiry.lua", "requeued.lua", "worker.lua")).encode()
@@ -72,7 +77,7 @@ async def let_workers_finish(redis: Redis) -> None:
     until_s = time.monotonic() + FINISH_S_MAX
     try:
         async with asyncio.timeout(_READ_S_MAX):
-            if not await call_despite_full(redis.execute_command, "SET", keys.STOPPING, 1, "NX", "EX", _STOPPING_S):
+            if not await redis.execute_command("EVAL", _PAUSE, 1, keys.STOPPING):
                 return
             held = await _held(redis, await announced_leases(redis))
         if not held:

@@ -60,6 +60,15 @@ async def test_a_stop_does_not_wait_for_an_open_stream(tmp_path, monkeypatch, ca
     assert ("workers have not finished" in caplog.text) is waits
 
 
+async def test_the_pause_ends_with_its_redis(tmp_path):
+    """An earlier release would not end it after a rollback."""
+    async with valkey(tmp_path, port=0) as (_, redis):
+        await lease_upkeep.let_workers_finish(redis)
+        assert await redis.exists(keys.STOPPING)
+    async with valkey(tmp_path, port=0) as (_, redis):
+        assert not await redis.exists(keys.STOPPING)
+
+
 async def test_the_wait_is_bounded(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(lease_upkeep, "FINISH_S_MAX", 0)
     async with AsyncExitStack() as stack, await start(stack, tmp_path) as redis:
