@@ -9,11 +9,11 @@ from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 
 from rmb_peer.connections.connection import LOCAL_RESET, Connection, Reset
-from rmb_peer.connections.connections import Connections
+from rmb_peer.connections.connections import Connections, NoGateway
 from rmb_peer.connections.drain import Drain
 from rmb_peer.connections.log_line import CountedPipe, LogLine
 from rmb_peer.connections.pipes import PROTOCOL, Pipe, StandardPipe, TcpPipe, join, reset_on_close
-from rmb_peer.connections.waiting_client import GONE, ClientGone, WaitingClient
+from rmb_peer.connections.waiting_client import GONE, LOOK_EVERY_S, ClientGone, WaitingClient
 from rmb_peer.protocol.names import OFFLINE
 from rmb_peer.queues.no_worker import is_without_worker
 from rmb_peer.runtime.address import address_text
@@ -43,12 +43,17 @@ class Target:
 
 
 async def _open(connections: Connections, client: Client, target: Target, waiting: WaitingClient | None) -> Connection:
-    """Fail at once if the site is offline, unless that would discard the bytes of a client that cannot be told."""
+    """Fail at once if a gateway is offline, unless that would discard the bytes of a client that cannot be told."""
     try:
         return await connections.open(client, target.site, target.command, PROTOCOL, target.timeout_s)
-    except RelayError as error:
-        if OFFLINE not in error.text or waiting is None or not waiting.has_finished_writing():
+    except (RelayError, NoGateway) as error:
+        is_offline = isinstance(error, NoGateway) or OFFLINE in error.text
+        if not (is_offline and waiting and (waiting.has_written() if target.waits else waiting.has_finished_writing())):
             raise
+    with suppress(TimeoutError):  # the second attempt reports the missing gateway
+        async with asyncio.timeout(target.timeout_s):
+            while not await connections.program.link.is_available():  # noqa: ASYNC110 - the link has no event for it
+                await asyncio.sleep(LOOK_EVERY_S)
     return await connections.open(client, target.site, target.command, PROTOCOL, target.timeout_s, fail_fast=False)
 
 

@@ -26,6 +26,7 @@ from rmb_peer.connections.tcp_service import TcpService
 from rmb_peer.gateway.builtin_commands.offered_commands import read_offered
 from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.queues import keys
+from rmb_peer.queues.keys import CONNECTION_ADVERT
 from rmb_peer.sdk import Client, RemoteError, Service, request_reader
 from tests.sdk.test_service import serving
 from tests.support.ipv6 import hosts_without_ipv6 as hosts_without_ipv6
@@ -659,6 +660,32 @@ async def test_resets_from_both_sites_arrive_when_the_gateway_is_back(setup, mon
     await until(lambda: [len(table) for table in tables] == [1, 1])
     await setup.far.gateway.start()
     await is_reset(server, client)
+
+
+@pytest.mark.parametrize("side", ["near", "far"])
+async def test_with_the_wait_flag_a_client_that_has_written_waits_for_either_gateway(setup, side):
+    await setup.serve()
+    await setup.forward(waits=True)
+    await setup.pair()
+
+    async def has_no_link():
+        return not await setup.forwarder._connections.program.link.is_available()
+
+    gateway = getattr(setup, side).gateway
+    await gateway.stop()
+    try:
+        if side == "near":  # as with an embedded Redis, which stops too
+            await setup.near.redis.delete(CONNECTION_ADVERT)
+            await until(has_no_link)
+        client = setup.stack.enter_context(socket.create_connection(("127.0.0.1", setup.port)))
+        client.sendall(b"report")
+        with pytest.raises(ConnectionResetError):  # a later client, which has written nothing
+            await (await setup.connect())[0].read()
+    finally:
+        await gateway.start()
+    assert setup.forwarder._connections.counts["rejected"] == 1
+    reader, _ = await asyncio.wait_for(setup.accepted.get(), PATIENCE_S)
+    assert await reader.readexactly(6) == b"report"
 
 
 @pytest.mark.parametrize("waits", [False, True])
