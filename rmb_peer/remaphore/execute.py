@@ -6,24 +6,17 @@ import os
 import shutil
 import signal
 from asyncio.subprocess import DEVNULL
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, nullcontext, suppress
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from rmb_peer.runtime import program as programs
 from rmb_peer.runtime.executable import obstacle
 from rmb_peer.runtime.former_names import keep_former_names
-from rmb_peer.runtime.tasks import is_set_within
 
 keep_former_names(__name__)
 
 NOT_RUN = -1
 """Exit code of a command that was killed by a signal or could not be started."""
-
-LATE_OUTPUT_S = 1.0
-"""Seconds after the command's exit for which output still counts, as from a filter such as `tee`."""
-
-_READ_BYTES = 64 * 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +48,7 @@ async def run(
 ) -> ProgramResult:
     """Run a command in a new session with empty stdin, and capture its output.
 
-    The output ends when every process has closed it, or `LATE_OUTPUT_S` after the command has exited.
+    The output ends when every process has closed it, which may be after the command exits.
 
     Args:
         argv: the command and its arguments. A name without a slash is looked up in this process's PATH.
@@ -83,8 +76,12 @@ async def run(
         left_out += max(0, len(data) - room)
 
     try:
-        async with _output_pipe(keep) if captures else nullcontext(DEVNULL) as output:
-            code = await _run_until_exit(argv, environment, executable, stop, output)
+        if captures:
+            code = await programs.run(
+                argv, environment, keep, stop=stop, executable=executable, may_leave_children=True
+            )
+        else:
+            code = await _run_without_output(argv, environment, executable, stop)
     except ValueError:
         return ProgramResult(NOT_RUN, failure="exec: environment variable contains NUL")
     except OSError as error:
@@ -94,51 +91,17 @@ async def run(
     return ProgramResult(code if code >= 0 else NOT_RUN, bytes(kept), left_out, _failure(code))
 
 
-@asynccontextmanager
-async def _output_pipe(keep: Callable[[bytes], None]) -> AsyncIterator[int]:
-    """Yield the descriptor of a pipe whose data goes to `keep`. A background process may hold it beyond the block."""
-    loop = asyncio.get_running_loop()
-    closed = asyncio.Event()
-    reading, writing = os.pipe()
-
-    def read() -> None:
-        if data := os.read(reading, _READ_BYTES):
-            keep(data)
-        else:
-            closed.set()
-
-    with os.fdopen(reading, "rb", buffering=0), os.fdopen(writing, "wb", buffering=0) as own_end:
-        loop.add_reader(reading, read)
-        try:
-            yield writing
-            own_end.close()
-            await is_set_within(closed, LATE_OUTPUT_S)
-        finally:
-            loop.remove_reader(reading)
-        if not closed.is_set():
-            await _discard_rest(reading)
-
-
-async def _discard_rest(reading: int) -> None:
-    """Leave a pipe to a process that reads it to its end. Without a reader, SIGPIPE would kill the writers."""
-    os.set_blocking(reading, True)
-    with suppress(OSError):  # the command has run, so this must not look like a failure to start it
-        shell = await asyncio.create_subprocess_shell(
-            "exec 3<&0; cat <&3 &", stdin=reading, stdout=DEVNULL, stderr=DEVNULL, start_new_session=True
-        )
-        await shell.wait()
-
-
-async def _run_until_exit(
-    argv: Sequence[bytes], environment: Mapping[bytes, bytes], executable: bytes, stop: asyncio.Event, output: int
+async def _run_without_output(
+    argv: Sequence[bytes], environment: Mapping[bytes, bytes], executable: bytes, stop: asyncio.Event
 ) -> int:
+    """Run a command with no pipe, which a background process would hold open, or die of when it is closed."""
     process = await asyncio.create_subprocess_exec(
         *argv,
         executable=executable,
         env=environment,
         stdin=DEVNULL,
-        stdout=output,
-        stderr=output,
+        stdout=DEVNULL,
+        stderr=DEVNULL,
         start_new_session=True,
     )
     exited = asyncio.ensure_future(process.wait())

@@ -240,7 +240,8 @@ class Receiver:
         matched = self._what.passing.matched_name(message.destination)
         limit = self._reply_bytes_max() if message.wants_reply else 0
         environment = program.environment(message, matched)
-        outcome = await execute.run(argv, environment, limit, self.stop, captures=message.wants_reply)
+        captures = message.wants_reply or self._what.once
+        outcome = await execute.run(argv, environment, limit, self.stop, captures=captures)
         self._notes.log(program.log_line(outcome.exit_code, argv))
         if outcome.failure:
             self._notes.log(f"ERROR: {outcome.failure}")

@@ -16,10 +16,9 @@ from rmb_peer.remaphore import cli, execute
 from rmb_peer.remaphore.core import configuration, program, replies
 from rmb_peer.remaphore.core.filters import Filter
 from rmb_peer.remaphore.core.wire import Message
-from tests.support.processes import Ended, background, environment
+from tests.support.processes import Ended, environment
 from tests.support.remaphore import nats
 from tests.support.remaphore_vectors import VECTORS, ids, public, settings
-from tests.support.waiting import PATIENCE_S
 
 TIME_NS = 1_700_000_000_999_999_999
 Run = Callable[..., Ended]
@@ -98,18 +97,6 @@ async def test_output_is_bounded() -> None:
 
 
 @pytest.mark.slow
-async def test_a_background_process_delays_no_reply_and_may_go_on_writing(tmp_path: Path) -> None:
-    gate = tmp_path / "gate"
-    os.mkfifo(gate)
-    script = b'(read word <"$0"; echo late && echo alive >"$0") & echo started'
-    async with asyncio.timeout(PATIENCE_S):
-        outcome = await outcome_of([b"/bin/sh", b"-c", script, os.fsencode(gate)])
-    assert outcome == execute.ProgramResult(0, b"started\n")
-    answer = await asyncio.create_subprocess_exec("sh", "-c", 'echo >"$0"; exec grep -q alive "$0"', gate)
-    async with background(answer), asyncio.timeout(PATIENCE_S):
-        assert await answer.wait() == 0
-
-
 async def test_a_stopped_command_takes_its_family_with_it(tmp_path: Path) -> None:
     """Grandchildren are killed as well, and what was said before is kept."""
     stop = asyncio.Event()

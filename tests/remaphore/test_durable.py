@@ -175,11 +175,10 @@ async def test_the_timeout_kills_the_command_and_says_that_its_message_is_used_u
     assert site.ran() == ["2"]
 
 
-@pytest.mark.parametrize("once", [False, True])
-async def test_a_background_process_does_not_hold_up_the_receiver(site, once):
+async def test_a_background_process_does_not_hold_up_the_receiver(site):
     await site.send("1")
     site.script.write_text(site.script.read_text().replace('echo "$2"', "sleep 600 & echo $!"))
-    receiver = asyncio.ensure_future(site.receive_one(once=once, timeout_ns=0))
+    receiver = asyncio.ensure_future(site.receive_one(timeout_ns=0))
     await until(site.ran)
     try:
         await until(receiver.done)
