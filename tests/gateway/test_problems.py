@@ -215,9 +215,10 @@ def key_expires(in_s):
     return cause
 
 
-def topic(rule, keys=None, **subscribers):
+def topic(rule, keys=None, neighbors=(), **subscribers):
     def cause(site):
-        returns("rules.topics.joined", [JoinedTopic("news", bytes(32), keys, subscribers=subscribers)])(site)
+        joined = JoinedTopic("news", bytes(32), keys, neighbors=dict.fromkeys(neighbors), subscribers=subscribers)
+        returns("rules.topics.joined", [joined])(site)
         site.patch(site.rules, "access", Access.read([rule], [], []))
 
     return cause
@@ -270,6 +271,7 @@ CAUSES = {
     "topic_shut_out": topic("7:pg"),
     "topic_without_allowed_site": topic("7:*"),
     "topic_without_partner": returns("rules.topics.problems", TEXTS),
+    "topic_without_large_messages": topic("*:rmb.topic", neighbors=[7]),
     "topic_without_ticket_holder": topic("*:*", keys=object()),
     "tunnels_not_working": returns("collector.tunnels", {"problems": [{"text": "No entry", "advice": "start it"}]}),
     "working_key_expired": key_expires(-1),

@@ -24,8 +24,8 @@ RULE = '"*:rmb.topic*"'
         ({"allow": ["7:*"]}, [], ("warning", RULE)),
         ({"deny": ["*:rmb.*"]}, [], ("error", "`deny`")),
         ({"deny": ["7:*"]}, [], None),
-        ({"allow": ["*:rmb.topic"]}, [7], None),
-        ({"deny": ["*:rmb.topic.*"]}, [7], ("error", "rmb.topic.data")),
+        ({"allow": ["*:rmb.topic"]}, [7], ("warning", "*:rmb.topic*")),
+        ({"deny": ["*:rmb.topic.*"]}, [7], ("warning", "rmb.topic.data")),
         ({"allow": ["8:*"], "topic_members": ["news=1,@shops"]}, [], ("error", RULE)),
         ({"allow": ["8:*"], "topic_members": ["news=1,7,8"]}, [], ("warning", RULE)),
         ({"own_sites": "deny", "topic_members": ["news=1"]}, [], None),
@@ -52,12 +52,6 @@ def test_a_group_that_is_not_loaded_excludes_nobody():
     topic = JoinedTopic("news", rules.closed_topics.id_of("news"))
     watch = TopicProblems(iter([0, SETTLE_S]).__next__)
     assert not any(watch.find([topic], rules.closed_topics, rules.access, OWN) for _ in range(2))
-
-
-def test_a_rule_for_topics_includes_their_large_data():
-    access = Site(allow=["7:rmb.topic", "8:pg"]).rules.access
-    assert [access.permits(twin, "rmb.topic.data") for twin in (7, 8)] == [True, False]
-    assert not access.permits(7, "rmb.topic.direct")
 
 
 @pytest.mark.parametrize(("neighbors", "codes"), [([], ["topic_without_ticket_holder"]), ([7], [])])

@@ -26,14 +26,7 @@ from rmb_peer.protocol.discovery import COMMANDS_COMMAND
 from rmb_peer.protocol.errors import BadRequest, NotAllowed
 from rmb_peer.protocol.groups import ALL_GUESTS, LIVE_SETS_MAX, MARK, Groups, Member, is_guest_word
 from rmb_peer.protocol.live_sets import LiveSet, TwinSet
-from rmb_peer.protocol.names import (
-    COMMAND_CHARS_MAX,
-    DURABLE_COMMAND,
-    TOPIC_COMMAND,
-    TOPIC_DATA_COMMAND,
-    check_command,
-    check_topic,
-)
+from rmb_peer.protocol.names import COMMAND_CHARS_MAX, DURABLE_COMMAND, TOPIC_COMMAND, check_command, check_topic
 from rmb_peer.protocol.site_names import HoldersOf, IdOf
 from rmb_peer.runtime.tunnel_reports import OWN_SITE
 
@@ -260,15 +253,12 @@ class Access:
     def permits(self, twin: int, command: str) -> bool:
         """Return whether a twin may call a command.
 
-        Any allow rule for a twin also permits `rmb.commands` and `rmb.cancel`. One for `rmb.topic` also permits
-        `rmb.topic.data`, without which a large message would stall its topic.
+        Any allow rule for a twin also permits `rmb.commands` and `rmb.cancel`.
         """
         if self.denies(twin, command):
             return False
         if command in self._tables:
             return bool(self._words_for(twin, command))
-        if command == TOPIC_DATA_COMMAND and self.permits(twin, TOPIC_COMMAND):
-            return True
         is_implied = command in (COMMANDS_COMMAND, CANCEL_COMMAND)  # they concern only commands that the twin may call
         if is_implied and self._is_in_a_table(twin):
             return True

@@ -65,9 +65,8 @@ def _obstacles(topic: JoinedTopic, closed: ClosedTopics, access: Access, me: int
     if any(access.permits(peer, TOPIC_DATA_COMMAND) for peer in neighbors):
         return []
     cause = f"This gateway's rules let no neighbor fetch large messages of the topic {topic.name!r}"
-    return [
-        Problem("topic_shut_out", Severity.ERROR, cause, f"narrow the `deny` rule that covers {TOPIC_DATA_COMMAND}")
-    ]
+    remedy = f'allow {TOPIC_DATA_COMMAND} too, as "*:{TOPIC_COMMAND}*" does, and narrow any `deny` rule that covers it'
+    return [Problem("topic_without_large_messages", Severity.WARNING, cause, remedy)]
 
 
 def _lone_ticket(topic: JoinedTopic, members: Members | None, me: int) -> Iterator[Problem]:
