@@ -1,10 +1,10 @@
 """The order of a publisher's announcements: a renamed object's new key comes before the deletion of its old key.
 
-Subscribers can then copy the content locally. Only an object of the same size can have the same content, so a deletion
-waits only for those objects that were being hashed, and had its size, when the key was found missing.
+Subscribers can then copy the content locally. Only an object of the same size can have the same content, so the
+deletions of one listing wait only for those objects that were being hashed then, and had one of their sizes. They wait
+together, because a part of them could pass a subscriber's `max-delete`.
 """
 
-from collections import defaultdict
 from collections.abc import Mapping
 
 
@@ -22,16 +22,14 @@ class MissingKeys:
 
     def add(self, missing: Mapping[str, int], hashing: Mapping[str, int]) -> None:
         """Add the `missing` objects, to wait for those that are `hashing`. Both map keys to sizes."""
-        groups: dict[int, tuple[set[str], list[str]]] = defaultdict(lambda: (set(), []))
-        for key, size in missing.items():
-            if key not in self.keys:
-                groups[size][1].append(key)
-        self.keys.update(missing)
-        for key, size in hashing.items():
-            if size in groups:
-                groups[size][0].add(key)
-                self._waiting.setdefault(key, []).append(groups[size])
-        self._due += [key for awaited, keys in groups.values() if not awaited for key in keys]
+        keys = [key for key in missing if key not in self.keys]
+        self.keys.update(keys)
+        sizes = {missing[key] for key in keys}
+        awaited = {key for key, size in hashing.items() if size in sizes}
+        for key in awaited:
+            self._waiting.setdefault(key, []).append((awaited, keys))
+        if not awaited:
+            self._due += keys
 
     def hashed(self, key: str) -> bool:
         """Record that the object `key` is announced or unreadable. Return whether any deletion is due."""

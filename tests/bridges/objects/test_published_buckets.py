@@ -228,7 +228,7 @@ async def test_metadata_that_changes_in_the_second_of_the_upload(store, pair, mo
 
 
 @pytest.mark.parametrize("has_events", [False, True])
-async def test_a_rename_announces_the_new_key_first_and_delays_no_other_deletion(store, pair, monkeypatch, has_events):
+async def test_a_rename_announces_the_new_key_first_and_all_deletions_together(store, pair, monkeypatch, has_events):
     monkeypatch.setattr(listings, "REQUESTED_PAUSE_S", 0)
     a, _ = pair
     released = threading.Event()
@@ -249,10 +249,12 @@ async def test_a_rename_announces_the_new_key_first_and_delays_no_other_deletion
             publisher.look(["old", "other", "new"])
         else:
             publisher.listings.request(publisher.listings.began_s + 1e-6)
-        await until(lambda: publisher.bucket.last > 2)
+        await until(lambda: publisher.bucket.last > 2 or len(publisher._missing.keys) == 2)
         released.set()
         await until(lambda: publisher.bucket.last == 5)
-        assert list((await ask(a))[1].items()) == [("other", False), ("new", True), ("old", False)]
+        changes = list((await ask(a))[1].items())
+        assert changes[0] == ("new", True)
+        assert sorted(changes[1:]) == [("old", False), ("other", False)]
 
 
 @pytest.mark.parametrize("is_full", [False, True])
