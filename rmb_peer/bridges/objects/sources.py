@@ -3,13 +3,15 @@
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from rmb_peer.bridges.core.compressed_pieces import TooLarge, is_plain, unpacked
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.fetch_window import FetchWindow, Reservation
 from rmb_peer.bridges.core.object_requests import ARCHIVED, BYTES, BytesQuestion, Piece, read_bytes_answer
+from rmb_peer.direct.paths import avoiding_relays
 from rmb_peer.protocol.errors import NoAnswer, RmbError
 from rmb_peer.runtime.former_names import keep_former_names
 
@@ -74,6 +76,7 @@ class Sources:
     saved_bytes: int = 0
     _deprioritised_until_s: dict[int, float] = field(default_factory=dict)
     _turn: int = 0
+    _direct_roots: set[bytes] = field(default_factory=set)
     _open: dict[asyncio.Timeout, tuple[int, float]] = field(default_factory=dict)  # twin and start of the wait
 
     @property
@@ -97,6 +100,16 @@ class Sources:
         """Whether any bridge that can supply this bucket's objects is reachable directly, without a relay."""
         return any(map(self.is_direct, self.twins))
 
+    @contextmanager
+    def direct_only(self, root: bytes) -> Iterator[None]:
+        """Request the content with the hash `root` only over direct links, until the `with` block ends."""
+        self._direct_roots.add(root)
+        try:
+            with avoiding_relays(True):
+                yield
+        finally:
+            self._direct_roots.discard(root)
+
     async def pieces(
         self, wanted: Sequence[Piece], reservation: Reservation | None = None, only: int | None = None
     ) -> tuple[list[bytes | memoryview], int]:
@@ -118,6 +131,9 @@ class Sources:
         errors: list[str] = []
         error_type = NotFetched
         for twin in self._order() if only is None else [only]:
+            if wanted[0].root in self._direct_roots and not self.is_direct(twin):
+                errors.append(f"twin {twin}: no direct link, and the object is above `relay-bytes`")
+                continue
             try:
                 found = read_bytes_answer(await self._data_of(twin, wanted, reservation), wanted[0].length)
                 if not found:

@@ -13,7 +13,7 @@ import random
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -45,7 +45,6 @@ from rmb_peer.bridges.objects.transfer import BATCH_BYTES, TransferContext
 from rmb_peer.bridges.restarts import short, unexpected
 from rmb_peer.bridges.s3.headers import has_headers
 from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store, StoreError
-from rmb_peer.direct.paths import avoiding_relays
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.runtime.logs import event, get_logger
@@ -625,7 +624,7 @@ class BucketFollower:
 
     async def _download(self, one: PendingObject, fetch: LargeFetch) -> None:
         await asyncio.to_thread(self._ownership.intend, [one])
-        with avoiding_relays(one.size > self.subscription.relay_bytes):
+        with self.sources.direct_only(one.root) if one.size > self.subscription.relay_bytes else nullcontext():
             etag = await fetch.run()
         with fetch.outboard.open("rb") as file:
             key = outboard_key(self.subscription.prefix + one.key)
