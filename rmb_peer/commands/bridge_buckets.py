@@ -19,6 +19,7 @@ _COUNTS = {
     "source_archived": "archived at the source",
 }
 _SAVINGS = {"reused_bytes": "reused", "saved_bytes": "saved by compression"}
+_UNFINISHED = "listing unfinished"
 
 
 def print_buckets(buckets: dict[str, Any], names: Mapping[int, str] | None = None) -> None:
@@ -75,6 +76,8 @@ def source_text(source: str, names: Mapping[int, str]) -> str:
 def _published(one: dict[str, Any], names: Mapping[int, str]) -> tuple[str, ...]:
     hashing = f"{_amount(one['hashing'], one['hashing_bytes'])} to hash" if one["hashing"] else "nothing"
     here = [_amount(one["objects"], one["bytes"])]
+    if "listed_s_ago" in one and one["listed_s_ago"] is None:
+        here.append(_UNFINISHED)
     here += [f"{one[name]} {name}" for name in ("unreadable", "archived") if one.get(name)]
     readers = readers_text(one["readers"], names)
     listed = _ago(one.get("listed_s_ago"))
@@ -84,7 +87,8 @@ def _published(one: dict[str, Any], names: Mapping[int, str]) -> tuple[str, ...]
 def _subscribed(one: dict[str, Any], names: Mapping[int, str]) -> tuple[str, ...]:
     left = "" if one["remaining_s"] is None else f", {span_text(one['remaining_s'])} left"
     speed = f"{bytes_text(one['bytes_per_s'])}/s{left}" if one["bytes_per_s"] else ""
-    here = [_amount(one["objects"], one["bytes"]), f"{one['percent']:g} %"]
+    progress = f"{one['percent']:g} %" if one.get("is_total_known", True) else _UNFINISHED
+    here = [_amount(one["objects"], one["bytes"]), progress]
     here += [f"{one[name]} {text}" for name, text in _COUNTS.items() if one.get(name)]
     here += [f"{bytes_text(one[name])} {text}" for name, text in _SAVINGS.items() if one.get(name)]
     if one.get("repair") is False:

@@ -143,6 +143,15 @@ class ChangeFeed:
         if wait and not changes:
             await asyncio.sleep(began_s + EMPTY_EVERY_S - clock())
 
+    @property
+    def is_total_known(self) -> bool:
+        """False while the publisher's first listing, or the first reading of its change log, is seen to continue."""
+        listing = self.listing
+        if listing is None:  # an earlier release, or no response yet
+            return self.has_reached_end or self._notes.number > 0 or bool(self._mirror_positions)
+        is_listed = listing.is_complete or (listing.age_s is not None and not listing.hashing)
+        return is_listed and self.has_reached_end
+
     async def _review(self) -> None:
         if self._needs_review and self._deletions is not None:
             await asyncio.to_thread(self._deletions.review, time.time())

@@ -76,6 +76,8 @@ def of_follower(source: str, follower: BucketFollower) -> Status:
     listing = follower.feed.listing or Listing()
     listed_s_ago = follower.feed.listed_s_ago
     verified_s = follower.audit.verified_s
+    is_total_known = follower.feed.is_total_known
+    percent = round(100 * (totals.held_bytes + on_its_way) / known, 1) if known else 100.0
     return {
         "source": source,
         "bucket": follower.subscription.remote,
@@ -85,9 +87,10 @@ def of_follower(source: str, follower: BucketFollower) -> Status:
         "wanted": totals.wanted,
         "wanted_bytes": totals.wanted_bytes,
         "left_out": totals.left,
-        "percent": round(100 * (totals.held_bytes + on_its_way) / known, 1) if known else 100.0,
+        "percent": percent if is_total_known else 0.0,
+        "is_total_known": is_total_known,
         "bytes_per_s": round(rate),
-        "remaining_s": round(left / rate) if rate and left else None,
+        "remaining_s": round(left / rate) if rate and left and is_total_known else None,
         "is_complete": follower.is_complete,
         "on_its_way": None if large is None else {"key": large[0].key, "bytes": on_its_way, "of_bytes": large[0].size},
         "carrier": "direct link" if follower.sources.has_direct else "relays",
@@ -149,6 +152,7 @@ def of_unknown(wanted: BucketSubscription, why: str) -> Status:
         "wanted_bytes": 0,
         "left_out": 0,
         "percent": 0.0,
+        "is_total_known": False,
         "bytes_per_s": 0,
         "remaining_s": None,
         "is_complete": False,

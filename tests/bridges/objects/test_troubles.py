@@ -1,5 +1,6 @@
 """Objects when things are not as usual: authors that are away, notes that are missing, the same bytes everywhere."""
 
+import asyncio
 import random
 
 import pytest
@@ -9,9 +10,10 @@ from blake3 import blake3
 from rmb_peer.bridges.core import parts
 from rmb_peer.bridges.core.sidecars import meta_key, outboard_key
 from rmb_peer.bridges.objects import publisher as publisher_module
-from rmb_peer.bridges.objects import publisher_db, subscriber
+from rmb_peer.bridges.objects import publisher_db, status, subscriber
 from rmb_peer.bridges.objects import server as server_module
 from rmb_peer.bridges.s3.store import StoreError
+from rmb_peer.commands.bridge_buckets import print_buckets
 from tests.support.objects import becomes, sides
 from tests.support.s3 import contents, s3_server, s3_store
 from tests.support.waiting import until
@@ -63,6 +65,47 @@ async def test_a_holder_stands_in_for_an_author_who_was_never_reached(store, thr
         c.cut_off = set()
         await until(lambda: follower.has_caught_up and not follower.notes.totals().wanted)
         assert follower.counts["fetched"] == 3
+
+
+async def test_a_large_object_waits_for_the_mirror_that_has_the_direct_link(store, three):
+    a, b, c = three
+    a.is_direct = False
+    await store.put(a.bucket, "large", noise(1 << 20))
+    async with a.publishing(a.bucket), c.following(a, a.bucket, c.bucket, also=(2,), relay_bytes=1 << 19) as follower:
+        await until(lambda: follower.stuck or follower.notes.totals().held)
+        assert a.sent_bytes == 0
+        assert "relay-bytes" in follower.stuck[0].reason
+        async with b.following(a, a.bucket, b.bucket, readers=None):
+            await holds(follower, 1)
+    assert b.sent_bytes >= 1 << 20
+
+
+async def test_there_is_no_percentage_before_the_first_listing_has_ended(store, three, monkeypatch, capsys):
+    a, b, _ = three
+    await store.put(a.bucket, "k", b"1")
+    released = asyncio.Event()
+    pages = store.pages
+
+    async def slow_pages(bucket, *arguments, **options):
+        async for page in pages(bucket, *arguments, **options):
+            yield page
+        if bucket == a.bucket and options.get("leave_out"):
+            await released.wait()
+
+    def shown():
+        published, subscribed = status.of_publisher(publisher, None), status.of_follower("twin 1", follower)
+        print_buckets({"published": [published], "subscribed": [subscribed]})
+        return capsys.readouterr().out
+
+    monkeypatch.setattr(store, "pages", slow_pages)
+    async with a.publishing(a.bucket) as publisher, b.following(a, a.bucket, b.bucket) as follower:
+        await holds(follower, 1)
+        assert "%" not in shown()
+        assert shown().count("listing unfinished") == 2
+        released.set()
+        await until(lambda: follower.is_complete)
+        assert "100 %" in shown()
+        assert "unfinished" not in shown()
 
 
 async def test_a_holder_tells_changes_to_its_readers_only(store, three):
