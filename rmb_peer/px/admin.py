@@ -103,6 +103,8 @@ class AdminHandler:
             "readers": sorted(replica.left_out.intersection(links.carriers()).union(replica.readers)),
             "without_removals": links.without_removals(),
             "lost_disks": [name_of(m) for m in (replica.me, *replica.links) if name_of(m) in names and m not in voters],
+            "slots": replica.acceptor.mark,
+            "slots_synced": replica.synced_mark,
             "slots_behind": {name_of(m): max(0, replica.acceptor.mark - mark) for m, mark in replica.marks.items()},
             "carriers": links.carriers(),
             "not_connected": links.why_not(),

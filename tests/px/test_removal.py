@@ -165,6 +165,25 @@ async def test_a_removal_needs_a_majority_if_changes_do_and_may_name_an_unknown_
     assert "check the spelling" in capsys.readouterr().err
 
 
+@pytest.mark.slow
+async def test_a_voter_reports_a_change_only_once_its_disk_has_it(members, monkeypatch, capsys) -> None:
+    await start(members, "abc")
+    await until(lambda: members["a"].status()["slots_behind"] == {"b": 0, "c": 0})
+    answer = control.ControlConnection.ask
+
+    def with_a_slow_disk(talk, **question):
+        state = answer(talk, **question)
+        if "status" in question and "c" in state["removed"]:
+            monkeypatch.setattr(control, "TIMEOUT_S", 2 * control.ASK_S)
+            state["slots_synced"] = state["slots"] - 1
+        return state
+
+    monkeypatch.setattr(control.ControlConnection, "ask", with_a_slow_disk)
+    assert await px(members, "members", "a", "remove", "c") == 1
+    assert "disk" in capsys.readouterr().err
+    await until(lambda: members["a"].status()["slots_synced"] == members["a"].status()["slots"])
+
+
 def test_a_removed_member_learns_only_how_much_of_the_log_is_on_disk() -> None:
     member = member_with(Configuration(("a#1", "b#1", "c#1")), Configuration(("a#1", "b#1", "c#1")))
     actions = member.handle(ev.Received("b#1", msg.Chosen(3, (WITHOUT_C,))), 0)

@@ -62,7 +62,7 @@ class Member:
         self._out = Outbox(me, self._received)
         self.replica = Replica(me, names, beat_s, self._out)
         self.admission = Admission(self.replica)
-        self.removals = Removals(self.replica, self.admission, self._out)
+        self.removals = Removals(self.replica, self.admission)
         self.clocks = Clocks(clock_ms)
         self.rejoin = Rejoin(self.replica, self._out, life)
         self._leader = Leader(self.replica, self._out, self._timestamp_ms)

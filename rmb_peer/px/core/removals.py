@@ -3,7 +3,6 @@
 from rmb_peer.px.core import messages as msg
 from rmb_peer.px.core.admission import Admission
 from rmb_peer.px.core.entries import name_of
-from rmb_peer.px.core.outbox import Outbox
 from rmb_peer.px.core.replica import Replica
 from rmb_peer.px.core.state import Snapshot
 
@@ -15,18 +14,17 @@ class Removals:
         notices: the synced commit index of each member that rejects this member as removed, by name.
     """
 
-    def __init__(self, replica: Replica, admission: Admission, outbox: Outbox) -> None:
+    def __init__(self, replica: Replica, admission: Admission) -> None:
         self.notices: dict[str, int] = {}
         self._replica = replica
         self._admission = admission
-        self._out = outbox
 
     def rejects_as_of(self, name: str) -> int:
         """Return this member's synced commit index, at least 1, if `name` must not be connected, and otherwise 0.
 
         The removed member exits when a majority has its removal, so an index that is only in memory must not count.
         """
-        return max(1, self._out.synced_mark) if self._is_removed(name) and not self._may_be_replaying() else 0
+        return max(1, self._replica.synced_mark) if self._is_removed(name) and not self._may_be_replaying() else 0
 
     def covers(self, cluster: str) -> bool:
         """Return whether the removals apply to a member of `cluster`: none, this one, or one before a recovery."""

@@ -65,6 +65,11 @@ class Replica:
         self._asked = (0, self.acceptor.promised)
         self._asked_s = float("-inf")
 
+    @property
+    def synced_mark(self) -> int:
+        """The highest commit index that a restart would find in the journal."""
+        return self._out.synced_mark
+
     def voters(self) -> tuple[str, ...]:
         """Return the ids of the members that vote on the next log entry.
 
