@@ -181,6 +181,7 @@ class LargeFetch:
                 have[number] = await make(number, range(start, start + size))
 
         await _run_concurrently(work, PARTS_UNDER_WAY)
+        self._has_stored_part = False  # a failed completion may discard all parts
         etag = await self._store.complete(*self._target, self._upload, list(have.values()))
         self._upload = ""
         return etag

@@ -108,14 +108,15 @@ async def test_an_unreadable_local_duplicate_hides_no_object_from_a_mirror_or_it
         assert read_bytes_answer(answer, piece.length) == [OBJECTS["a"]]
 
 
-@pytest.mark.parametrize("size", [SMALL, MEDIUM])
+@pytest.mark.parametrize("size", [SMALL, MEDIUM, LARGE])
 async def test_other_changes_do_not_repeat_the_download_of_a_refused_object(pair, monkeypatch, size):
     monkeypatch.setattr(failures, "RETRY_S_FIRST", NEVER_S)
     a, b = pair
     refused = ["/into/new"]
 
     def rule(request):
-        return rejection(413, "TooLarge") if request.method == "PUT" and urlsplit(request.url).path in refused else None
+        error = (400, "InvalidPart") if size == LARGE else (413, "TooLarge")
+        return rejection(*error) if any(is_write(request, path) for path in refused) else None
 
     intercept(b.store, rule)
     await a.store.put("out", "new", random.Random(3).randbytes(size))
