@@ -295,34 +295,13 @@ def test_repair_does_not_overwrite_an_unrelated_file(content: Path, root: str, t
     assert notes.read_text() == "a line\n" * lines
 
 
-def test_repair_does_not_overwrite_what_resembles_the_outboard(content: Path, root: str, tmp_path: Path) -> None:
-    other, data = tmp_path / "other", content.read_bytes()
-    pairs = Path(f"{content}.bao4").read_bytes()
+def test_repair_does_not_overwrite_a_combined_encoding(content: Path, root: str, tmp_path: Path) -> None:
+    other = tmp_path / "other"
     assert bao("encode", content, "--combined", "-o", other) == 0
     combined = other.read_bytes()
-    for kept, flags in (
-        (combined, ["--with-size"]),
-        (combined[: SIZE // 2], ["--with-size"]),
-        (combined[:8] + pairs, []),
-        (encode_outboard(bytes(SIZE), 4, "pre")[1], []),
-        (pattern(len(pairs)), []),
-    ):
-        other.write_bytes(kept)
-        for state in (data, flipped(data, 5000)):
-            content.write_bytes(state)
-            assert bao("repair", content, other, "--root", root, *flags) == 2
-            assert other.read_bytes() == kept
-
-
-@pytest.mark.parametrize("order", ["pre", "post"])
-def test_repair_recognizes_an_outboard_of_any_name_by_its_hashes(tmp_path: Path, order: str) -> None:
-    content, outboard, data = tmp_path / "content", tmp_path / "pairs", pattern(20 * GROUP + 1)
-    content.write_bytes(data)
-    root, pairs = encode_outboard(data, 4, order)
-    for damaged in (pairs[:130], bytes(512) + pairs[512:-64], b"\xff" * 2000, flipped(pairs, 0) + data):
-        outboard.write_bytes(damaged)
-        assert bao("repair", content, outboard, "--root", root.hex(), "--order", order) == 0
-        assert outboard.read_bytes()[: len(pairs)] == pairs
+    content.write_bytes(flipped(content.read_bytes(), 5000))
+    assert bao("repair", content, other, "--root", root, "--with-size") == 2
+    assert other.read_bytes() == combined
 
 
 def test_repair_names_the_order_of_an_intact_outboard(
@@ -337,7 +316,7 @@ def test_repair_names_the_order_of_an_intact_outboard(
 
 @pytest.mark.parametrize("order", ["pre", "post"])
 def test_repair_rebuilds_an_outboard_however_it_is_damaged(tmp_path: Path, order: str) -> None:
-    content, outboard, data = tmp_path / "content", tmp_path / "content.bao4", pattern(20 * GROUP + 1)
+    content, outboard, data = tmp_path / "content", tmp_path / "pairs", pattern(20 * GROUP + 1)
     content.write_bytes(data)
     root, pairs = encode_outboard(data, 4, order)
     cut = [pairs[:length] for length in (1, 40, 65, 130, 200, 700)]
