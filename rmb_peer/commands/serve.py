@@ -92,9 +92,9 @@ Exit code 0: its standard output is the response, declared as application/json w
 else as application/octet-stream, unless --schema is given. TypeScript peers read only JSON responses.
 Other exit codes: the caller gets an error with that code and the end of standard error as its message. Errors from
 serve itself: 400 malformed request, 102 request expired, 413 too much output, 500 the program did not start or was
-killed by a signal, 503 the service was stopped, 504 timeout. A timeout or cancellation kills the program and its
-children. After its exit, the response waits for the rest of its process group, such as tee or gzip. That is killed
-after 10 s without output, or half the time that was left, with a warning in the log: wait for slower children.
+killed by a signal, 503 the service was stopped, 504 timeout. After a timeout, or once the program has exited and its
+standard output is closed, everything left in its process group is killed. If that output stays open, children get
+half a second. Those that read a pipe, such as tee or gzip, may go on for as long as they compute or write.
 
 With --stream, a caller that accepts a stream (rmb-peer call --stream) gets the output as it appears, without a size
 limit, as application/octet-stream unless --schema is given. --timeout then limits the time without output. The program

@@ -1,36 +1,50 @@
-"""The processes that a program has left in its process group and its session."""
+"""The processes that a program has left in its process group or session. Only Linux shows them."""
 
 import os
 import signal
-import sys
-from collections.abc import Callable, Iterator
+import stat
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-_SEARCHES = 2  # a process may make a new group during the first
+
+def has_running_thread(leader: int) -> bool:
+    """Return whether a thread in the process group of `leader` computes or waits for a disk."""
+    for process in _members(leader):
+        with suppress(OSError):  # it has exited
+            states = (path.read_bytes().rpartition(b") ")[2][:1] for path in process.glob("task/*/stat"))
+            if any(state in (b"R", b"D") for state in states):
+                return True
+    return False
 
 
-def has_members(leader: int) -> bool:
-    """Return whether a process still runs in the process group of `leader`."""
-    try:
-        os.killpg(leader, 0)
-    except (ProcessLookupError, PermissionError):  # macOS gives EPERM for zombies
-        return False
-    return sys.platform != "linux" or any(_running(os.getpgid, leader))
+def kill_all_but_filters(leader: int, input_inode: int) -> bool:
+    """Kill the members of the process group of `leader` that are no filters, and return whether there were any.
+
+    The standard input of a filter is a pipe, other than the leader's own input, which has the inode `input_inode`.
+    """
+    has_killed = False
+    for process in _members(leader):
+        with suppress(OSError):  # it has exited, or has closed its input as `cat` does just before its exit
+            source = (process / "fd/0").stat()
+            if not stat.S_ISFIFO(source.st_mode) or source.st_ino == input_inode:
+                os.kill(int(process.name), signal.SIGKILL)
+                has_killed = True
+    return has_killed
 
 
 def kill_session(leader: int) -> None:
-    """Kill the session of `leader`, which includes the groups that timeout(1) or job control made. Needs Linux."""
-    for _ in range(_SEARCHES):
-        for pid in _running(os.getsid, leader):
-            with suppress(OSError):
-                os.killpg(os.getpgid(pid), signal.SIGKILL)
+    """Kill the process groups that timeout(1) or job control have made in the session of `leader`."""
+    for _ in range(2):  # a process may make a new group during the first search
+        for process in _members(leader, os.getsid):
+            with suppress(OSError):  # it has exited
+                os.killpg(os.getpgid(int(process.name)), signal.SIGKILL)
 
 
-def _running(leader_of: Callable[[int], int], leader: int) -> Iterator[int]:
-    """Yield the members of a group or session, without zombies: in a container, no process may reap them."""
+def _members(leader: int, leader_of: Callable[[int], int] = os.getpgid) -> list[Path]:
+    found = []
     for process in Path("/proc").glob("[0-9]*"):
-        pid = int(process.name)
         with suppress(OSError):  # it has exited
-            if leader_of(pid) == leader and (process / "stat").read_bytes().rpartition(b") ")[2][:1] != b"Z":
-                yield pid
+            if leader_of(int(process.name)) == leader:
+                found.append(process)
+    return found

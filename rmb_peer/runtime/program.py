@@ -4,17 +4,15 @@ import asyncio
 import contextlib
 import ctypes
 import logging
-import math
 import os
 import signal
 import sys
-import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, cast
 
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.process_group import has_members, kill_session
+from rmb_peer.runtime.process_group import has_running_thread, kill_all_but_filters, kill_session
 from rmb_peer.runtime.tasks import is_set_within
 
 AnyPath = str | bytes
@@ -25,9 +23,8 @@ PIPE_GRACE_S = 0.5
 """Seconds to wait for a killed program's output to close: a child that left its process group may hold the pipe."""
 REAP_S_MAX = 2.0
 """Seconds to wait for a killed program to exit, since it may hang in the kernel. The value is an estimate."""
-CHILDREN_S_MAX = 10.0
-"""Seconds without output that an exited program's children get. Nothing shows whether one is a filter or a daemon."""
-LOOK_EVERY_S = 0.02
+IDLE_CHILD_S = 0.5
+"""Seconds between looks at an exited program's children. If they sleep, and write nothing until the next, they end."""
 
 _LOG = get_logger("serve")
 _PR_SET_PDEATHSIG = 1  # prctl(2), Linux
@@ -65,7 +62,6 @@ async def run(
     may_leave_children: bool = False,
     attach: Callable[[asyncio.ReadTransport], object] | None = None,
     is_paused: Callable[[], bool] = bool,
-    time_left_s: Callable[[], float] = lambda: math.inf,
 ) -> int:
     """Run a program once, without a shell. Cancelling kills the program and its session.
 
@@ -79,10 +75,9 @@ async def run(
         executable: the file to run, instead of searching the `PATH` of `environment`.
         ends_with_us: terminate the program when this process dies.
         may_leave_children: let children outlive the program, and return once all have closed the output pipes.
-            Otherwise its process group has a limited time to finish, and is then killed.
+            Otherwise the process group is killed once the program has exited and its output has ended.
         attach: receives the pipe of standard output, to pause and resume reading from it.
-        is_paused: returns whether reading is paused, which blocks the children. That time does not count.
-        time_left_s: returns the seconds until the result is needed. The children get at most half of them.
+        is_paused: returns whether reading is paused, so that a silent pipe says nothing about its writers.
 
     Returns:
         the exit code, or the negated number of the signal that terminated the program.
@@ -101,8 +96,7 @@ async def run(
         start_new_session=True,
         preexec_fn=end_with_parent if ends_with_us else None,
     )
-    ending = watcher.over.wait() if may_leave_children else watcher.end_children(is_paused, time_left_s)
-    over = asyncio.ensure_future(ending)
+    over = asyncio.ensure_future(watcher.over.wait() if may_leave_children else watcher.end_children(is_paused))
     stopped = asyncio.ensure_future(stop.wait())
     try:
         if attach is not None:
@@ -111,11 +105,11 @@ async def run(
             watcher.feed(payload)
         await asyncio.wait({over, stopped}, return_when=asyncio.FIRST_COMPLETED)
         if not over.done():
-            _kill_all(transport.get_pid())
+            _interrupt(transport.get_pid())
             await asyncio.wait({over}, timeout=PIPE_GRACE_S)
     finally:
         if not over.done():
-            _kill_all(transport.get_pid())
+            _interrupt(transport.get_pid())
         over.cancel()
         stopped.cancel()
         with contextlib.closing(transport):  # closing first could reap the program, and asyncio would report 255
@@ -124,7 +118,7 @@ async def run(
     return -signal.SIGKILL if code is None else code
 
 
-def _kill_all(leader: int) -> None:
+def _interrupt(leader: int) -> None:
     kill_group(leader)
     kill_session(leader)
 
@@ -138,7 +132,9 @@ class _Watcher(asyncio.SubprocessProtocol):
     def __init__(self, output: Write, errors: Write | None) -> None:
         self._writes = {_STDOUT: output} | ({} if errors is None else {_STDERR: errors})
         self._open_pipes = set(self._writes)
-        self._has_written = False
+        self._output_ended = asyncio.Event()
+        self._was_active = False
+        self._input_inode = 0
         self._transport: Any = None
         self.over = asyncio.Event()
         self.exited = asyncio.Event()
@@ -148,41 +144,44 @@ class _Watcher(asyncio.SubprocessProtocol):
 
     def feed(self, payload: bytes) -> None:
         stdin = cast(asyncio.WriteTransport, self._transport.get_pipe_transport(_STDIN))
+        with contextlib.suppress(AttributeError, ValueError):  # uvloop uses a socket; or the program has closed it
+            self._input_inode = os.fstat(stdin.get_extra_info("pipe").fileno()).st_ino
         stdin.write(payload)
         stdin.close()  # flushes first; harmless if the program has closed the pipe
 
-    async def end_children(self, is_paused: Callable[[], bool], time_left_s: Callable[[], float]) -> None:
-        """After the program's exit, wait a limited time for its process group to end, kill it, and wait for `over`."""
+    async def end_children(self, is_paused: Callable[[], bool]) -> None:
+        """Kill the process group after the program's exit and the end of its output, and wait for `over`.
+
+        A filter such as `tee` or `gzip` still writes after the exit, so it is spared until it is idle.
+        """
         await self.exited.wait()
         leader = self._transport.get_pid()
-        left_s = time_left_s() / 2
-        silent_s = 0.0
-        while has_members(leader):
-            if left_s <= 0 or silent_s >= CHILDREN_S_MAX:
-                text = "the program left processes running; they were killed, so their output or work may be incomplete"
-                event(_LOG, logging.WARNING, text, advice="wait for them in the program, or end them there")
+        self._was_active = True
+        while not await is_set_within(self._output_ended, IDLE_CHILD_S):
+            is_idle = not self._was_active
+            if kill_all_but_filters(leader, self._input_inode) or is_idle:
+                text = "the program left processes that held its standard output; they were killed"
+                event(_LOG, logging.WARNING, text, advice="wait for them in the program, or redirect their output")
+            if is_idle:
                 break
-            began_s = time.monotonic()
-            self._has_written = False
-            await asyncio.sleep(LOOK_EVERY_S)
-            passed_s = 0.0 if is_paused() else time.monotonic() - began_s
-            left_s -= passed_s
-            silent_s = 0.0 if self._has_written else silent_s + passed_s
+            self._was_active = is_paused() or has_running_thread(leader)
         kill_group(leader)
         await self.over.wait()
 
     def pipe_data_received(self, fd: int, data: bytes) -> None:
-        self._has_written |= fd == _STDOUT
+        self._was_active |= fd == _STDOUT
         self._writes[fd](data)
 
     def pipe_connection_lost(self, fd: int, exc: Exception | None) -> None:
         self._open_pipes.discard(fd)
+        if fd == _STDOUT:
+            self._output_ended.set()
         self._check_over()
 
     def process_exited(self) -> None:
         self.exited.set()
         if self._transport.is_closing():  # if the start is cancelled, asyncio kills only the program itself
-            _kill_all(self._transport.get_pid())
+            _interrupt(self._transport.get_pid())
         self._check_over()
 
     def _check_over(self) -> None:

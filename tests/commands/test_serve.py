@@ -180,17 +180,22 @@ async def test_the_asker_hears_why_a_script_cannot_be_started(tmp_path: Path, re
 
 
 @pytest.mark.slow
-async def test_a_timeout_ends_the_children_of_a_program(tmp_path: Path, redis_url: str, redis: Redis) -> None:
+@pytest.mark.parametrize("ending", ["exits", "times out"])
+async def test_nothing_of_a_program_is_left_running(tmp_path: Path, redis_url: str, redis: Redis, ending: str) -> None:
+    """When the program ends, or its time is over, its children end, too."""
     pid_file = tmp_path / "pid"
-    script = f"sleep 300 & echo $! >{pid_file}; wait"
+    wait = "wait" if ending == "times out" else "true"
+    script = f"sleep 300 & echo $! >{pid_file}; {wait}"
 
     async def child_of_a_run() -> str:
         made = await ask(redis, request())
-        assert made["err"] is not None
+        assert (made["err"] is None) is (ending == "exits")
         return pid_file.read_text()  # empty if the timeout came before the child
 
     pid_file.touch()
-    async with serving(redis_url, "--timeout", "1", "--", "sh", "-c", script):
+    async with serving(
+        redis_url, "--timeout", "1" if ending == "times out" else str(NEVER_S), "--", "sh", "-c", script
+    ):
         child = int(await until(child_of_a_run))
         await until(lambda: not _runs(child))
 

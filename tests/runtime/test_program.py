@@ -8,14 +8,11 @@ import sys
 import time
 from contextlib import suppress
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
-from rmb_peer.commands.serving import handler
 from rmb_peer.runtime import program
 from rmb_peer.runtime.program import run
-from rmb_peer.sdk.handling import Request
 from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
 SHELL = ("/bin/sh", "-c")
@@ -41,7 +38,7 @@ async def test_payload_in_output_and_errors_apart() -> None:
 @pytest.mark.parametrize("how", ["stopped", "cancelled", "ended"])
 async def test_nothing_is_left(how: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog) -> None:
     """A child in the background ends with the program, when that is stopped, cancelled, or ends by itself."""
-    monkeypatch.setattr(program, "CHILDREN_S_MAX", 0.01)
+    monkeypatch.setattr(program, "IDLE_CHILD_S", 0.01)
     stop, ended = asyncio.Event(), how == "ended"
     script = f"sleep 600 & echo $! > {tmp_path}/new; mv {tmp_path}/new {tmp_path}/pid; {'true' if ended else 'wait'}"
     running = asyncio.ensure_future(run([*SHELL, script], PATH, bytearray().extend, stop=stop))
@@ -68,39 +65,37 @@ async def test_nothing_is_left_of_a_program_that_is_cancelled_while_its_pipes_ar
     await until(lambda: not _runs(child))
 
 
-@pytest.mark.parametrize("script", ["while :; do echo .; done &", "sleep 600 | while :; do echo .; done &"])
-async def test_a_child_gets_only_part_of_the_time_that_is_left(script, monkeypatch, caplog) -> None:
-    monkeypatch.setattr(program, "CHILDREN_S_MAX", NEVER_S)
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+@pytest.mark.parametrize(
+    "script",
+    [
+        "while :; do echo .; done &",
+        "exec 3<&0; while :; do :; done <&3 &",
+        "while :; do echo .; done | cat &",
+    ],
+    ids=["writes", "has the request's input", "feeds a filter"],
+)
+async def test_a_busy_child_that_is_no_filter_ends_with_the_program(script, monkeypatch) -> None:
+    monkeypatch.setattr(program, "IDLE_CHILD_S", 0.01)
     async with asyncio.timeout(PATIENCE_S):
-        assert await run([*SHELL, script], PATH, len, stop=asyncio.Event(), time_left_s=lambda: 0.1) == 0
-    assert "were killed" in caplog.text
+        assert await run([*SHELL, script], PATH, len, stop=asyncio.Event()) == 0
 
 
-@pytest.mark.parametrize(("now_s", "ended_s"), [(99.9, 0), (0, NEVER_S - 0.1)], ids=["caller", "time limit"])
-async def test_serve_responds_in_time_although_a_child_stays(now_s, ended_s, monkeypatch) -> None:
-    monkeypatch.setattr(program, "CHILDREN_S_MAX", NEVER_S)
-    monkeypatch.setattr(handler, "time", SimpleNamespace(time=lambda: now_s, monotonic=[ended_s, ended_s, 0].pop))
-    serve = handler.ProgramHandler([*SHELL, "sleep 600 & echo hi"], NEVER_S, 100, None)
-    async with asyncio.timeout(PATIENCE_S):
-        assert await serve(Request("7", "x", b"", None, None, "u", 100)) == handler.Payload(b"hi\n", None)
+def in_a_filter(commands: str, folder: Path) -> list[str]:
+    """A program that exits once `commands` have begun in a child that reads a pipe."""
+    return [*SHELL, f": | {{ : > {folder}/begun; {commands}; }} & until [ -e {folder}/begun ]; do :; done"]
 
 
-async def test_output_renews_the_time_of_the_children(monkeypatch) -> None:
+AFTER_EXIT = "while kill -0 $$ 2>/dev/null; do :; done"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+async def test_a_filter_that_computes_completes_the_output(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(program, "IDLE_CHILD_S", 0.001)
     written = bytearray()
-    # By this clock, each byte takes 9 s.
-    monkeypatch.setattr(program, "time", SimpleNamespace(monotonic=lambda: 9 * len(written)))
-    script = "(while kill -0 $$; do :; done; for i in 1 2 3 4 5 6; do printf .; sleep 0.05; done) 2>&- &"
-    await run([*SHELL, script], PATH, written.extend, stop=asyncio.Event())
-    assert written == b"......"
-
-
-@pytest.mark.parametrize("target", ["", "> file"])
-async def test_a_child_finishes_its_work_after_the_exit(target, tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr(program, "CHILDREN_S_MAX", NEVER_S)
-    written = bytearray()
-    script = f"cd {tmp_path}; : > file; (while kill -0 $$; do :; done; sleep 0.1; echo late) {target} 2>&- &"
-    assert await run([*SHELL, script], PATH, written.extend, stop=asyncio.Event()) == 0
-    assert written + (tmp_path / "file").read_bytes() == b"late\n"
+    command = in_a_filter(f"{AFTER_EXIT}; while [ $((i += 1)) -lt 20000 ]; do :; done; echo late", tmp_path)
+    assert await run(command, PATH, written.extend, stop=asyncio.Event()) == 0
+    assert written == b"late\n"
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
@@ -120,9 +115,8 @@ async def test_only_an_interrupted_program_takes_its_other_process_groups_along(
     await until(lambda: not _runs(child))
 
 
-async def test_a_filter_that_waits_for_a_slow_reader_completes_the_output(monkeypatch) -> None:
-    monkeypatch.setattr(program, "CHILDREN_S_MAX", 0.001)
-    monkeypatch.setattr(program, "LOOK_EVERY_S", 0.001)
+async def test_a_filter_that_waits_for_a_slow_reader_completes_the_output(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(program, "IDLE_CHILD_S", 0.001)
     pipes, looks, written = [], itertools.count(), bytearray()
 
     def attach(pipe: asyncio.ReadTransport) -> None:
@@ -131,10 +125,11 @@ async def test_a_filter_that_waits_for_a_slow_reader_completes_the_output(monkey
 
     def is_paused() -> bool:
         if next(looks) == 20:
+            monkeypatch.setattr(program, "IDLE_CHILD_S", NEVER_S)
             pipes[0].resume_reading()
         return True
 
-    command = [*SHELL, "head -c 1000000 /dev/zero &"]
+    command = in_a_filter("head -c 1000000 /dev/zero", tmp_path)
     code = await run(command, PATH, written.extend, stop=asyncio.Event(), attach=attach, is_paused=is_paused)
     assert (code, len(written)) == (0, 1_000_000)
 

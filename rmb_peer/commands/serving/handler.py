@@ -75,12 +75,6 @@ class ProgramHandler:
             self.counts.errors[TOOK_TOO_LONG] += 1
             raise ServiceError(TOOK_TOO_LONG, f"the program wrote nothing for {self.timeout_s:g} s") from None
 
-    def _time_left_s(self, request: Request, began_s: float) -> float:
-        """Return the seconds until the time limit, or until a caller that still waits gives up."""
-        left_s = began_s + self.timeout_s - time.monotonic()
-        caller_s = request.ends_at_s - time.time()
-        return left_s if request.one_way or caller_s <= 0 else min(left_s, caller_s)
-
     async def _run(self, request: Request, streamed: StreamedOutput | None) -> Payload:
         event(_LOG, logging.DEBUG, "program started", uid=request.uid, source=request.source)
         begin = time.monotonic()
@@ -92,7 +86,6 @@ class ProgramHandler:
                 timeout_s=self.timeout_s if streamed is None else None,
                 output_bytes_max=None if request.one_way else self.output_bytes_max,
                 streamed=streamed,
-                time_left_s=lambda: self._time_left_s(request, begin) if streamed is None else self.timeout_s,
             )
         ms = round((time.monotonic() - begin) * 1000, 3)
         event(

@@ -1,9 +1,8 @@
 """Execution of the program that handles a request, with limits on time and output size."""
 
 import asyncio
-import math
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
 
@@ -56,11 +55,10 @@ async def run_program(
     timeout_s: float | None,
     output_bytes_max: int | None,
     streamed: StreamedOutput | None = None,
-    time_left_s: Callable[[], float] = lambda: math.inf,
 ) -> Result:
     """Run `program` without a shell.
 
-    Its children are killed if they outlast it for too long, at a limit, or if the call is cancelled.
+    Its process group is killed when it has exited and its output has ended, at a limit, or if the call is cancelled.
 
     Args:
         program: the command and its arguments.
@@ -69,7 +67,6 @@ async def run_program(
         timeout_s: the time limit; `None` for no limit.
         output_bytes_max: maximum size of standard output; `None` discards it.
         streamed: receives standard output as it appears, instead of the result. Its total size is then not limited.
-        time_left_s: returns the seconds until the result is needed.
 
     Returns:
         the result. A failure of the program is a result, not an exception.
@@ -104,7 +101,6 @@ async def run_program(
                 ends_with_us=True,
                 attach=None if streamed is None else streamed.attach,
                 is_paused=bool if streamed is None else streamed.is_full,
-                time_left_s=time_left_s,
             )
     except TimeoutError:
         ending = ProgramEnding.TIMED_OUT
