@@ -4,9 +4,11 @@ import asyncio
 import logging
 import signal
 import socket
+import time
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass
+from functools import partial
 
 from rmb_peer.connections.connection import LOCAL_RESET, Connection, Reset
 from rmb_peer.connections.connections import Connections, NoGateway
@@ -43,18 +45,23 @@ class Target:
 
 
 async def _open(connections: Connections, client: Client, target: Target, waiting: WaitingClient | None) -> Connection:
-    """Fail at once if a gateway is offline, unless that would discard the bytes of a client that cannot be told."""
-    try:
-        return await connections.open(client, target.site, target.command, PROTOCOL, target.timeout_s)
-    except (RelayError, NoGateway) as error:
-        is_offline = isinstance(error, NoGateway) or OFFLINE in error.text
-        if not (is_offline and waiting and (waiting.has_written() if target.waits else waiting.has_finished_writing())):
-            raise
-    with suppress(TimeoutError):  # the second attempt reports the missing gateway
-        async with asyncio.timeout(target.timeout_s):
-            while not await connections.program.link.is_available():  # noqa: ASYNC110 - the link has no event for it
-                await asyncio.sleep(LOOK_EVERY_S)
-    return await connections.open(client, target.site, target.command, PROTOCOL, target.timeout_s, fail_fast=False)
+    """Fail at once if a gateway is offline, unless the target waits, or the client cannot be told any more."""
+    attempt = partial(connections.open, client, target.site, target.command, PROTOCOL, target.timeout_s)
+    if not target.waits:
+        try:
+            return await attempt()
+        except (RelayError, NoGateway, StoreUnavailable) as error:
+            is_offline = not isinstance(error, RelayError) or OFFLINE in error.text
+            if not (is_offline and waiting and waiting.has_finished_writing()):
+                raise
+    until_s = time.monotonic() + target.timeout_s
+    while True:
+        try:
+            return await attempt(fail_fast=False)
+        except (NoGateway, StoreUnavailable):  # no byte has been sent, so another opening repeats none
+            if time.monotonic() >= until_s:
+                raise
+        await asyncio.sleep(LOOK_EVERY_S)
 
 
 async def _forward(

@@ -41,18 +41,14 @@ class WaitingClient:
             return True
         return False
 
-    def has_written(self) -> bool:
-        """Return whether bytes of the client are waiting."""
-        try:
-            return bool(self._socket.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT))
-        except OSError:
-            return False
-
     def has_finished_writing(self) -> bool:
         """Return whether the client has sent bytes and ended its input, so that it may never notice a reset."""
         poll = select.poll()
         poll.register(self._socket, getattr(select, "POLLRDHUP", select.POLLHUP))
-        return bool(poll.poll(0)) and self.has_written()
+        try:
+            return bool(poll.poll(0) and self._socket.recv(1, socket.MSG_PEEK))
+        except OSError:
+            return False
 
     @asynccontextmanager
     async def watched(self) -> AsyncIterator[None]:

@@ -17,7 +17,7 @@ import pytest_asyncio
 from rmb_peer.apps import rights
 from rmb_peer.cli import main
 from rmb_peer.connections import gateway_link, tcp_service, turns, waiting_client
-from rmb_peer.connections.connections import Connections
+from rmb_peer.connections.connections import Connections, NoGateway
 from rmb_peer.connections.core import frames, limits
 from rmb_peer.connections.core.frames import Kind, Side, parse_message
 from rmb_peer.connections.forwarder import Forwarder, Target
@@ -26,8 +26,8 @@ from rmb_peer.connections.tcp_service import TcpService
 from rmb_peer.gateway.builtin_commands.offered_commands import read_offered
 from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.queues import keys
-from rmb_peer.queues.keys import CONNECTION_ADVERT
 from rmb_peer.sdk import Client, RemoteError, Service, request_reader
+from rmb_peer.sdk.errors import StoreUnavailable
 from tests.sdk.test_service import serving
 from tests.support.ipv6 import hosts_without_ipv6 as hosts_without_ipv6
 from tests.support.ipv6 import needs_ipv6
@@ -662,36 +662,39 @@ async def test_resets_from_both_sites_arrive_when_the_gateway_is_back(setup, mon
     await is_reset(server, client)
 
 
-@pytest.mark.parametrize("side", ["near", "far"])
-async def test_with_the_wait_flag_a_client_that_has_written_waits_for_either_gateway(setup, side):
+@pytest.mark.parametrize("absent", ["far gateway", "near gateway", "near Redis"])
+async def test_with_the_wait_flag_a_client_waits_before_it_has_written(setup, monkeypatch, absent):
     await setup.serve()
     await setup.forward(waits=True)
     await setup.pair()
+    connections, attempts = setup.forwarder._connections, []
+    open_ = connections.open
+    failures = {"near gateway": [NoGateway(501, "stopped")], "near Redis": [StoreUnavailable("stopped")]}.get(absent)
 
-    async def has_no_link():
-        return not await setup.forwarder._connections.program.link.is_available()
+    async def after_failures(*arguments, **options):
+        attempts.append(options)
+        if failures:
+            raise failures.pop()
+        return await open_(*arguments, **options)
 
-    gateway = getattr(setup, side).gateway
-    await gateway.stop()
+    monkeypatch.setattr(connections, "open", after_failures)
+    if absent == "far gateway":
+        await setup.far.gateway.stop()
     try:
-        if side == "near":  # as with an embedded Redis, which stops too
-            await setup.near.redis.delete(CONNECTION_ADVERT)
-            await until(has_no_link)
-        client = setup.stack.enter_context(socket.create_connection(("127.0.0.1", setup.port)))
-        client.sendall(b"report")
-        with pytest.raises(ConnectionResetError):  # a later client, which has written nothing
-            await (await setup.connect())[0].read()
+        with socket.create_connection(("127.0.0.1", setup.port)) as client:
+            await until(lambda: attempts)
+            client.sendall(b"report")
     finally:
-        await gateway.start()
-    assert setup.forwarder._connections.counts["rejected"] == 1
+        if absent == "far gateway":
+            await setup.far.gateway.start()
+    assert attempts[0] == {"fail_fast": False}
     reader, _ = await asyncio.wait_for(setup.accepted.get(), PATIENCE_S)
-    assert await reader.readexactly(6) == b"report"
+    assert await reader.read() == b"report"
 
 
-@pytest.mark.parametrize("waits", [False, True])
-async def test_only_a_client_that_has_finished_writing_waits_for_an_offline_site(setup, caplog, waits):
+async def test_only_a_client_that_has_finished_writing_waits_for_an_offline_site(setup, caplog):
     await setup.serve()
-    await setup.forward(waits=waits)
+    await setup.forward()
     await setup.pair()
     await setup.far.gateway.stop()
     try:
