@@ -669,7 +669,7 @@ async def test_with_the_wait_flag_a_client_waits_before_it_has_written(setup, mo
     await setup.pair()
     connections, attempts = setup.forwarder._connections, []
     open_ = connections.open
-    failures = {"near gateway": [NoGateway(501, "stopped")], "near Redis": [StoreUnavailable("stopped")]}.get(absent)
+    failures = {"near gateway": [NoGateway(501, "stopped")], "near Redis": [StoreUnavailable("", "")]}.get(absent)
 
     async def after_failures(*arguments, **options):
         attempts.append(options)
