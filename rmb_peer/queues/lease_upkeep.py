@@ -5,9 +5,9 @@ import hashlib
 import logging
 import re
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, cast
 
 from redis.asyncio import Redis
 from redis.exceptions import ResponseError
@@ -77,7 +77,7 @@ async def let_workers_finish(redis: Redis) -> None:
     until_s = time.monotonic() + FINISH_S_MAX
     try:
         async with asyncio.timeout(_READ_S_MAX):
-            if not await redis.execute_command("EVAL", _PAUSE, 1, keys.STOPPING):
+            if not await cast(Awaitable[int], redis.eval(_PAUSE, 1, keys.STOPPING)):
                 return
             held = await _held(redis, await announced_leases(redis))
         if not held:
