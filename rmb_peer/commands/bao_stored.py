@@ -89,7 +89,7 @@ def open_stored(
                 return OpenedContent(store(most))
             if _is_possible(damage(most, last=False), lambda: not _fitting_logs(size, has)):
                 return OpenedContent(store(most), _wrong_size_text(arguments, size, most - group_bytes(log), most))
-    if pairs_bytes(size, log) + front != has and (logs := _fitting_logs(size, has - front)):
+    if has and pairs_bytes(size, log) + front != has and (logs := _fitting_logs(size, has - front)):
         raise WrongArgument(
             f"{printable(str(arguments.outboard))} has {has} bytes, and for chunk log {log} it should have "
             f"{pairs_bytes(size, log) + front}: use --chunk-log {logs[0]}"

@@ -304,6 +304,15 @@ def test_repair_does_not_overwrite_a_combined_encoding(content: Path, root: str,
     assert other.read_bytes() == combined
 
 
+def test_repair_fills_an_empty_outboard_that_would_fit_a_larger_chunk_log(tmp_path: Path) -> None:
+    content, empty, data = tmp_path / "content", tmp_path / "empty", pattern(300_000)
+    content.write_bytes(data)
+    empty.touch()
+    root, pairs = encode_outboard(data, 4, "pre")
+    assert bao("repair", content, empty, "--root", root.hex()) == 0
+    assert empty.read_bytes() == pairs
+
+
 def test_repair_names_the_order_of_an_intact_outboard(
     content: Path, root: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
