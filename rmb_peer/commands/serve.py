@@ -94,7 +94,7 @@ Other exit codes: the caller gets an error with that code and the end of standar
 serve itself: 400 malformed request, 102 request expired, 413 too much output, 500 the program did not start or was
 killed by a signal, 503 the service was stopped, 504 timeout. After a timeout, or once the program has exited and its
 standard output is closed, everything left in its process group is killed. If that output stays open, children get
-half a second. Those that read a pipe, such as tee or gzip, may go on for as long as they compute or write.
+half a second. Those that read a pipe, such as tee or gzip, may go on for 5 s while they compute or write.
 
 With --stream, a caller that accepts a stream (rmb-peer call --stream) gets the output as it appears, without a size
 limit, as application/octet-stream unless --schema is given. --timeout then limits the time without output. The program

@@ -25,6 +25,8 @@ REAP_S_MAX = 2.0
 """Seconds to wait for a killed program to exit, since it may hang in the kernel. The value is an estimate."""
 IDLE_CHILD_S = 0.5
 """Seconds between looks at an exited program's children. If they sleep, and write nothing until the next, they end."""
+FILTERS_S_MAX = 5.0
+"""Seconds that filters get after the exit, apart from pauses of the reader. A helper may only have inherited a pipe."""
 
 _LOG = get_logger("serve")
 _PR_SET_PDEATHSIG = 1  # prctl(2), Linux
@@ -152,19 +154,22 @@ class _Watcher(asyncio.SubprocessProtocol):
     async def end_children(self, is_paused: Callable[[], bool]) -> None:
         """Kill the process group after the program's exit and the end of its output, and wait for `over`.
 
-        A filter such as `tee` or `gzip` still writes after the exit, so it is spared until it is idle.
+        A filter such as `tee` or `gzip` still writes after the exit, so it is spared until it is idle or overdue.
         """
         await self.exited.wait()
         leader = self._transport.get_pid()
         self._was_active = True
+        left_s = FILTERS_S_MAX
         while not await is_set_within(self._output_ended, IDLE_CHILD_S):
-            is_idle = not self._was_active
+            is_idle = not self._was_active or left_s <= 0
             if kill_all_but_filters(leader, self._input_inode) or is_idle:
                 text = "the program left processes that held its standard output; they were killed"
                 event(_LOG, logging.WARNING, text, advice="wait for them in the program, or redirect their output")
             if is_idle:
                 break
-            self._was_active = is_paused() or has_running_thread(leader)
+            paused = is_paused()
+            left_s -= 0 if paused else IDLE_CHILD_S
+            self._was_active = paused or has_running_thread(leader)
         kill_group(leader)
         await self.over.wait()
 

@@ -86,12 +86,22 @@ def in_a_filter(commands: str, folder: Path) -> list[str]:
     return [*SHELL, f": | {{ : > {folder}/begun; {commands}; }} & until [ -e {folder}/begun ]; do :; done"]
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+async def test_a_child_that_only_looks_like_a_filter_ends_too(tmp_path, monkeypatch, caplog) -> None:
+    monkeypatch.setattr(program, "IDLE_CHILD_S", 0.01)
+    monkeypatch.setattr(program, "FILTERS_S_MAX", 0.05)
+    async with asyncio.timeout(PATIENCE_S):
+        assert await run(in_a_filter("while :; do echo .; done", tmp_path), PATH, len, stop=asyncio.Event()) == 0
+    assert "were killed" in caplog.text
+
+
 AFTER_EXIT = "while kill -0 $$ 2>/dev/null; do :; done"
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 async def test_a_filter_that_computes_completes_the_output(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(program, "IDLE_CHILD_S", 0.001)
+    monkeypatch.setattr(program, "FILTERS_S_MAX", NEVER_S)
     written = bytearray()
     command = in_a_filter(f"{AFTER_EXIT}; while [ $((i += 1)) -lt 20000 ]; do :; done; echo late", tmp_path)
     assert await run(command, PATH, written.extend, stop=asyncio.Event()) == 0
