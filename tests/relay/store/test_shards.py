@@ -247,7 +247,7 @@ async def test_two_processes_serve_the_other_shards(
     monkeypatch.setattr("relay.monitoring.probe.PROBE_S_MAX", LONG_S)
     sick = shard_of(key)
     sender, receiver, away = twins(lambda n: n != sick, 3, 400 + 100 * (key == PROCESSES))
-    ill, other_ill = twins(lambda n: n == sick, 2, 400)
+    ill, other_ill = twins(lambda n: n == sick, 2, 400 + 100 * (key == PROCESSES))
     config = RelayConfig(
         redis_url=nodes[0].url,
         domains=(DOMAIN,),
