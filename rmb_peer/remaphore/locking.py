@@ -159,16 +159,18 @@ class Lock:
         """
         loop = asyncio.get_running_loop()
         give_up_s = 0.0
+        opened = None
         while True:
             try:
-                return await self._acquire_here(*await self._open())
+                opened = await self._open()
+                return await self._acquire_here(*opened)
             except Lost as error:
                 self._notes.log(f"Connection lost: {error}")
             except LinkError as error:
                 if self.failure is None:
                     give_up_s = loop.time() + ELECTION_S
                 may_be_electing = self._may_be_replicated and loop.time() <= give_up_s
-                is_paused = isinstance(error, Unanswered) and self._what.waits
+                is_paused = isinstance(error, Unanswered) and self._what.waits and opened is not None
                 if isinstance(error, Denied) or not (may_be_electing or is_paused):
                     raise
                 self.failure = error
