@@ -155,10 +155,10 @@ async def test_children_may_be_waited_for() -> None:
 def _runs(pid: int) -> bool:
     try:
         os.kill(pid, 0)
-    except ProcessLookupError:
+        stat = Path(f"/proc/{pid}/stat")
+        return not stat.exists() or stat.read_text().rpartition(")")[2].split()[0] != "Z"  # an unreaped orphan
+    except (ProcessLookupError, FileNotFoundError):  # it may end between the steps
         return False
-    stat = Path(f"/proc/{pid}/stat")
-    return not stat.exists() or stat.read_text().rpartition(")")[2].split()[0] != "Z"  # an orphan that nobody reaps
 
 
 async def test_a_killed_program_reports_its_signal_although_asyncio_is_late(monkeypatch: pytest.MonkeyPatch) -> None:
