@@ -163,7 +163,7 @@ async def test_the_upload_of_a_large_response_delays_no_heartbeat(redis_url, red
         async with serving(service):
             try:
                 await until(lambda: door.has_seen_upload)
-                for _ in range(2):  # one heartbeat may have been under way
+                for _ in range(2):  # one heartbeat may have been in flight
                     await redis.delete(keys.COMMANDS)
                     await until(lambda: redis.exists(keys.COMMANDS))
             finally:
