@@ -107,7 +107,7 @@ class _Debtor:
         after: the last fetched report, until the twin has responded to its acknowledgement.
         awaited: the member of `keys.AWAITED_DEADLINES` that was last found for it, which spares a search.
         delivered: set when it has stored a request.
-        restarted: set when it has announced a run that is not audited yet, or may have left.
+        restarted: set when an audit is due, as after a new run, or when it may have left.
     """
 
     twin: int
@@ -194,13 +194,17 @@ class Fetcher:
             debtor.restarted.set()
             debtor.delivered.set()
 
-    def _expect(self, twin: int) -> None:
+    def _expect(self, twin: int, resent: Sequence[str] = ()) -> None:
+        if self._tasks is None:
+            return
         if (debtor := self._debtors.get(twin)) is not None:
             debtor.active_s = time.monotonic()
             debtor.delivered.set()
-        elif self._tasks is not None:
+        else:
             self._debtors[twin] = debtor = _Debtor(twin, self._shared.timing.timeout_s)
             self._tasks.create_task(self._serve(debtor))
+        if resent and self._give_up is not None:
+            self._tasks.create_task(self._audit_resent(debtor, resent))
 
     async def _serve(self, debtor: _Debtor) -> None:
         while True:
@@ -250,22 +254,32 @@ class Fetcher:
 
     async def _audit(self, debtor: _Debtor) -> None:
         """Ask a twin about every request that is awaited from it, and fail those that it has lost."""
-        assert self._give_up is not None
         runs = set[int]()
-        lost = 0
         debtor.restarted.clear()
         async for asked in self._awaited_uids(debtor.twin):
-            if (response := await self._request(debtor, Batch(check=asked))) is None:
+            if (run := await self._ask(debtor, asked)) is None:
+                self._audited.drop(debtor.twin)
                 debtor.paused_until_s = 0.0  # a fetch will show the run again
                 return
-            runs.add(response.run)
-            lost += await self._give_up(debtor.twin, list(set(asked).intersection(response.unknown)))
+            runs.add(run)
             await asyncio.sleep(self._shared.timing.retry_first_s)  # a twin can cause any number of audits
         if len(runs) == 1:
             self._audited.put(debtor.twin, runs.pop())
-        if lost:
+
+    async def _audit_resent(self, debtor: _Debtor, uids: Sequence[str]) -> None:
+        """Ask about requests that the twin may have stored and lost before an audit, which did not await them yet."""
+        if await self._ask(debtor, uids) is None:
+            debtor.restarted.set()
+
+    async def _ask(self, debtor: _Debtor, uids: Sequence[str]) -> int | None:
+        """Fail those of the requests that a twin has lost. Return its run, or `None` if it has not responded."""
+        assert self._give_up is not None
+        if (response := await self._request(debtor, Batch(check=uids))) is None:
+            return None
+        if lost := await self._give_up(debtor.twin, list(set(uids).intersection(response.unknown))):
             text = "a twin has lost durable messages that it had acknowledged; they have failed"
             event(_LOG, logging.WARNING, text, twin=debtor.twin, messages=lost, advice="see `rmb-peer dead`")
+        return response.run
 
     async def _owes(self, debtor: _Debtor) -> bool:
         if await self._shared.queue.store.call(("ZSCORE", keys.AWAITED_DEADLINES, debtor.awaited)) is not None:

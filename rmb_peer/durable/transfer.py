@@ -104,7 +104,8 @@ class Shared:
         batch_bytes: the size limit of a batch of several messages.
         waiting: the number of destinations that wait for their turn.
         large_sizes: the sizes of the messages that count against `LARGE_BYTES_MAX`.
-        on_delivered: called with a twin that has stored requests, and so owes reports.
+        on_delivered: called with a twin that has stored requests, and so owes reports, and with the uids of those
+            that it may have had for some time.
         run: see `Batch.run`.
         accounts: says whom twin ids stand for; without it, messages that have no account go to any.
         guests: the sites of partner networks.
@@ -119,7 +120,7 @@ class Shared:
     waiting: int = 0
     large: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(LARGE_MAX))
     large_sizes: list[int] = field(default_factory=list, kw_only=True)
-    on_delivered: Callable[[int], None] = field(default=lambda _: None, kw_only=True)
+    on_delivered: Callable[[int, Sequence[str]], None] = field(default=lambda _twin, _resent: None, kw_only=True)
     run: int = field(default_factory=new_run, kw_only=True)
     accounts: Accounts | None = field(default=None, kw_only=True)
     guests: Container[int] = field(default=(), kw_only=True)
@@ -222,6 +223,7 @@ class Transfer:
         self._batches = 0
         self._large = ExitStack()
         self._sent_before = ""
+        self._acknowledged_end = 0
         self._account = b""
 
     async def run(self) -> Interruption | None:
@@ -336,7 +338,7 @@ class Transfer:
                 return Interruption("an earlier batch has not arrived")
             if ack.stop != Ack.NONE:
                 return await self._full(sent.records[len(ack.results)].message)
-            self._window.popleft()
+            self._acknowledged_end = self._window.popleft().selection.end
             self._batches_max = min(self._batches_max + 1, wire.WINDOW_BATCHES_MAX)
             self._messages_max = min(2 * self._messages_max, wire.BATCH_MESSAGES_MAX)
         self._large.close()
@@ -398,8 +400,12 @@ class Transfer:
             if not self.concluded:
                 await self._shared.queue.note(self._destination, "error", "")
             self.concluded += len(outcomes)
-            if any(one.error is None and one.record.message.kind == Message.REQUEST for one in outcomes):
-                self._shared.on_delivered(self._twin)
+            stored = [
+                one.id.uid for one in outcomes if one.error is None and one.record.message.kind == Message.REQUEST
+            ]
+            if stored:
+                may_be_resent = self._acknowledged_end < int(self._sent_before or 0)
+                self._shared.on_delivered(self._twin, stored if may_be_resent else ())
 
     async def _too_large(self, sent: _Sent, error: RmbError) -> None:
         """Fail a single message that is too large for a relay or the receiver, or send a batch's messages one by one.

@@ -11,7 +11,7 @@ from rmb_peer.durable.departures import Departures
 from rmb_peer.durable.fetching import Fetcher, waiting_reports
 from rmb_peer.durable.transfer import Shared
 from rmb_peer.protocol.pb.durable_pb2 import Batch, Message, Position
-from tests.support.durable_pair import FAST, SOURCE, TWIN, durable_pair
+from tests.support.durable_pair import FAST, OFFLINE, SOURCE, TWIN, durable_pair
 
 
 @pytest.fixture
@@ -110,3 +110,47 @@ async def test_a_response_that_is_too_large_for_a_fetch_does_not_hold_up_later_o
     request = Batch(version=wire.VERSION, fetch=True, bytes_max=4000).SerializeToString()
     assert uids(wire.parse_batch(await pair.receiver.receive(SOURCE, request, True))) == ["small"]
     assert await pair.outcomes() == [("large", "413")]
+
+
+@pytest.mark.parametrize("loses_question", [False, True])
+async def test_a_request_that_is_acknowledged_after_an_audit_is_audited_too(pair, loses_question):
+    """Its first acknowledgement was lost, and the receiver has given up its report since."""
+    given_up, asked = [], []
+
+    async def route(command, payload):
+        response = await pair.deliver(command, payload)
+        batch = wire.parse_batch(payload) if command == wire.COMMAND else Batch()
+        asked.extend(batch.check)
+        if batch.messages and "earlier" not in given_up:
+            return OFFLINE
+        return OFFLINE if loses_question and asked[-1:] == ["late"] and asked.count("late") == 1 else response
+
+    async def conclude(outcomes, remove=pair.conclude):
+        await remove(outcomes)
+        await pair.redis.zadd(keys.AWAITED_DEADLINES, {f"{TWIN} {one.id.uid}": time.time() + 60 for one in outcomes})
+
+    async def give_up(twin, lost):
+        given_up.extend(lost)
+        return 0
+
+    pair.route, pair.conclude = route, conclude
+    await pair.add("late")
+    await pair.start_sender()
+    await pair.until(pair.delivered)
+    await pair.redis.zadd(keys.AWAITED_DEADLINES, {f"{TWIN} earlier": time.time() + 60})
+    fetcher = Fetcher(
+        pair.shared,
+        partial(asyncio.sleep, 0),
+        pair.receiver.take_reports,
+        give_up=give_up,
+        bytes_max=0,
+        departures=Departures(lambda twin: False, None),
+        abandon=None,
+    )
+    running = asyncio.create_task(fetcher.run())
+    try:
+        await pair.until(lambda: "late" in given_up)
+    finally:
+        running.cancel()
+        await asyncio.wait([running])
+    assert await pair.delivered() == ["late"]

@@ -79,7 +79,8 @@ class Pair:
         """End the sender wherever it is, like a crash, and start a new one."""
         await self.stop_sender()
         self.queue = DurableQueue(self.store)
-        self.sender = Sender(Shared(self.queue, self, self, FAST, self.batch_bytes, source=self.source), self._resolve)
+        self.shared = Shared(self.queue, self, self, FAST, self.batch_bytes, source=self.source)
+        self.sender = Sender(self.shared, self._resolve)
         self._running = self._tasks.create_task(self.sender.run())
 
     async def stop_sender(self) -> None:
