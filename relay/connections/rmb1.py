@@ -86,7 +86,6 @@ class Rmb1(LinkProtocol):
         self._session = session
         self._mailboxes = common.mailboxes
         self._exchange = common.exchange
-        self._opened_ms = int(common.exchange.now_s() * 1000)
         self._intake = Rmb1Intake(session.owner, common.exchange, self._reply, connection.spawn, self._dealt_with)
         self._written_ids: dict[bytes, EntryId] = {}
         """Mailbox entry id of each envelope sent to the client and not yet acknowledged, by the envelope's uid.
@@ -252,8 +251,6 @@ class Rmb1(LinkProtocol):
                 if run_entries >= PING_EVERY_ENTRIES or run_bytes >= PING_EVERY_BYTES:
                     run_entries = run_bytes = 0
                     await self._ping_if_due()
-            if entries[0].id[0] < self._opened_ms:  # otherwise a client with short connections never confirms them
-                self._connection.heartbeat.hurry()
             await self._ping_if_due()
 
     async def _send(self, data: bytes, *, more: bool) -> bool:

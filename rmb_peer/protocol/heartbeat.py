@@ -42,7 +42,8 @@ class KeepaliveSettings:
         idle_s: send a ping after receiving nothing for this long (spec rmb 5.7).
         dead_s: ping timeout, after which the connection is closed (spec rmb 5.7).
         gap_s: minimum interval between pings; one ping confirms all writes in between.
-        calm_s: how long the ping that confirms sent messages may be delayed while few are unconfirmed.
+        calm_s: how long the ping that confirms sent messages may be delayed while few are unconfirmed. The delay
+            never exceeds the connection's age, or a client with short connections would confirm nothing.
         few_entries, few_bytes: the number and size of unconfirmed messages above which `calm_s` does not apply.
     """
 
@@ -96,6 +97,7 @@ class Heartbeat(Generic[Entry]):
         self._number = 0
         self._outstanding: bytes | None = None
         self._pinged_at = now - rhythm.gap_s
+        self._opened_at = now
         self._heard_at = now
         self._progress_at = now
         self._checked_at = now
@@ -218,7 +220,7 @@ class Heartbeat(Generic[Entry]):
         if self._outstanding is None:
             self._drained = drained_bytes
             if self._unconfirmed and self._delay_until is None:
-                self._delay_until = now + self._rhythm.calm_s
+                self._delay_until = now + min(self._rhythm.calm_s, now - self._opened_at)
             confirm = bool(self._unconfirmed) and now >= self._confirm_at()
             return self.ping(now) if confirm or now >= self._heard_at + self._rhythm.idle_s else None
         self._checked_at = now

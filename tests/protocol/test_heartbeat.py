@@ -17,6 +17,12 @@ def expire(beat: Heartbeat[Any], now: float, drained: int = 0, arriving_at: floa
     return beat.expire(now, drained, arriving_at)
 
 
+def old_connection() -> Heartbeat[int]:
+    beat: Heartbeat[int] = Heartbeat(-CALM.calm_s, CALM)
+    beat.heard(0.0)
+    return beat
+
+
 def test_an_idle_link_is_pinged_after_20_seconds() -> None:
     """Nothing heard for 20 s: a ping; anything heard starts the 20 s anew."""
     beat: Heartbeat[tuple[int, int]] = Heartbeat(0.0, R)
@@ -63,7 +69,7 @@ def test_one_ping_at_a_time_and_not_too_often() -> None:
 
 def test_few_entries_wait_for_their_ping() -> None:
     """For ten seconds from the first of them on; then one ping is for all."""
-    beat: Heartbeat[int] = Heartbeat(0.0, CALM)
+    beat = old_connection()
     for entry in range(CALM.few_entries):
         beat.wrote(entry, 1)
         assert expire(beat, 1.0 + entry) is None
@@ -77,10 +83,19 @@ def test_few_entries_wait_for_their_ping() -> None:
     assert beat.deadline() == 30.0
 
 
+@pytest.mark.parametrize("age_s", [0.5, 4.0])
+def test_an_entry_waits_no_longer_than_its_connection_has_lasted(age_s: float) -> None:
+    """Or a client with short connections would get each message again."""
+    beat: Heartbeat[int] = Heartbeat(0.0, CALM)
+    beat.wrote(1)
+    assert expire(beat, age_s) is None
+    assert beat.deadline() == 2 * age_s
+
+
 @pytest.mark.parametrize(("entries", "size_bytes"), [(CALM.few_entries + 1, 1), (1, CALM.few_bytes + 1)])
 def test_many_entries_do_not_wait(entries: int, size_bytes: int) -> None:
     """Or a mailbox would fill up although its client reads."""
-    beat: Heartbeat[int] = Heartbeat(0.0, CALM)
+    beat = old_connection()
     for entry in range(entries):
         assert expire(beat, 1.0) is None
         beat.wrote(entry, size_bytes)
@@ -89,7 +104,7 @@ def test_many_entries_do_not_wait(entries: int, size_bytes: int) -> None:
 
 def test_entries_that_are_in_a_hurry() -> None:
     """They wait for the gap only, and later ones wait as usual."""
-    beat: Heartbeat[int] = Heartbeat(0.0, CALM)
+    beat = old_connection()
     beat.hurry()
     beat.wrote(1)
     assert expire(beat, 1.0) is None
@@ -102,7 +117,7 @@ def test_entries_that_are_in_a_hurry() -> None:
 
 def test_what_was_answered_needs_no_ping() -> None:
     """Nor what was written before it, whether a ping is on its way or not."""
-    beat: Heartbeat[int] = Heartbeat(0.0, CALM)
+    beat = old_connection()
     for entry in (1, 2, 3):
         beat.wrote(entry, 1)
     assert expire(beat, 1.0) is None

@@ -2,7 +2,6 @@
 
 import asyncio
 import struct
-import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -192,7 +191,7 @@ async def test_unconfirmed_entries_come_again_and_confirmed_ones_do_not(bed: Tes
 
 @pytest.mark.slow
 async def test_answers_confirm_without_pings(tmp_path: Path) -> None:
-    """Some clients log an error for each ping: who answers what it gets sees none, and its mailbox is empty."""
+    """Some clients log an error for each ping, so a response must be enough. This client sends no pongs."""
     async with (
         relay(tmp_path, Directory(7, 9), rhythm=KeepaliveSettings(calm_s=CALM_S)) as bed,
         bed.client(7) as sender,
@@ -200,8 +199,7 @@ async def test_answers_confirm_without_pings(tmp_path: Path) -> None:
     ):
         for uid in ("a", "b", "c"):
             await send(sender, request(7, 9, uid))
-        for _ in range(3):
-            assert (await frame(client)).type is aiohttp.WSMsgType.BINARY
+        assert [await envelope_uid(client) for _ in range(3)] == ["a", "b", "c"]
         await client.send_bytes(request(9, 7, "c").SerializeToString())  # a request of its own proves nothing
         assert (await receive(sender)).uid == "c"
         assert await _holds(bed, "9", 3)
@@ -216,12 +214,22 @@ async def test_mail_that_waited_is_confirmed_at_once(tmp_path: Path) -> None:
     """Or a client with short connections would get it again each time."""
     async with relay(tmp_path, Directory(7, 9), rhythm=KeepaliveSettings(idle_s=3600.0, calm_s=3600.0)) as bed:
         await fill(bed, PAGE_ENTRIES_MAX + 1)
-        stored_ms = time.time_ns() // 10**6
-        await until(lambda: time.time_ns() // 10**6 > stored_ms)
         async with bed.client(9) as client:
             for _ in range(PAGE_ENTRIES_MAX + 1):
                 await receive(client)
             await until(lambda: _is_empty(bed, "9"))
+
+
+@pytest.mark.slow
+async def test_live_mail_on_a_new_connection_is_confirmed_soon(tmp_path: Path) -> None:
+    async with (
+        relay(tmp_path, Directory(7, 9), rhythm=KeepaliveSettings(idle_s=3600.0, calm_s=3600.0)) as bed,
+        bed.client(7) as sender,
+        bed.client(9) as client,
+    ):
+        await send(sender, request(7, 9, "live"))
+        await receive(client)
+        await until(lambda: _is_empty(bed, "9"))
 
 
 async def test_pings_are_few_under_load(bed: TestBed) -> None:
