@@ -14,6 +14,7 @@ from google.protobuf.message import DecodeError
 
 from rmb_peer.durable import keys
 from rmb_peer.durable.base import MessageId
+from rmb_peer.durable.clock_steps import ClockSteps, Use
 from rmb_peer.durable.lanes import site_of
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.queues.keys import PROBE
@@ -74,6 +75,13 @@ class DurableQueue:
         self._run = os.urandom(16)
         self._numbers = itertools.count(1)
         self._appending = asyncio.Lock()
+        self._clock = ClockSteps(store, queue_script(lua_source("clock_steps.lua"), [PROBE]))
+
+    async def follow_clock(self, use: Use = Use.READING) -> None:
+        """Make the stored deadlines agree with the clock. This must precede their use, except in `appending`."""
+        if not self._clock.is_ready(use):
+            async with self._appending:
+                await self._clock.prepare(use)
 
     @asynccontextmanager
     async def appending(self) -> AsyncIterator[Callable[[str, int | str], MessageId]]:
@@ -92,6 +100,7 @@ class DurableQueue:
             return MessageId(uid, name, series[name], next(self._numbers), int(time.time()))
 
         async with self._appending:
+            await self._clock.prepare(Use.STORING)
             yield new_id
         for destination in series:
             self.on_added(destination)
@@ -118,11 +127,13 @@ class DurableQueue:
 
         It has only messages that are older than those for `aliases`, the other destinations of the same site.
         """
+        await self.follow_clock()
         step = ("next", destination, str(after or ""), count_max, bytes_max, repr(now_s), source, " ".join(aliases))
         return _selection(*await self.store.run(self._steps, step))
 
     async def select_reports(self, destination: str, count_max: int, bytes_max: int, now_s: float) -> Selection:
         """Choose a batch of the oldest reports, whatever requests wait before them, and record that it may arrive."""
+        await self.follow_clock()
         while True:
             if found := await self.store.run(self._steps, ("reports", destination, count_max, bytes_max, repr(now_s))):
                 return _selection(*found)
@@ -186,6 +197,7 @@ class DurableQueue:
 
     async def expired(self, now_s: float) -> list[MessageId]:
         """Return some of the messages whose `keep` has ended."""
+        await self.follow_clock()
         return await self._due(f"({keys.WITHDRAWN_SCORE}", repr(now_s))
 
     async def withdrawn(self) -> list[MessageId]:
