@@ -33,7 +33,7 @@ from rmb_peer.queues.program_side import ReturnTo, UnreadableRequest, answer_jso
 from rmb_peer.queues.scripts import with_constants
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.signals import watch_signals
-from rmb_peer.runtime.tasks import Stopped, unless_stopped
+from rmb_peer.runtime.tasks import Stopped, end_tasks, unless_stopped
 from rmb_peer.sdk import green
 from rmb_peer.sdk.child_signals import reset_signals_in_children
 from rmb_peer.sdk.errors import BAD_REQUEST, EXPIRED, STOPPED
@@ -44,6 +44,7 @@ from rmb_peer.sdk.reconnect import RedisRetryBackoff
 from rmb_peer.sdk.request_reader import OrderedReader, RequestReader
 from rmb_peer.sdk.site_redis import site_redis
 from rmb_peer.sdk.spare_slots import SpareReader, Spares
+from rmb_peer.sdk.stuck_stop import StuckStop
 from rmb_peer.store.library import AWAY, open_redis
 from rmb_peer.store.script import KeyedScript
 from rmb_peer.store.shared import RedisAdapter
@@ -90,6 +91,7 @@ class Service:
         self._stopping = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._rejection: _Rejection = lambda _: None
+        self._is_signalled = False
         self.aborted = False
 
     def command(
@@ -171,8 +173,10 @@ class Service:
     def run(self, begun: Callable[[], None] = lambda: None) -> None:
         """Serve until SIGINT or SIGTERM, then finish the requests in progress and return.
 
-        A second signal aborts them: their callers get error 503, and `aborted` is set. Signals work only in the main
-        thread; elsewhere use `stop`. SIGHUP is ignored unless you handle it.
+        A second signal aborts them: their callers get error 503, and `aborted` is set. So does a wait of 10 s for a
+        process pool whose workers the signal has killed. If such a pool or an interrupted handler then blocks the exit
+        for 10 s, the process ends with code 1. Signals work only in the main thread; elsewhere use `stop`. SIGHUP is
+        ignored unless you handle it.
 
         Args:
             begun: called at startup, once the signal handlers are installed.
@@ -188,12 +192,20 @@ class Service:
             )
 
         async def main() -> None:
+            stuck = StuckStop()
+            watching = []
             if threading.current_thread() is threading.main_thread() or green.is_first_greenlet():
                 with contextlib.suppress(RuntimeError):  # eventlet does not tell whether this is the main thread
                     watch_signals("serve", self._signalled, hurry=self.abort)
                     reset_signals_in_children()
+                    watching.append(asyncio.create_task(stuck.watch(self._stopping, self._running, self.abort)))
             begun()
-            await self.serve()
+            try:
+                await self.serve()
+            finally:
+                await end_tasks(watching)
+            if self._is_signalled:
+                stuck.limit_exit(lambda: self.aborted or any(command.has_busy_thread for command in self._commands))
 
         with green.private_loop():
             self._run_loop(main())
@@ -268,7 +280,11 @@ class Service:
             with contextlib.suppress(RuntimeError):  # the loop has just closed
                 loop.call_soon_threadsafe(step)
 
+    def _running(self) -> int:
+        return sum(slot.in_hand is not None for slot in self._slots)
+
     def _signalled(self) -> None:
+        self._is_signalled = True
         if self._stopping.is_set():
             self.abort()
         else:
@@ -359,6 +375,7 @@ class Service:
             if error.return_to is None:
                 return LeaseResult("", b"", f"malformed request: {error}")
             return_to = error.return_to
+        event(_LOG, logging.WARNING, "request given up", uid=return_to.reference, source=return_to.source)
         return _error(return_to, STOPPED, "the service was stopped")
 
 

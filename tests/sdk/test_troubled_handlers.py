@@ -206,3 +206,59 @@ async def test_a_wrapped_async_handler_may_return_what_json_accepts(redis_url: s
     service.add("x", lambda request: handle(request))
     async with serving(service):
         assert value(await ask(redis)) == {"2026": ["a", "b", "", "", ""]}
+
+
+STUCK = """
+import asyncio, logging, multiprocessing, os, signal, sys, threading, time
+from rmb_peer.sdk import Service, stuck_stop
+
+url, case = sys.argv[1:]
+stuck_stop.LOOK_S = 0.02
+stuck_stop.STUCK_S = 0.2
+looked = threading.Event()
+pool_workers = stuck_stop._pool_workers
+stuck_stop._pool_workers = lambda: (looked.set(), pool_workers())[1]
+
+def signal_and_work(send, target):
+    send(target, signal.SIGTERM)
+    time.sleep(1)
+    return 7
+
+def handle(request):
+    looked.clear()
+    looked.wait()
+    if case == "hung":
+        os.kill(os.getpid(), signal.SIGTERM)
+        threading.Event().wait()
+    if case == "beside":
+        return signal_and_work(os.killpg, 0)
+    return pool.apply(signal_and_work, (os.kill, os.getpid()) if case == "main" else (os.killpg, 0))
+
+async def in_a_thread(request):
+    return await asyncio.to_thread(handle, request)
+
+logging.basicConfig()
+service = Service(url)
+service.add("x", in_a_thread if case == "async" else handle, timeout_s=1 if case == "hung" else None)
+with multiprocessing.get_context("fork").Pool(2) as pool:
+    service.run()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.real_start
+@pytest.mark.parametrize(
+    ("case", "code"), [("group", 503), ("async", 503), ("hung", 504), ("main", None), ("beside", None)]
+)
+async def test_a_stop_gives_up_only_what_cannot_end(redis_url: str, redis: Any, case: str, code: int | None) -> None:
+    """SIGTERM to the group kills a pool's workers. A job that needs none, or whose workers live, may take longer."""
+    await redis.lpush("msgbus.x", entry())
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", STUCK, redis_url, case, stderr=PIPE, env=environment(), start_new_session=True
+    )
+    async with background(process):
+        _, log = await asyncio.wait_for(process.communicate(), PATIENCE_S)
+    answer = await answered(redis)
+    assert answer["err"]["code"] == code if code else value(answer) == 7
+    assert (b"request given up uid=u-1" in log) is (code == 503)
+    assert case == "beside" or process.returncode == (1 if code else 0)
