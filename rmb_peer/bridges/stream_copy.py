@@ -12,7 +12,7 @@ from rmb_peer.bridges.core.coverage import Mark
 from rmb_peer.bridges.core.key_lists import last_gap
 from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.progress import Progress
-from rmb_peer.bridges.core.records import Record, why_unstorable
+from rmb_peer.bridges.core.records import Record, block_at_target, why_unstorable
 from rmb_peer.bridges.core.requests import NUMBER_MAX
 from rmb_peer.bridges.core.start import ALL, NEW, Start
 from rmb_peer.bridges.core.stores import is_kv_stream, is_object_stream, is_whole_object_store
@@ -446,11 +446,19 @@ class StreamCopy:
             is_own = held.author in authors and held.stream == self._stream and progress.has(held)
             return held.sequence if is_own and held.incarnation_ns == progress.ahead_incarnation_ns else 0
 
+        by_sequence = {record.sequence: (record, signature) for record, signature in wanted}
+
+        def size_of(sequence: int) -> int:
+            record, signature = by_sequence[sequence]
+            generation = progress.generation + self._subscription.generation_offset
+            block = block_at_target(record, signature, generation, is_mapped=True)
+            return len(self._subscription.target_of(record.subject).encode()) + len(block) + len(record.payload)
+
         by_subject = defaultdict[str, list[int]](list)
         for record, _ in wanted:
             if record.sequence < progress.ahead.bounds[-1]:
                 by_subject[self._subscription.target_of(record.subject)].append(record.sequence)
-        late = LateMessages(self._target.connection, sequence_of)
+        late = LateMessages(self._target.connection, sequence_of, size_of)
         await late.check(by_subject)
         for record, _ in wanted:
             if record.sequence in late.surplus:

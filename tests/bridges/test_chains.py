@@ -446,3 +446,22 @@ async def holds_number(side, number):
         return number in await numbers(side)
 
     await until(is_stored)
+
+
+@pytest.mark.parametrize("storage", ["file", "memory"])
+async def test_late_messages_do_not_push_a_newer_one_over_the_limit_on_bytes(chain, storage):
+    source, mirror, end = chain
+    source.publish(FOR_ALL)
+    await recreate(mirror, max_msgs=1)
+    await recreate(end, max_bytes=12_500, storage=storage)
+    await write(source, [0], padding=3000)
+    await copy_through(source, end, 1)
+    await write(source, range(1, 9), padding=3000)
+    await copy_through(source, mirror, 9)
+    source.reachable = False
+    async with mirroring(mirror, source), end.following(source, "s.>", also=(2,)) as reader:
+        await holds(end, [0, 8])
+        source.reachable = True
+        await until(lambda: reader.copies["S"].confirmed, equals=9)
+    await holds(end, [8, 6, 7])
+    assert reader.skipped()["total"] == 5

@@ -11,6 +11,10 @@ from rmb_peer.bridges.nats.cursor import StreamMessage
 from rmb_peer.bridges.nats.stamps import message_at
 from rmb_peer.bridges.nats.stream import streams_with
 
+_OVERHEAD_BYTES_MIN = 16
+_OVERHEAD_BYTES_MAX = 34
+"""What JetStream counts for a message besides its subject, headers and payload: in memory, and in a file."""
+
 
 @dataclass
 class LateMessages:
@@ -18,12 +22,14 @@ class LateMessages:
 
     Attributes:
         sequence_of: returns the source sequence of a copy that the target holds; 0 if it is of another source.
+        size_of: returns at most how many bytes the subject, headers and payload of a late message have.
         replaced: the sequences of messages whose key or last value is newer.
         surplus: the sequences of messages for which a limit has no room beside the newer ones.
     """
 
     connection: NatsConnection
     sequence_of: Callable[[Record], int]
+    size_of: Callable[[int], int]
     replaced: set[int] = field(default_factory=set)
     surplus: set[int] = field(default_factory=set)
 
@@ -35,11 +41,26 @@ class LateMessages:
                 await self._check_subject(names[0], subject, sequences)
                 by_stream[names[0]] += sequences
         for stream, sequences in by_stream.items():
-            info = await self.connection.api(f"STREAM.INFO.{stream}")
-            limit = info["config"].get("max_msgs", 0)
-            if limit > 0 and info["config"].get("discard") != "new":
-                left = sorted(set(sequences) - self.replaced - self.surplus)
-                self.surplus.update(await self._without_room(stream, ">", left, limit - info["state"]["messages"]))
+            await self._check_stream(stream, sequences)
+
+    async def _check_stream(self, stream: str, late: Sequence[int]) -> None:
+        info = await self.connection.api(f"STREAM.INFO.{stream}")
+        config = info["config"]
+        if config.get("discard") == "new":
+            return
+        left = sorted(set(late) - self.replaced - self.surplus)
+        if (limit := config.get("max_msgs", 0)) > 0:
+            await self._fit(stream, ">", left, limit - info["state"]["messages"])
+        if (limit := config.get("max_bytes", 0)) > 0:
+            added = _OVERHEAD_BYTES_MAX + len((config.get("subject_transform") or {}).get("dest", ""))
+            await self._fit(
+                stream,
+                ">",
+                left,
+                limit - info["state"]["bytes"],
+                lambda sequence: self.size_of(sequence) + added,
+                lambda held: held.size_bytes + _OVERHEAD_BYTES_MIN,
+            )
 
     async def _check_subject(self, stream: str, subject: str, late: Sequence[int]) -> None:
         info = await self.connection.api(f"STREAM.INFO.{stream}", {"subjects_filter": subject})
@@ -52,18 +73,29 @@ class LateMessages:
             self.replaced.update(sequence for sequence in late if sequence <= newest)
         elif limit > 0:
             room = limit - (info["state"].get("subjects") or {}).get(subject, 0)
-            self.surplus.update(await self._without_room(stream, subject, late, room))
+            await self._fit(stream, subject, late, room)
 
-    async def _without_room(self, stream: str, filter_: str, late: Sequence[int], room: int) -> Sequence[int]:
-        """Return the oldest of `late` that fit neither into `room` nor in place of older messages."""
-        count = max(0, len(late) - max(0, room))
+    async def _fit(
+        self,
+        stream: str,
+        filter_: str,
+        late: Sequence[int],
+        room: int,
+        needs: Callable[[int], int] = lambda sequence: 1,
+        frees: Callable[[StreamMessage], int] = lambda held: 1,
+    ) -> None:
+        """Add to `surplus` the oldest of `late` that fit neither into `room` nor in place of older messages."""
         after = 0
-        while count and (oldest := await message_at(self.connection, stream, filter_, after=after)):
-            if self._sequence(oldest) >= late[count - 1]:
-                return late[:count]
-            after = oldest.sequence
-            count -= 1
-        return ()
+        for index in reversed(range(len(late))):
+            room -= needs(late[index])
+            while room < 0:
+                if (oldest := await message_at(self.connection, stream, filter_, after=after)) is None:
+                    return
+                if self._sequence(oldest) >= late[index]:
+                    self.surplus.update(late[: index + 1])
+                    return
+                after = oldest.sequence
+                room += frees(oldest)
 
     def _sequence(self, message: StreamMessage | None) -> int:
         found = from_stored(message.subject, message.headers, message.payload) if message else None
