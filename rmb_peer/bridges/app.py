@@ -16,7 +16,7 @@ from rmb_peer.bridges.author_search import AUTHOR, announcement
 from rmb_peer.bridges.authors import Authors
 from rmb_peer.bridges.control import serve_commands
 from rmb_peer.bridges.core.object_requests import BUCKET_COMMANDS
-from rmb_peer.bridges.former_stores import TakingOver, left_in
+from rmb_peer.bridges.former_stores import TakingOver, leave, left_in
 from rmb_peer.bridges.health import health, metrics, readiness
 from rmb_peer.bridges.keys import author_key
 from rmb_peer.bridges.nats.connection import NatsConnection
@@ -168,6 +168,7 @@ class Bridge:
             if self._standby is None:
                 positions = await stack.enter_async_context(open_positions(self.settings.redis, self.settings.data))
                 if self.settings.redis is not None and (former := left_in(self.settings.data)):
+                    await leave(former, self.author)
                     positions = TakingOver(positions, former)
             if self.settings.http is not None:
                 await stack.enter_async_context(self._http(self.settings.http))

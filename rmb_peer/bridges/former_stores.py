@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
@@ -11,7 +12,7 @@ from rmb_peer.bridges.core.progress import Progress, as_restored
 from rmb_peer.bridges.nats.connection import NatsConnection, NatsDenied
 from rmb_peer.bridges.nats.lease import STREAM, SUBJECTS, NatsLease
 from rmb_peer.bridges.nats.stream import streams_with
-from rmb_peer.bridges.positions import FILE, FilePositions, Positions, load_all
+from rmb_peer.bridges.positions import FILE, SAVED_BY, FilePositions, Positions, load_all
 from rmb_peer.runtime.logs import event, get_logger
 
 _LOG = get_logger("bridge")
@@ -32,6 +33,7 @@ class TakingOver:
         self._former = former
         self._compared: set[str] = set()
         self._comparing = asyncio.Lock()
+        self._listed: dict[str, str] | None = None
 
     async def load(self, name: str) -> str | None:
         """Return the value saved under `name`, or `None`."""
@@ -42,8 +44,10 @@ class TakingOver:
         return await self._own.load(name)
 
     async def load_all(self) -> dict[str, str]:
-        """Return the values of `own`."""
-        return await load_all(self._own)
+        """Return the values of `own`, and those that only `former` has."""
+        if self._listed is None:
+            self._listed = await load_all(self._former)
+        return self._listed | await load_all(self._own)
 
     async def save(self, name: str, text: str) -> None:
         """Save `text` under `name` in `own`."""
@@ -55,6 +59,29 @@ async def take_over(positions: Positions, name: str, text: str) -> None:
     own = await positions.load(name)
     if own is None or _is_further(text, own):
         await positions.save(name, as_restored(text))
+
+
+async def follow(file: FilePositions, values: Mapping[str, str]) -> None:
+    """Copy another store's `values` to `file`, marked as possibly outdated. A position there does not go back."""
+    held = await file.load_all()
+    marked = {name: as_restored(text) for name, text in values.items()}
+    changed = {name: text for name, text in marked.items() if held.get(name) != text}
+    if newer := {name: text for name, text in changed.items() if not _is_further(held.get(name, ""), text)}:
+        await file.save_all(newer)
+
+
+async def mark_outdated(positions: Positions) -> None:
+    """Mark the stream positions like those of a backup, so that a bridge reports what it may copy again."""
+    for name, text in (await load_all(positions)).items():
+        if (marked := as_restored(text)) != text:
+            await positions.save(name, marked)
+
+
+async def leave(file: FilePositions, author: bytes) -> None:
+    """Prepare the file of the bridge `author` for its return, after it has continued in another store."""
+    if await file.load(SAVED_BY) in (None, author.hex()):
+        with suppress(OSError):  # a bridge cannot return to a file that it cannot write
+            await mark_outdated(file)
 
 
 def _is_further(text: str, own_text: str) -> bool:
@@ -89,12 +116,19 @@ class LeftInNats:
 
     async def load(self, name: str) -> str | None:
         """Return the value saved under `name`, or `None`. Raise an error while NATS is unavailable."""
+        return await self._lease.load(name) if await self._open() else None
+
+    async def load_all(self) -> dict[str, str]:
+        """Return all values by name. Raise an error while NATS is unavailable."""
+        return await self._lease.load_all() if await self._open() else {}
+
+    async def _open(self) -> bool:
         if STREAM not in await streams_with(self._connection, (f"{SUBJECTS}.>",)):
-            return None
+            return False
         try:
             await self._lease.check_readable()
         except NatsDenied as error:  # the stream may serve only other bridges
             event(_LOG, logging.WARNING, "cannot take over earlier positions", reason=str(error))
-            return None
+            return False
         await self._lease.inherit(())
-        return await self._lease.load(name)
+        return True

@@ -3,7 +3,7 @@
 import asyncio
 import json
 import threading
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
@@ -53,7 +53,7 @@ class Positions(Protocol):
         ...
 
 
-async def load_all(positions: Positions) -> dict[str, str]:
+async def load_all(positions: object) -> dict[str, str]:
     """Return all saved values by name. The method is optional for a store: without it, return none."""
     return await positions.load_all() if hasattr(positions, "load_all") else {}
 
@@ -68,14 +68,7 @@ async def open_positions(redis_url: str | None, data: Path, fence: "Fence | None
         OtherError: the file is malformed, or the directory cannot be used.
     """
     if redis_url is None:
-        try:
-            positions = FilePositions(data / FILE)
-        except ValueError as error:
-            raise OtherError(str(error)) from None
-        except OSError as error:
-            advice = "set `data` to a writable directory"
-            raise OtherError(f"cannot keep positions in {data}: {error.strerror}; {advice}") from None
-        yield positions
+        yield open_file(data)
         return
     from rmb_peer.store.library import open_redis
 
@@ -84,6 +77,17 @@ async def open_positions(redis_url: str | None, data: Path, fence: "Fence | None
         yield RedisPositions(redis if fence is None else fence.apply(redis))
     finally:
         await redis.aclose()
+
+
+def open_file(data: Path) -> "FilePositions":
+    """Open the position store in the directory `data`. Raise the errors of `open_positions`."""
+    try:
+        return FilePositions(data / FILE)
+    except ValueError as error:
+        raise OtherError(str(error)) from None
+    except OSError as error:
+        advice = "set `data` to a writable directory"
+        raise OtherError(f"cannot keep positions in {data}: {error.strerror}; {advice}") from None
 
 
 class RedisPositions:
@@ -141,7 +145,11 @@ class FilePositions:
 
     async def save(self, name: str, text: str) -> None:
         """Save `text` under `name` and rewrite the file."""
-        self._all[name] = text
+        await self.save_all({name: text})
+
+    async def save_all(self, values: Mapping[str, str]) -> None:
+        """Save several values with one write."""
+        self._all.update(values)
         await asyncio.to_thread(self._write)  # a disk that is busy with objects can take seconds
 
     def _write(self) -> None:

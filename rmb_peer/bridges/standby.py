@@ -14,13 +14,24 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from rmb_peer.bridges.core.progress import as_restored
 from rmb_peer.bridges.fields import BadSetting
-from rmb_peer.bridges.former_stores import left_in, take_over
+from rmb_peer.bridges.former_stores import follow, leave, left_in, mark_outdated, take_over
 from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.lease import NatsLease
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.objects import publisher_db
-from rmb_peer.bridges.positions import LEASE_KEY, SAVED_BY, STATUS, STATUS_EVERY_S, Positions, load_all, open_positions
+from rmb_peer.bridges.positions import (
+    LEASE_KEY,
+    SAVED_BY,
+    STATUS,
+    STATUS_EVERY_S,
+    FilePositions,
+    Positions,
+    load_all,
+    open_file,
+    open_positions,
+)
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.endpoint.candidate import Candidate
 from rmb_peer.protocol.errors import OtherError
@@ -45,6 +56,8 @@ OWN_KEYS = "own authors"
 A lease in NATS is named after the key, so the newest positions can be under any of them.
 """
 
+_NOT_SHARED = (STATUS, TERM, OWN_KEYS)
+_COPY_S_MAX = 1.0
 _LOG = get_logger("bridge")
 
 
@@ -95,6 +108,7 @@ class Standby:
         self._settings = settings
         self._author = author
         self._nats: NatsConnection | None = None
+        self._in_redis: Positions | None = None
         self.candidate = candidate or Candidate()
         self.epoch: int | None = None
         self.takeovers = 0
@@ -118,11 +132,13 @@ class Standby:
         """
         data = self._settings().data
         async with AsyncExitStack() as stack:
-            local = await stack.enter_async_context(open_positions(None, data))
+            local = open_file(data)
             stack.enter_context(_exclusive(data))
             lease = await stack.enter_async_context(self._lease())
             with suppress(OSError):  # a takeover reports a directory that cannot be written
                 await local.save(OWN_KEYS, " ".join([*await self._other_keys(local), self._author.hex()]))
+            if (redis := self._settings().redis) is not None:
+                self._in_redis = await stack.enter_async_context(open_positions(redis, data))
             await stack.enter_async_context(self.candidate.competing(lease))
             tell(READY)
             while await self._acquire(lease, stop, local, status):
@@ -146,7 +162,7 @@ class Standby:
             event(_LOG, logging.WARNING, "this bridge has lost its lease", reason=lease.trouble)
 
     async def _acquire(
-        self, lease: FencedLease | NatsLease, stop: asyncio.Event, local: Positions, status: Callable[[], Any]
+        self, lease: FencedLease | NatsLease, stop: asyncio.Event, local: FilePositions, status: Callable[[], Any]
     ) -> bool:
         """Wait for the lease and return true, or return false when `stop` is set."""
         now_s = asyncio.get_running_loop().time
@@ -167,9 +183,17 @@ class Standby:
                     save_s = now_s() + STATUS_EVERY_S
                     with suppress(OSError):  # `/health` still shows it
                         await local.save(STATUS, json.dumps(status()))
+                    await self._copy_from_redis(local)
         finally:
             with suppress(OSError):
                 await local.save(STATUS, json.dumps({"time_s": 0}))
+
+    async def _copy_from_redis(self, local: FilePositions) -> None:
+        """Keep the active process's positions, in case Redis goes back to a snapshot or is given up."""
+        if self._in_redis is not None and not self.error:
+            with suppress(*AWAY):  # the lease's error shows an outage
+                values = await asyncio.wait_for(load_all(self._in_redis), _COPY_S_MAX)
+                await follow(local, {name: text for name, text in values.items() if name not in _NOT_SHARED})
 
     async def _attempt(self, lease: FencedLease | NatsLease) -> bool:
         if self._nats is not None:
@@ -199,10 +223,11 @@ class Standby:
         if settings.configured_data and (configured := left_in(settings.configured_data)):
             key = await configured.load(SAVED_BY)  # releases up to 0.5.0 saved none
             if key == self._author.hex() or (key is None and await shared.load(TERM) is None):
+                await leave(configured, self._author)
                 files.append(configured)
         for file in files:
             for name, text in (await load_all(file)).items():
-                if name not in (STATUS, TERM, OWN_KEYS):
+                if name not in _NOT_SHARED:
                     await take_over(shared, name, text)
 
     async def _begin(self, lease: FencedLease | NatsLease, shared: Positions, local: Positions) -> bool:
@@ -214,6 +239,8 @@ class Standby:
         try:
             if isinstance(lease, NatsLease):
                 await lease.inherit(await self._other_keys(local))
+            if json.loads(await shared.load(STATUS) or "{}").get("time_s"):  # a crash, or a snapshot of Redis
+                await mark_outdated(shared)
             await self._share_files(shared, local)
             await local.save(OWN_KEYS, self._author.hex())
             if await shared.load(TERM) != await local.load(TERM):  # also if the server has lost its data
@@ -265,10 +292,10 @@ class _CopiedPositions:
         return await self._shared.load(name)
 
     async def load_all(self) -> dict[str, str]:
-        """Return all values. NATS has only hashes of the names, so take those from the local copy."""
-        if not self._is_in_nats:
-            return await load_all(self._shared)
-        return {name: text for name in await load_all(self._local) if (text := await self.load(name)) is not None}
+        """Return all values. NATS lacks the names of those that 0.5.0 saved, so take them from the local copy."""
+        values = await load_all(self._shared)
+        unnamed = (await load_all(self._local)).keys() - values.keys() if self._is_in_nats else ()
+        return values | {name: text for name in unnamed if (text := await self.load(name)) is not None}
 
     async def save(self, name: str, text: str) -> None:
         if name == STATUS:
@@ -276,7 +303,7 @@ class _CopiedPositions:
             return
         await self._shared.save(name, text)
         if name != TERM:
-            await self._local.save(name, text)
+            await self._local.save(name, as_restored(text))  # another process may get further
 
 
 @contextmanager

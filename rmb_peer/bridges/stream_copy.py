@@ -193,9 +193,9 @@ class StreamCopy:
         if count := sum([await removed_after(self._target.connection, name, local.get(name, 0)) for name in names]):
             count += self._rhio.at_risk if self._rhio else 0
             self._counts["may be repeated"] += count
-            cause = (
-                "the subscription is new or has lost its record" if self._lacks_record else "the bridge was restored"
-            )
+            cause = "the bridge was restored or has taken over a position"
+            if self._lacks_record:
+                cause = "the subscription is new or has lost its record"
             self._warn(f"messages may be repeated, because {cause}", at_most=count)
             self._note_repeats(f"{cause}, and may copy up to {count} finished messages")
         self.progress.is_restored = False

@@ -8,9 +8,11 @@ from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.former_stores import TakingOver
 from rmb_peer.bridges.nats.login import NatsLogin
+from rmb_peer.bridges.positions import FILE, FilePositions
 from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.bridges.subscription import Publication
 from tests.support.bridge_programs import running, two_clusters
+from tests.support.ports import CLOSED
 from tests.support.scripted_streams import SavedPositions
 from tests.support.services import valkey
 from tests.support.waiting import until
@@ -51,3 +53,16 @@ async def test_no_change_of_the_store_repeats_a_message(tmp_path):
                         await here.until_stored("PLANT", 1)
                         assert await until(lambda: bridge.status()["subscribed"][0]["counts"].get("stored")) == 1
                 await here.connection.api("STREAM.PURGE.PLANT")
+
+
+@pytest.mark.slow
+async def test_a_file_that_the_bridge_has_left_counts_as_outdated(tmp_path):
+    """The bridge may return to it, and must then report what it copies again."""
+    await FilePositions(tmp_path / FILE).save("p", Progress(Position(1, 3, 30)).to_text())
+    settings = BridgeSettings(redis=f"redis://127.0.0.1:{CLOSED}", relays=(f"ws://127.0.0.1:{CLOSED}",), data=tmp_path)
+
+    async def is_marked():
+        return Progress.from_text(await FilePositions(tmp_path / FILE).load("p")).is_restored
+
+    async with running(settings, 1):
+        await until(is_marked)

@@ -16,9 +16,10 @@ from rmb_peer.bridges.core.object_requests import BYTES
 from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.fields import BadSetting
+from rmb_peer.bridges.former_stores import LeftInNats, TakingOver, left_in
 from rmb_peer.bridges.health import health, readiness
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.positions import KEY, LEASE_KEY
+from rmb_peer.bridges.positions import KEY, LEASE_KEY, STATUS, load_all
 from rmb_peer.bridges.preflight import check_configuration
 from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.s3.store import S3Store
@@ -32,14 +33,16 @@ from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.discovered import DiscoveredRegistry
 from rmb_peer.registry.known_twins import KNOWN_TWINS
+from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.fence import state_key
 from rmb_peer.store.fenced_lease import FencedLease
 from rmb_peer.store.library import AWAY, open_redis
 from tests.support.bridge_programs import running
-from tests.support.nats import nats_server
+from tests.support.nats import connected, nats_server
 from tests.support.ports import CLOSED
 from tests.support.processes import run_here
+from tests.support.scripted_streams import SavedPositions
 from tests.support.services import valkey
 from tests.support.standby_bridges import standby_sites
 from tests.support.waiting import until
@@ -283,3 +286,64 @@ async def test_positions_outlive_a_redis_that_goes_back(tmp_path):
             stop = asyncio.Event()
             await Standby(lambda: settings, b"a").run(stop, partial(once, stop), dict)
     assert loaded == [2, 5]
+
+
+async def in_a_term(settings, work):
+    """Return the result of `work`, which gets the positions of one term."""
+    stop = asyncio.Event()
+    results = []
+
+    async def once(term):
+        results.append(await work(term.positions))
+        stop.set()
+
+    await Standby(lambda: settings, b"a").run(stop, once, dict)
+    return results[0]
+
+
+@pytest.mark.slow
+async def test_a_standby_that_was_never_active_lists_the_positions_in_nats(tmp_path):
+    """A mirror finds its streams in this way while the publisher is away."""
+    name = "stream 7 Ü"
+    async with nats_server(tmp_path) as server:
+        first = replace(OFFLINE, redis=None, nats=NatsLogin((server.url,)), data=tmp_path / "a")
+        await in_a_term(first, lambda positions: positions.save(name, "[]"))
+        assert (await in_a_term(replace(first, data=tmp_path / "b"), load_all))[name] == "[]"
+        async with connected(first.nats) as connection:
+            without_standby = TakingOver(SavedPositions(), LeftInNats(connection, b"a"))
+            assert (await load_all(without_standby))[name] == "[]"
+
+
+@pytest.mark.slow
+async def test_a_waiting_standby_keeps_the_positions_that_redis_loses(tmp_path, monkeypatch):
+    monkeypatch.setattr("rmb_peer.bridges.standby.STATUS_EVERY_S", 0)
+    async with valkey(tmp_path / "valkey") as (server, redis):
+        active = replace(OFFLINE, redis=server.url, data=tmp_path / "a")
+        waiting = []
+
+        async def copied(name):
+            return (file := left_in(tmp_path / "b")) and await file.load(name)
+
+        async def work(positions):
+            other = replace(active, data=tmp_path / "b")
+            waiting.append(asyncio.create_task(in_a_term(other, lambda positions: positions.load("p"))))
+            for step, sequence in enumerate((5, 2)):  # the second is that of a snapshot
+                await redis.hset(KEY, mapping={"p": Progress(Position(1, sequence)).to_text(), "step": step})
+                await until(lambda: copied("step"), equals=str(step))
+
+        try:
+            await in_a_term(active, work)
+            assert Progress.from_text(await waiting[0]).position.sequence == 5
+        finally:
+            await end_tasks(waiting)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_stopped", [False, True])
+async def test_positions_in_redis_may_be_outdated_unless_their_bridge_has_stopped(tmp_path, has_stopped):
+    async with valkey(tmp_path / "valkey") as (server, redis):
+        status = json.dumps({"time_s": 0 if has_stopped else 1})
+        await redis.hset(KEY, mapping={"p": Progress(Position(1, 2)).to_text(), STATUS: status})
+        settings = replace(OFFLINE, redis=server.url, data=tmp_path / "a")
+        text = await in_a_term(settings, lambda positions: positions.load("p"))
+    assert Progress.from_text(text).is_restored != has_stopped

@@ -16,9 +16,12 @@ import time
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from typing import Any
+from urllib.parse import quote, unquote
 
+from rmb_peer.bridges.core.headers import value_of
 from rmb_peer.bridges.nats.connection import NO_MESSAGE, NO_STREAM, JetStreamRefused, NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.members import MemberList
+from rmb_peer.bridges.nats.stamps import message_at
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.store.fenced_lease import Member
 from rmb_peer.store.lease import LEASE_S, BaseLease
@@ -32,6 +35,7 @@ MEMBERS_S = 1.0
 """Seconds between two updates of a process's entry in the subject `members`."""
 
 _EARLIER = "earlier leases"
+_NAME = "Rmb-Name"
 _WRONG_SEQUENCE = 10071
 _NOT_CLUSTERED = 10074
 _NO_PEERS = 10005
@@ -159,6 +163,20 @@ class NatsLease(BaseLease):
             raise OtherError(f"cannot read the stream {STREAM}: {error}") from None
         return data.decode() if sequence else None
 
+    async def load_all(self) -> dict[str, str]:
+        """Return all values by name. Raise `OtherError` if NATS is unavailable."""
+        names = set[str]()
+        try:
+            async with self._saving:  # a value that is saved again moves to the end
+                for prefix in (self._prefix, *self._earlier):
+                    after = 0
+                    while message := await message_at(self._connection, STREAM, f"{prefix}.value.*", after=after):
+                        names.add(unquote(value_of(message.headers, _NAME.encode()) or b""))
+                        after = message.sequence
+        except _ERRORS as error:
+            raise OtherError(f"cannot read the stream {STREAM}: {error}") from None
+        return {name: text for name in names if (text := await self.load(name)) is not None}
+
     async def save(self, name: str, text: str) -> None:
         """Save `text` under `name`.
 
@@ -167,7 +185,7 @@ class NatsLease(BaseLease):
         """
         try:
             async with self._saving:
-                await self._write(_token(name), text.encode())
+                await self._write(_token(name), text.encode(), name)
         except _ERRORS as error:
             raise OtherError(f"cannot write to the stream {STREAM}: {error}") from None
 
@@ -207,18 +225,19 @@ class NatsLease(BaseLease):
             raise
         return found["message"]["seq"], base64.b64decode(found["message"].get("data", ""))
 
-    async def _write(self, token: str, data: bytes) -> None:
+    async def _write(self, token: str, data: bytes, name: str = "") -> None:
         """Write on condition that no other process has taken over."""
         epoch = self.epoch
         async with self._writing:
-            await self._publish(token, data, "epoch", epoch)
+            await self._publish(token, data, "epoch", epoch, name)
 
-    async def _publish(self, token: str, data: bytes, checked: str, expected: int) -> int:
+    async def _publish(self, token: str, data: bytes, checked: str, expected: int, name: str = "") -> int:
         """Publish on condition that the subject `checked` has the sequence `expected`; return the new sequence."""
         subject = f"{self._prefix}.{token}"
         headers = {
             "Nats-Expected-Last-Subject-Sequence": str(expected),
             "Nats-Expected-Last-Subject-Sequence-Subject": f"{self._prefix}.{checked}",
+            **({_NAME: quote(name)} if name else {}),
         }
 
         async def request(client: Any) -> Any:
