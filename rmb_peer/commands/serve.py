@@ -92,9 +92,9 @@ Exit code 0: its standard output is the response, declared as application/json w
 else as application/octet-stream, unless --schema is given. TypeScript peers read only JSON responses.
 Other exit codes: the caller gets an error with that code and the end of standard error as its message. Errors from
 serve itself: 400 malformed request, 102 request expired, 413 too much output, 500 the program did not start or was
-killed by a signal, 503 the service was stopped, 504 timeout. After a timeout, or once the program has exited and its
-standard output is closed, everything left in its process group is killed. If that output stays open, children get
-half a second. Those that read a pipe, such as tee or gzip, may go on for 5 s while they compute or write.
+killed by a signal, 503 the service was stopped, 504 timeout. When the program exits or times out,
+everything left in its process group is killed, also a filter such as >(tee). That is logged, but the response stays a
+success: `wait` for children whose work you need.
 
 With --stream, a caller that accepts a stream (rmb-peer call --stream) gets the output as it appears, without a size
 limit, as application/octet-stream unless --schema is given. --timeout then limits the time without output. The program
@@ -436,6 +436,7 @@ def _metrics(counts: "RequestCounts", workers: int) -> list[str]:
         *family("serve_requests_total", "counter", "Requests that were started.", [({}, counts.started)]),
         *family("serve_responses_total", "counter", "Responses of the HTTP service.", by_code(counts.responses)),
         *family("serve_errors_total", "counter", "Requests that failed, by error code.", by_code(counts.errors)),
+        *family("serve_cut_off_total", "counter", "Programs that exited before a child.", [({}, counts.cut_off)]),
         *family("serve_requests_running", "gauge", "Requests in progress.", [({}, counts.running)]),
         *family("serve_workers", "gauge", "The value of --workers.", [({}, workers)]),
     ]

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import ctypes
-import logging
 import os
 import signal
 import sys
@@ -11,8 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, cast
 
-from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.process_group import has_running_thread, kill_all_but_filters, kill_session
+from rmb_peer.runtime.process_group import kill_session
 from rmb_peer.runtime.tasks import is_set_within
 
 AnyPath = str | bytes
@@ -23,12 +21,7 @@ PIPE_GRACE_S = 0.5
 """Seconds to wait for a killed program's output to close: a child that left its process group may hold the pipe."""
 REAP_S_MAX = 2.0
 """Seconds to wait for a killed program to exit, since it may hang in the kernel. The value is an estimate."""
-IDLE_CHILD_S = 0.5
-"""Seconds between looks at an exited program's children. If they sleep, and write nothing until the next, they end."""
-FILTERS_S_MAX = 5.0
-"""Seconds that filters get after the exit, apart from pauses of the reader. A helper may only have inherited a pipe."""
 
-_LOG = get_logger("serve")
 _PR_SET_PDEATHSIG = 1  # prctl(2), Linux
 _STDIN = 0
 _STDOUT = 1
@@ -45,10 +38,13 @@ def end_with_parent(number: int = signal.SIGTERM) -> None:
         ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, number, 0, 0, 0)
 
 
-def kill_group(leader: int, number: int = signal.SIGKILL) -> None:
-    """Send signal `number` to all processes in the process group led by pid `leader`; ignore a group that is gone."""
-    with contextlib.suppress(ProcessLookupError, PermissionError):  # already exited; macOS gives EPERM for zombies
+def kill_group(leader: int, number: int = signal.SIGKILL) -> bool:
+    """Send signal `number` to all processes in the process group led by pid `leader`; return whether there were any."""
+    try:
         os.killpg(leader, number)
+    except (ProcessLookupError, PermissionError):  # already exited; macOS gives EPERM for zombies
+        return False
+    return True
 
 
 async def run(
@@ -63,7 +59,7 @@ async def run(
     ends_with_us: bool = False,
     may_leave_children: bool = False,
     attach: Callable[[asyncio.ReadTransport], object] | None = None,
-    is_paused: Callable[[], bool] = bool,
+    on_cut_off: Callable[[], object] = lambda: None,
 ) -> int:
     """Run a program once, without a shell. Cancelling kills the program and its session.
 
@@ -77,9 +73,9 @@ async def run(
         executable: the file to run, instead of searching the `PATH` of `environment`.
         ends_with_us: terminate the program when this process dies.
         may_leave_children: let children outlive the program, and return once all have closed the output pipes.
-            Otherwise the process group is killed once the program has exited and its output has ended.
+            Otherwise the process group is killed when the program exits.
         attach: receives the pipe of standard output, to pause and resume reading from it.
-        is_paused: returns whether reading is paused, so that a silent pipe says nothing about its writers.
+        on_cut_off: called if the program has exited by itself, and has left children to that kill.
 
     Returns:
         the exit code, or the negated number of the signal that terminated the program.
@@ -89,7 +85,7 @@ async def run(
         ValueError: an argument or variable contains a NUL.
     """
     transport, watcher = await asyncio.get_running_loop().subprocess_exec(
-        partial(_Watcher, output, errors),
+        partial(_Watcher, output, errors, may_leave_children, on_cut_off),
         *program,
         executable=executable,
         env=environment,
@@ -98,7 +94,7 @@ async def run(
         start_new_session=True,
         preexec_fn=end_with_parent if ends_with_us else None,
     )
-    over = asyncio.ensure_future(watcher.over.wait() if may_leave_children else watcher.end_children(is_paused))
+    over = asyncio.ensure_future(watcher.over.wait())
     stopped = asyncio.ensure_future(stop.wait())
     try:
         if attach is not None:
@@ -131,12 +127,13 @@ class _Watcher(asyncio.SubprocessProtocol):
     It sets the event `exited` when the child exits, and the event `over` once the output pipes are closed too.
     """
 
-    def __init__(self, output: Write, errors: Write | None) -> None:
+    def __init__(
+        self, output: Write, errors: Write | None, may_leave_children: bool, on_cut_off: Callable[[], object]
+    ) -> None:
         self._writes = {_STDOUT: output} | ({} if errors is None else {_STDERR: errors})
         self._open_pipes = set(self._writes)
-        self._output_ended = asyncio.Event()
-        self._was_active = False
-        self._input_inode = 0
+        self._may_leave_children = may_leave_children
+        self._on_cut_off = on_cut_off
         self._transport: Any = None
         self.over = asyncio.Event()
         self.exited = asyncio.Event()
@@ -146,47 +143,23 @@ class _Watcher(asyncio.SubprocessProtocol):
 
     def feed(self, payload: bytes) -> None:
         stdin = cast(asyncio.WriteTransport, self._transport.get_pipe_transport(_STDIN))
-        with contextlib.suppress(AttributeError, ValueError):  # uvloop uses a socket; or the program has closed it
-            self._input_inode = os.fstat(stdin.get_extra_info("pipe").fileno()).st_ino
         stdin.write(payload)
         stdin.close()  # flushes first; harmless if the program has closed the pipe
 
-    async def end_children(self, is_paused: Callable[[], bool]) -> None:
-        """Kill the process group after the program's exit and the end of its output, and wait for `over`.
-
-        A filter such as `tee` or `gzip` still writes after the exit, so it is spared until it is idle or overdue.
-        """
-        await self.exited.wait()
-        leader = self._transport.get_pid()
-        self._was_active = True
-        left_s = FILTERS_S_MAX
-        while not await is_set_within(self._output_ended, IDLE_CHILD_S):
-            is_idle = not self._was_active or left_s <= 0
-            if kill_all_but_filters(leader, self._input_inode) or is_idle:
-                text = "the program left processes that held its standard output; they were killed"
-                event(_LOG, logging.WARNING, text, advice="wait for them in the program, or redirect their output")
-            if is_idle:
-                break
-            paused = is_paused()
-            left_s -= 0 if paused else IDLE_CHILD_S
-            self._was_active = paused or has_running_thread(leader)
-        kill_group(leader)
-        await self.over.wait()
-
     def pipe_data_received(self, fd: int, data: bytes) -> None:
-        self._was_active |= fd == _STDOUT
         self._writes[fd](data)
 
     def pipe_connection_lost(self, fd: int, exc: Exception | None) -> None:
         self._open_pipes.discard(fd)
-        if fd == _STDOUT:
-            self._output_ended.set()
         self._check_over()
 
     def process_exited(self) -> None:
         self.exited.set()
+        leader = self._transport.get_pid()
         if self._transport.is_closing():  # if the start is cancelled, asyncio kills only the program itself
-            _interrupt(self._transport.get_pid())
+            _interrupt(leader)
+        elif not self._may_leave_children and kill_group(leader) and self._transport.get_returncode() >= 0:
+            self._on_cut_off()
         self._check_over()
 
     def _check_over(self) -> None:

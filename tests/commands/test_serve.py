@@ -17,7 +17,9 @@ import pytest
 from redis.asyncio import Redis
 
 from rmb_peer.cli import main
+from rmb_peer.commands.serving.handler import ProgramHandler
 from rmb_peer.embedded.valkey import EmbeddedValkey
+from rmb_peer.sdk import Payload, Request
 from tests.support.ports import CLOSED
 from tests.support.processes import background, exit_code, run_peer, start_peer, with_constants
 from tests.support.schemas import faults
@@ -198,6 +200,16 @@ async def test_nothing_of_a_program_is_left_running(tmp_path: Path, redis_url: s
     ):
         child = int(await until(child_of_a_run))
         await until(lambda: not _runs(child))
+
+
+async def test_a_child_that_is_cut_off_is_logged_and_counted(caplog: pytest.LogCaptureFixture) -> None:
+    """Also one that does not hold the output. The response stays a success."""
+    script = 'sleep 600 > /dev/null 2>&1 & echo ok; [ "$RMB_REF" = left ] || { kill $!; wait; }'
+    handler = ProgramHandler(["sh", "-c", script], NEVER_S, 100, None)
+    for uid in ("waited", "left"):
+        assert await handler(Request("7", "x", b"", None, None, uid, 0)) == Payload(b"ok\n")
+    assert [record.fields["uid"] for record in caplog.records if "were killed" in record.msg] == ["left"]
+    assert handler.counts.cut_off == 1
 
 
 @pytest.mark.slow

@@ -1,7 +1,6 @@
 """Running a program once: where its output goes, and that nothing of it is left."""
 
 import asyncio
-import itertools
 import os
 import signal
 import sys
@@ -36,12 +35,11 @@ async def test_payload_in_output_and_errors_apart() -> None:
 
 
 @pytest.mark.parametrize("how", ["stopped", "cancelled", "ended"])
-async def test_nothing_is_left(how: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog) -> None:
+async def test_nothing_is_left(how: str, tmp_path: Path) -> None:
     """A child in the background ends with the program, when that is stopped, cancelled, or ends by itself."""
-    monkeypatch.setattr(program, "IDLE_CHILD_S", 0.01)
-    stop, ended = asyncio.Event(), how == "ended"
+    stop, ended, cut_off = asyncio.Event(), how == "ended", asyncio.Event()
     script = f"sleep 600 & echo $! > {tmp_path}/new; mv {tmp_path}/new {tmp_path}/pid; {'true' if ended else 'wait'}"
-    running = asyncio.ensure_future(run([*SHELL, script], PATH, bytearray().extend, stop=stop))
+    running = asyncio.ensure_future(run([*SHELL, script], PATH, bytearray().extend, stop=stop, on_cut_off=cut_off.set))
     await until(lambda: (tmp_path / "pid").exists())
     if how == "stopped":
         stop.set()
@@ -51,7 +49,7 @@ async def test_nothing_is_left(how: str, tmp_path: Path, monkeypatch: pytest.Mon
     assert running.done()
     child = int((tmp_path / "pid").read_text())
     await until(lambda: not _runs(child))
-    assert ("were killed" in caplog.text) is ended
+    assert cut_off.is_set() is ended
 
 
 async def test_nothing_is_left_of_a_program_that_is_cancelled_while_its_pipes_are_connected(tmp_path) -> None:
@@ -65,47 +63,28 @@ async def test_nothing_is_left_of_a_program_that_is_cancelled_while_its_pipes_ar
     await until(lambda: not _runs(child))
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 @pytest.mark.parametrize(
     "script",
     [
         "while :; do echo .; done &",
         "exec 3<&0; while :; do :; done <&3 &",
         "while :; do echo .; done | cat &",
+        ": | while :; do echo .; done &",
     ],
-    ids=["writes", "has the request's input", "feeds a filter"],
+    ids=["writes", "has the request's input", "feeds a filter", "reads a pipe"],
 )
-async def test_a_busy_child_that_is_no_filter_ends_with_the_program(script, monkeypatch) -> None:
-    monkeypatch.setattr(program, "IDLE_CHILD_S", 0.01)
+async def test_a_busy_child_ends_with_the_program(script) -> None:
+    cut_off = asyncio.Event()
     async with asyncio.timeout(PATIENCE_S):
-        assert await run([*SHELL, script], PATH, len, stop=asyncio.Event()) == 0
+        assert await run([*SHELL, script], PATH, len, stop=asyncio.Event(), on_cut_off=cut_off.set) == 0
+    assert cut_off.is_set()
 
 
-def in_a_filter(commands: str, folder: Path) -> list[str]:
-    """A program that exits once `commands` have begun in a child that reads a pipe."""
-    return [*SHELL, f": | {{ : > {folder}/begun; {commands}; }} & until [ -e {folder}/begun ]; do :; done"]
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
-async def test_a_child_that_only_looks_like_a_filter_ends_too(tmp_path, monkeypatch, caplog) -> None:
-    monkeypatch.setattr(program, "IDLE_CHILD_S", 0.01)
-    monkeypatch.setattr(program, "FILTERS_S_MAX", 0.05)
-    async with asyncio.timeout(PATIENCE_S):
-        assert await run(in_a_filter("while :; do echo .; done", tmp_path), PATH, len, stop=asyncio.Event()) == 0
-    assert "were killed" in caplog.text
-
-
-AFTER_EXIT = "while kill -0 $$ 2>/dev/null; do :; done"
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
-async def test_a_filter_that_computes_completes_the_output(tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr(program, "IDLE_CHILD_S", 0.001)
-    monkeypatch.setattr(program, "FILTERS_S_MAX", NEVER_S)
-    written = bytearray()
-    command = in_a_filter(f"{AFTER_EXIT}; while [ $((i += 1)) -lt 20000 ]; do :; done; echo late", tmp_path)
-    assert await run(command, PATH, written.extend, stop=asyncio.Event()) == 0
-    assert written == b"late\n"
+async def test_a_filter_that_is_waited_for_completes_the_output() -> None:
+    written, cut_off = bytearray(), asyncio.Event()
+    command = [*SHELL, "head -c 1000000 /dev/zero | cat & wait"]
+    code = await run(command, PATH, written.extend, stop=asyncio.Event(), on_cut_off=cut_off.set)
+    assert (code, len(written), cut_off.is_set()) == (0, 1_000_000, False)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
@@ -123,25 +102,6 @@ async def test_only_an_interrupted_program_takes_its_other_process_groups_along(
         assert _runs(child)
         os.kill(child, signal.SIGKILL)
     await until(lambda: not _runs(child))
-
-
-async def test_a_filter_that_waits_for_a_slow_reader_completes_the_output(tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr(program, "IDLE_CHILD_S", 0.001)
-    pipes, looks, written = [], itertools.count(), bytearray()
-
-    def attach(pipe: asyncio.ReadTransport) -> None:
-        pipe.pause_reading()
-        pipes.append(pipe)
-
-    def is_paused() -> bool:
-        if next(looks) == 20:
-            monkeypatch.setattr(program, "IDLE_CHILD_S", NEVER_S)
-            pipes[0].resume_reading()
-        return True
-
-    command = in_a_filter("head -c 1000000 /dev/zero", tmp_path)
-    code = await run(command, PATH, written.extend, stop=asyncio.Event(), attach=attach, is_paused=is_paused)
-    assert (code, len(written)) == (0, 1_000_000)
 
 
 async def test_children_may_be_waited_for() -> None:

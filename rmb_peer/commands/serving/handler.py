@@ -86,6 +86,7 @@ class ProgramHandler:
                 timeout_s=self.timeout_s if streamed is None else None,
                 output_bytes_max=None if request.one_way else self.output_bytes_max,
                 streamed=streamed,
+                on_cut_off=lambda: self._report_cut_off(request),
             )
         ms = round((time.monotonic() - begin) * 1000, 3)
         event(
@@ -97,3 +98,9 @@ class ProgramHandler:
             self.counts.errors[error[0]] += 1
             raise ServiceError(*error)
         return Payload(result.output, self.schema)
+
+    def _report_cut_off(self, request: Request) -> None:
+        self.counts.cut_off += 1
+        text = "the program exited before its children; they were killed, so their output may be incomplete"
+        advice = "`wait` for them in the program, and use `{ ...; } | tee` instead of `exec > >(tee)`"
+        event(_LOG, logging.WARNING, text, uid=request.uid, advice=advice)

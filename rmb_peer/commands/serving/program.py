@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
 
@@ -55,10 +55,11 @@ async def run_program(
     timeout_s: float | None,
     output_bytes_max: int | None,
     streamed: StreamedOutput | None = None,
+    on_cut_off: Callable[[], object] = lambda: None,
 ) -> Result:
     """Run `program` without a shell.
 
-    Its process group is killed when it has exited and its output has ended, at a limit, or if the call is cancelled.
+    Its process group is killed when it exits, at a limit, or if the call is cancelled.
 
     Args:
         program: the command and its arguments.
@@ -67,6 +68,7 @@ async def run_program(
         timeout_s: the time limit; `None` for no limit.
         output_bytes_max: maximum size of standard output; `None` discards it.
         streamed: receives standard output as it appears, instead of the result. Its total size is then not limited.
+        on_cut_off: called if the program exits before its children.
 
     Returns:
         the result. A failure of the program is a result, not an exception.
@@ -100,7 +102,7 @@ async def run_program(
                 stop=too_large,
                 ends_with_us=True,
                 attach=None if streamed is None else streamed.attach,
-                is_paused=bool if streamed is None else streamed.is_full,
+                on_cut_off=on_cut_off,
             )
     except TimeoutError:
         ending = ProgramEnding.TIMED_OUT

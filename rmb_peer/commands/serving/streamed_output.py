@@ -23,15 +23,11 @@ class StreamedOutput:
         """Set the pipe from which the output comes, so that reading from it can be paused."""
         self._pipe = pipe
 
-    def is_full(self) -> bool:
-        """Return whether reading from the pipe is paused."""
-        return len(self._buffer) >= PART_BYTES_MAX
-
     def write(self, data: bytes) -> None:
         """Add output."""
         self._buffer += data
         self._changed.set()
-        if self._pipe is not None and self.is_full():
+        if self._pipe is not None and len(self._buffer) >= PART_BYTES_MAX:
             self._pipe.pause_reading()
 
     def end(self) -> None:
@@ -46,6 +42,6 @@ class StreamedOutput:
             await self._changed.wait()
         part = bytes(self._buffer[: self._part_bytes_max])
         del self._buffer[: self._part_bytes_max]
-        if self._pipe is not None and not self.is_full():
+        if self._pipe is not None and len(self._buffer) < PART_BYTES_MAX:
             self._pipe.resume_reading()
         return part
