@@ -42,6 +42,12 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
             cause = f"stream {entry['stream']} grows, because no bridge reads its consumer {name}"
             remedy = f"unless another site's bridge uses it, run `nats consumer rm {entry['stream']} {name}`"
             yield Problem("consumer_unused", Severity.WARNING, cause, remedy)
+        if entry.get("durable", {}).get("can_block_lease"):
+            cause = (
+                f"stream {entry['stream']} can fill the NATS account; no standby can then hold the lease to drain it"
+            )
+            remedy = "give it `discard: new` and a `max_bytes` below the account's limit, or set `redis`"
+            yield Problem("queue_unlimited", Severity.WARNING, cause, remedy)
     for entry in (*status["subscribed"], *status["buckets"]["subscribed"]):
         if cause := entry["last_error"]:
             yield Problem("subscription_failing", Severity.ERROR, cause, f"check the subscription {_name(entry)}")

@@ -27,6 +27,11 @@ class PublicationChecks:
     def __init__(self, connection: NatsConnection) -> None:
         self._connection = connection
         self._errors: dict[Publication, str] = {}
+        self._max_bytes: dict[str, int] = {}
+
+    def is_unlimited(self, publication: Publication) -> bool:
+        """Return whether the publication's stream is known to have no limit on bytes."""
+        return self._max_bytes.get(publication.stream, 1) <= 0
 
     def error_of(self, publication: Publication) -> str:
         """Return why a NATS stream offered to other sites is unusable, or an empty string if its last check passed."""
@@ -58,7 +63,9 @@ class PublicationChecks:
         name = publication.stream
         subject = publication.subject
         facts = await stream_facts(self._connection, name)
-        stored = _stored_subjects((await self._connection.api(f"STREAM.INFO.{name}"))["config"])
+        config = (await self._connection.api(f"STREAM.INFO.{name}"))["config"]
+        self._max_bytes[name] = config.get("max_bytes", 0)
+        stored = _stored_subjects(config)
         if not any(overlap(one, subject) for one in stored):
             return f"stream {name} stores {' '.join(stored)}, not {subject}: correct the subject or the stream"
         await History(self._connection, facts).first_from(facts.last)

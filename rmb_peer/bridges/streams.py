@@ -92,7 +92,8 @@ class Streams:
         self._carrier = carrier
         self._authors = authors
         self._positions = self._copied = positions
-        if settings.redis is not None or not settings.standby:
+        self._has_nats_lease = settings.standby and settings.redis is None
+        if not self._has_nats_lease:
             self._copied = TakingOver(positions, LeftInNats(nats, bytes(key.verify_key)))
         self._server = MessageServer(
             settings.network, key, nats, settings.publish, compression=settings.compression, positions=positions
@@ -263,6 +264,8 @@ class Streams:
                 "absent_readers": durable.absent_readers,
                 "unused_consumers": durable.unused_consumers,
             }
+            if self._has_nats_lease:
+                status["durable"]["can_block_lease"] = self._checks.is_unlimited(one)
             status["last_error"] = status["last_error"] or durable.last_error
         return status
 

@@ -70,6 +70,12 @@ def consumer_unused(bridge, patch):
     patch.setattr(bridge._streams, "status", lambda now_s: {"published": [entry], "subscribed": []})
 
 
+def queue_unlimited(bridge, patch):
+    entry = {"subject": "a", "stream": "A", "readers": [7], "last_error": ""}
+    entry["durable"] = {"consumer": "rmb-bridge-0", "waiting": 0, "can_block_lease": True}
+    patch.setattr(bridge._streams, "status", lambda now_s: {"published": [entry], "subscribed": []})
+
+
 def copy_outdated(bridge, patch):
     entry = of_unknown(BucketSubscription("out", "into", twin=7), "") | {"outdated": 1}
     patch.setattr(bridge, "_buckets", SimpleNamespace(status=lambda path_to: {"published": [], "subscribed": [entry]}))
@@ -142,6 +148,7 @@ SEVERITIES = {
     reader_absent: "warning",
     consumer_unused: "warning",
     copy_outdated: "warning",
+    queue_unlimited: "warning",
 }
 
 
