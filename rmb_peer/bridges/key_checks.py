@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.key_lists import KeyPage
+from rmb_peer.bridges.core.object_digests import UPLOADS_MAX, ObjectDigests
 from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.records import Record
@@ -35,9 +36,6 @@ PAUSE_FACTOR = 50
 
 BEHIND_S_MAX = 60.0
 """Seconds for which a comparison waits for the end of a backlog."""
-
-UPLOADS_MAX = 256
-"""Number of unfinished uploads to an object store that are remembered to recognise a rename, and of renames."""
 
 _LOG = get_logger("bridge")
 
@@ -77,6 +75,7 @@ class KeyChecks:
         self._renames: deque[tuple[str, int]] = deque(maxlen=UPLOADS_MAX)
         self._unsettled: set[str] = set()
         self._outdated = 0
+        self._digests = ObjectDigests()
 
     @property
     def warning(self) -> str:
@@ -107,6 +106,11 @@ class KeyChecks:
             self._note_renames(made)
             self._is_due |= self._outdated != self.counts["outdated values"]  # a late chunk was left out
             self._outdated = self.counts["outdated values"]
+        for info in self._digests.corrupt_in(made.records) if is_object_stream(self.stream) else ():
+            self.counts["corrupt at the source"] += 1
+            if self.counts["corrupt at the source"].bit_count() == 1:  # an author must not flood the log
+                text = "an object is corrupt at the source: put it there again"
+                event(_LOG, logging.WARNING, text, stream=self.stream, subject=short(info.subject))
         if self._orphans:
             subjects = filter(self.subscription.takes, (record.subject for record in made.records))
             self._orphans.difference_update(map(self.subscription.target_of, subjects))

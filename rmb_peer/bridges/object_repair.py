@@ -1,7 +1,7 @@
 """One comparison of an object store's copy with its source (spec bridge 5.4).
 
-The metadata is compared like the keys of a KV bucket. Chunks are only counted, and the source is asked about those
-that do not fit the metadata.
+The metadata is compared like the keys of a KV bucket. Chunks are counted, and their order is checked once. The source
+is asked about those that do not fit.
 """
 
 import json
@@ -13,7 +13,7 @@ from rmb_peer.bridges.core.key_lists import Held, Revision
 from rmb_peer.bridges.core.stores import chunk_count, object_info, store_prefix
 from rmb_peer.bridges.key_repair import KeyRepair
 from rmb_peer.bridges.nats.cursor import StreamMessage
-from rmb_peer.bridges.nats.keys import delete_key, latest_in
+from rmb_peer.bridges.nats.keys import delete_key, latest_in, out_of_order
 from rmb_peer.bridges.nats.stamps import message_at
 from rmb_peer.bridges.nats.stream import stream_facts, subject_counts
 
@@ -61,12 +61,20 @@ class ObjectRepair(KeyRepair):
         for nuid in {subject.rpartition(".")[2] for subject in counts} - names.keys():
             if (last := await self._last_chunk(nuid)).time_ns is not None and not await self._chunks_at_source(nuid, 1):
                 await self._purge(self._local_chunks(nuid), last)
+        end = (await stream_facts(self.target.connection, self.bucket)).last
+        checked = min(end, self.progress.chunks_checked)
+        mixed = await out_of_order(self.target.connection, self.bucket, self._local_chunks("*"), checked)
         for key in {entry.nuid: key for key, entry in self._objects.items()}.values():  # two names can share chunks
             nuid, chunks, held = self._objects[key]
-            count = counts.get(self._local_chunks(nuid), 0)
+            subject = self._local_chunks(nuid)
+            count = counts.get(subject, 0)
             is_current = key in source and source[key].time_ns == held.time_ns and source[key].sequence <= position
-            if is_current and chunks and count != chunks and not await self._fetch(nuid, chunks, count):
-                self.differing.append(key)
+            if is_current and chunks and (count != chunks or subject in mixed):
+                if await self._fetch(nuid, chunks, count, is_mixed=subject in mixed):
+                    mixed.pop(subject, None)
+                else:
+                    self.differing.append(key)
+        self.progress.chunks_checked = min(mixed.values(), default=end + 1) - 1
 
     async def _read_copy(self) -> dict[str, Held]:
         self._objects = {}
@@ -115,14 +123,14 @@ class ObjectRepair(KeyRepair):
     async def _purge(self, subject: str, last: Held) -> None:
         await self.target.connection.api(f"STREAM.PURGE.{self.bucket}", {"filter": subject, "seq": last.sequence + 1})
 
-    async def _fetch(self, nuid: str, chunks: int, count: int) -> bool:
+    async def _fetch(self, nuid: str, chunks: int, count: int, *, is_mixed: bool) -> bool:
         """Complete or replace the `count` chunks that the copy has of an object. Return whether that was possible."""
         subject = self._local_chunks(nuid)
         last = await self._last_chunk(nuid)
         revisions = await self._chunks_at_source(nuid, CHUNKS_MAX)
         if last.time_ns is None or len(revisions) != chunks:
             return False
-        if count > chunks or (count and revisions[count - 1].time_ns != last.time_ns):
+        if is_mixed or count > chunks or (count and revisions[count - 1].time_ns != last.time_ns):
             await self._purge(subject, last)
             count = 0
         attempt = (await stream_facts(self.target.connection, self.bucket)).last

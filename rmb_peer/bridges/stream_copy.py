@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from rmb_peer.bridges.core.coverage import Mark
 from rmb_peer.bridges.core.key_lists import last_gap
 from rmb_peer.bridges.core.positions import Position, Step
-from rmb_peer.bridges.core.progress import Progress
+from rmb_peer.bridges.core.progress import Progress, Run
 from rmb_peer.bridges.core.records import Record, block_at_target, why_unstorable
 from rmb_peer.bridges.core.requests import NUMBER_MAX
 from rmb_peer.bridges.core.start import ALL, NEW, Start
@@ -21,7 +21,7 @@ from rmb_peer.bridges.core.succession import change_share
 from rmb_peer.bridges.earlier_filters import Sample
 from rmb_peer.bridges.nats.late_messages import LateMessages
 from rmb_peer.bridges.nats.stamps import stamp_at
-from rmb_peer.bridges.nats.stream import StreamFacts, dated_facts, removed_after, streams_with
+from rmb_peer.bridges.nats.stream import StreamFacts, dated_facts, nanoseconds, removed_after, streams_with
 from rmb_peer.bridges.nats.target import NotStored, Placement, StreamPosition, Target
 from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.restarts import short
@@ -129,8 +129,23 @@ class StreamCopy:
                     progress.found(record)
             progress.wrote([(facts.name, facts.last)])
             progress.created[facts.name] = facts.incarnation_ns
+        for facts, last_write in targets.items():
+            if facts.name == progress.run.target and facts.last < progress.run.last:
+                await self._pass_removed_end(facts, nanoseconds(last_write))
         if not self._record.is_entered:
             await self.save()
+
+    async def _pass_removed_end(self, target: StreamFacts, last_write_ns: int) -> None:
+        """Leave out the last copies that a restored target had received and removed, which no search can find."""
+        run = self.progress.run
+        is_unwritten = 0 < last_write_ns < run.newest_ns  # or others may have used these sequences since the restore
+        if target.last < run.first or not is_unwritten or target.retention != "limits":
+            self.progress.run = Run()
+            return
+        is_removed = await stamp_at(self._target.connection, target.name, target.last) is None
+        run.last = target.last
+        if is_removed:
+            self.progress.coverage.add(run.mark())
 
     def _begin_at_oldest(self, record: Record, target: StreamFacts) -> None:
         """Continue at the oldest copy of a lost position, if the target has dropped what came before it.
@@ -240,6 +255,7 @@ class StreamCopy:
         searched = min(progress.local.get(facts.name, 0), facts.last)
         newest = await self._newest_in(facts.name) if facts.retention == "limits" else None
         progress.local[facts.name] = 0
+        progress.chunks_checked = 0
         progress.written_ns.pop(facts.name, None)
         if progress.written.pop(facts.name, None) is None:
             return False
@@ -515,6 +531,7 @@ class StreamCopy:
                     self._warn("messages were stored ahead of a rejected one", first=confirmed[0][0].sequence)
                 for record, place in confirmed:  # a lower sequence shows a restore that has not been noticed yet
                     progress.note_order(record, is_late=place.sequence <= progress.written.get(place.stream, 0))
+                    progress.run.add(record, *place)
                 ends = dict(place for _, place in confirmed)
                 progress.wrote(ends.items())
                 progress.written.update(ends)

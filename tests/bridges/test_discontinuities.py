@@ -396,3 +396,33 @@ async def test_a_restored_target_gets_the_late_messages_that_followed_its_backup
     await restore(target)
     async with target.following(source, "s.>"):
         await holds(target, [1, 2, 0, 3])
+
+
+@pytest.mark.parametrize(("purge", "kept"), [({"filter": "s.purged"}, [0]), ({}, [])])
+async def test_a_restored_target_does_not_get_back_its_purged_last_messages(pair, purge, kept):
+    source, target = pair
+    await recreate(target, duplicate_window=10**8)
+    await write(source, [0])
+    await write(source, [1, 2], "s.purged")
+    await copy_through(source, target, 3)
+    await target.connection.api("STREAM.PURGE.S", purge)
+    back_up(target)
+    await write(source, [3])
+    await copy_through(source, target, 4)
+    await restore(target)
+    async with target.following(source, "s.>"):
+        await holds(target, [*kept, 3])
+
+
+async def test_a_message_that_was_removed_after_a_restore_does_not_count_as_a_copy(pair):
+    source, target = pair
+    await write(source, [0])
+    await copy_through(source, target, 1)
+    back_up(target)
+    await write(source, [1, 2])
+    await copy_through(source, target, 3)
+    await restore(target)
+    await write(target, [9], "s.local")
+    await target.connection.api("STREAM.PURGE.S", {"filter": "s.local"})
+    async with target.following(source, "s.>"):
+        await holds(target, range(3))

@@ -3,6 +3,7 @@
 import asyncio
 import json
 from base64 import urlsafe_b64encode
+from hashlib import sha256
 
 import pytest
 
@@ -257,3 +258,26 @@ async def test_a_former_name_goes_although_the_object_was_replaced_before_the_co
             await purge(source, "$O.b.C.B")
             await until(lambda: follower.counts["stored"], equals=4)
         await until(lambda: contents(target), equals=await contents(source))
+
+
+async def test_chunks_that_an_earlier_release_stored_in_the_wrong_order_are_fetched_again(stores):
+    source, target = stores
+    chunks = [message for message in await target.stored("OBJ_b") if message.subject == "$O.b.C.A"]
+    await purge(target, "$O.b.C.A")
+    client = await target.connection.client()
+    for chunk in reversed(chunks):
+        headers = {name.decode(): value.decode() for name, value in chunk.headers if name != b"Nats-Msg-Id"}
+        await client.request(chunk.subject, chunk.payload, timeout=20, headers=headers)
+    await ends_equal(source, target)
+
+
+async def test_an_object_that_is_corrupt_at_the_source_is_counted(stores, caplog):
+    source, target = stores
+    await delete(source, "a", "A")
+    await catch_up(source, target)
+    for name, hashed in (("right", b"1" * 20_000 + b"2" * 20_000), ("wrong", b"other")):
+        await upload(source, name)
+        await describe(source, name, name, digest=f"SHA-256={urlsafe_b64encode(sha256(hashed).digest()).decode()}")
+    follower = await catch_up(source, target)
+    assert follower.counts["corrupt at the source"] == 1
+    assert caplog.text.count("an object is corrupt") == 1

@@ -16,7 +16,7 @@ from dataclasses import astuple, dataclass, field, replace
 from operator import attrgetter
 from typing import Self
 
-from rmb_peer.bridges.core.coverage import Coverage
+from rmb_peer.bridges.core.coverage import Coverage, Mark
 from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.records import Record
 from rmb_peer.bridges.core.requests import NUMBER_MAX
@@ -96,6 +96,38 @@ class Sequences:
 
 
 @dataclass
+class Run:
+    """Copies with consecutive sequences at both source and target, which are known even after the target removed them.
+
+    Attributes:
+        first, last: their sequences in the stream `target`.
+        offset: how much higher their sequences are at the source.
+        newest_ns: no copy has a later timestamp.
+    """
+
+    target: str = ""
+    first: int = 0
+    last: int = 0
+    offset: int = 0
+    newest_ns: int = 0
+
+    def add(self, record: Record, target: str, sequence: int) -> None:
+        """Note that `record` was stored at `sequence`. If it does not continue the run, it begins the next one."""
+        offset = record.sequence - sequence
+        if (target, sequence, offset) != (self.target, self.last + 1, self.offset):
+            self.target = target
+            self.first = sequence
+            self.offset = offset
+            self.newest_ns = 0
+        self.last = sequence
+        self.newest_ns = max(self.newest_ns, record.timestamp_ns)
+
+    def mark(self) -> Mark:
+        """Return a mark that has these copies."""
+        return Mark((), (), Position(), (self.first + self.offset, self.last + self.offset + 1), self.newest_ns)
+
+
+@dataclass
 class Progress:
     """How far a subscription has copied one source stream. A record is a signed message of that stream.
 
@@ -129,6 +161,8 @@ class Progress:
         supplied: for the subjects of each mirror, the last record beyond the position that it has supplied.
         stored_ns: the newest timestamp among the stored records.
         late_ns: `stored_ns` at the last time that a record was stored out of order.
+        chunks_checked: in an object store, the target's sequence up to which the chunks are known to be in order.
+        run: the latest stored records, as far as their sequences are consecutive at both source and target.
     """
 
     position: Position = field(default_factory=Position)
@@ -160,6 +194,8 @@ class Progress:
     supplied: Coverage = field(default_factory=Coverage)
     stored_ns: int = 0
     late_ns: int = 0
+    chunks_checked: int = 0
+    run: Run = field(default_factory=Run)
 
     def to_text(self) -> str:
         """Serialize, as JSON, how far the subscription has copied the source stream.
@@ -195,6 +231,8 @@ class Progress:
             "supplied": self.supplied.to_json(),
             "stored_ns": self.stored_ns,
             "late_ns": self.late_ns,
+            "chunks_checked": self.chunks_checked,
+            "run": astuple(self.run),
         }
         return json.dumps({"rereading": saved} if self.coverage.reread_through else saved)
 
@@ -240,6 +278,8 @@ class Progress:
             supplied=Coverage.from_json(*saved.get("supplied", ())),
             stored_ns=saved.get("stored_ns", 0),
             late_ns=saved.get("late_ns", 0),
+            chunks_checked=saved.get("chunks_checked", 0),
+            run=Run(*saved.get("run", ())),
         )
 
     @property

@@ -1,6 +1,7 @@
 """Reading and deleting the keys in the local copy of a KV bucket or an object store."""
 
-from collections.abc import Callable
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
 
 import orjson
 
@@ -35,15 +36,37 @@ async def latest_in(
     headers_only: bool = True,
 ) -> dict[str, Held]:
     """Return what `describe` makes of the latest message of each key."""
-    latest: dict[str, Held] = {}
-    cursor = Cursor(connection, bucket, (filter_,), 0, headers_only=headers_only)
+    async with aclosing(_scan(connection, bucket, filter_, 0, headers_only=headers_only)) as messages:
+        return {message.subject: describe(message) async for message in messages}
+
+
+async def out_of_order(connection: NatsConnection, bucket: str, filter_: str, after: int) -> dict[str, int]:
+    """Return the subjects whose copies `after` a sequence are not in source order, each with its first sequence."""
+    first: dict[str, int] = {}
+    latest: dict[str, int] = {}
+    found = {}
+    async with aclosing(_scan(connection, bucket, filter_, after, headers_only=True)) as messages:
+        async for message in messages:
+            subject = message.subject
+            if copied := from_stored(subject, message.headers, b""):
+                first.setdefault(subject, message.sequence)
+                if copied[0].sequence <= latest.get(subject, 0):
+                    found[subject] = first[subject]
+                latest[subject] = copied[0].sequence
+    return found
+
+
+async def _scan(
+    connection: NatsConnection, bucket: str, filter_: str, after: int, *, headers_only: bool
+) -> AsyncGenerator[StreamMessage, None]:
+    cursor = Cursor(connection, bucket, (filter_,), after, headers_only=headers_only)
     await cursor.open()
     try:
         while cursor.pending:
-            latest.update((message.subject, describe(message)) for message in await cursor.read(_SCAN_BYTES, 0))
+            for message in await cursor.read(_SCAN_BYTES, 0):
+                yield message
     finally:
         await cursor.close()
-    return latest
 
 
 async def is_intact(connection: NatsConnection, bucket: str, key: str, held: Held) -> bool:
