@@ -36,6 +36,7 @@ from rmb_peer.protocol.errors import MessageTooLarge, NoAnswer, RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.queues.base import DeadLetter
 from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.keys import DEAD_TOTALS
 from rmb_peer.queues.plain_json import with_large_json
 from rmb_peer.registry.guests import no_response
 from rmb_peer.registry.site_names import SiteNames
@@ -368,8 +369,10 @@ class Outcomes:
             if message.one_way and not is_cancelled and not (record.duplicate and _has_letter(report)):
                 reason = f"failed at twin {twin} with error {report.error_code}: {report.error_text[:1000]}"
                 reason += _REPEAT_ADVICE if record.duplicate else ""
+                if (copy := await self._spare(name)) is None:
+                    change.do("call", "HINCRBY", DEAD_TOTALS, "dropped:copies", 1)
                 # If the receiver still knows the key, it would drop a retry that has it.
-                change.bury(_letter(await self._spare(name), reason, with_key=report.untaken or not received))
+                change.bury(_letter(copy, reason, with_key=report.untaken or not received))
             return change
         if not message.one_way:
             value = await with_large_json(entry(response=report), report.payload, self._store.accepts_value)

@@ -3,6 +3,7 @@
 `entries:<group>`, `bytes:<group>`: see `dead_index.lua`. `limit:<limit>`: its value; 0 for none.
 `dropped:<cause>`: letters that were deleted or not stored. `acknowledged:<cause>`: those that the operator has seen.
 `accepted:<limit>`: 1 if the operator has seen that it is near, until it no longer is.
+`copies`: the size of the sender's spare values (`durable/keys.py`), from which letters get their content.
 `queue_bytes_max`, `queue_share`: the quota of durable messages, which a bulk retry must respect.
 """
 
@@ -23,6 +24,7 @@ LIMITS = {
     "count": f"their maximum number ({keys.DEAD_ENTRIES_MAX:,})",
     "bytes": "--dead-bytes",
     "durable": "the room for those of durable messages (--durable-bytes-max)",
+    "copies": "the room for the content of unfinished one-way messages (run workers, or raise --durable-bytes-max)",
 }
 
 CAUSES = {
@@ -66,6 +68,7 @@ class DeadTotals:
             "count": self.number("entries:o"),
             "bytes": self.number("bytes:o") + (0 if self.number("spares_earlier") else self.number("bytes:e")),
             "durable": self.number("bytes:d") + self.number("bytes:r"),
+            "copies": self.number("copies"),
         }
         return {name: 100 * used[name] // limit for name in LIMITS if (limit := self.number(f"limit:{name}"))}
 

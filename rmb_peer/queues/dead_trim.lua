@@ -9,6 +9,7 @@ local spares_earlier, durable_max, shared_max = ARGV[5] == "1", tonumber(ARGV[6]
 local STEP_LETTERS, STEP_BYTES = 1000, 4 * 1024 * 1024
 local OVERHEAD_BYTES, NODE_BYTES = 120, 4096 -- a letter's member of the index; the size from which it has its own node
 local OLDER_MAXLEN = 10000 -- older releases trim the stream to this length whenever they add a letter
+local UNLIMITED_QUOTA = 2 ^ 30 -- from which the room for copies then follows: `durable/quota.py`
 local MARKED = { durable = "d", ["durable-response"] = "r", other = "o" }
 local letters, bytes, dropped = 0, 0, {}
 
@@ -119,13 +120,17 @@ local function evict_old()
   end
 end
 
+local function note_limit(name, used, limit)
+  set("limit:" .. name, limit)
+  if used * 100 < limit * near_percent then set("accepted:" .. name, 0) end
+end
+
 -- Evicts from the first of two groups before the second. The last letter stays, however large it is.
 local function enforce(name, what, groups, limit)
   while limit > 0 and sum(what, groups) > limit and sum("entries", groups) > 1 and not is_spent() do
     evict(oldest(groups[1]) or oldest(groups[2]), name)
   end
-  set("limit:" .. name, limit)
-  if sum(what, groups) * 100 < limit * near_percent then set("accepted:" .. name, 0) end
+  note_limit(name, sum(what, groups), limit)
 end
 
 for i = 13, #ARGV, 2 do drop(ARGV[i], ARGV[i + 1]) end
@@ -145,7 +150,11 @@ if is_current then
   enforce("count", "entries", { "o" }, entries_max)
   enforce("bytes", "bytes", spares_earlier and { "o" } or { "e", "o" }, bytes_max)
   if ARGV[8] ~= "" then
-    local waiting = (tonumber(redis.call("HGET", ARGV[10], "bytes")) or 0) + redis.call("ZCARD", ARGV[11]) * ARGV[12]
+    local queued, copies = unpack(redis.call("HMGET", ARGV[10], "bytes", "spare"))
+    local waiting = (tonumber(queued) or 0) + redis.call("ZCARD", ARGV[11]) * ARGV[12]
+    local quota = ARGV[8] == "0" and UNLIMITED_QUOTA or ARGV[8] -- `durable/changes.lua` enforces this limit
+    set("copies", tonumber(copies) or 0)
+    note_limit("copies", get("copies"), quota / 4 + math.max(0, quota - (tonumber(queued) or 0)))
     enforce("durable", "bytes", { "r", "d" }, math.min(durable_max, math.max(1, shared_max - waiting)))
     set("queue_bytes_max", ARGV[8])
     set("queue_share", ARGV[9])

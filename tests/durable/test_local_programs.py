@@ -31,6 +31,7 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues import leases
 from rmb_peer.queues.base import TakenItem
 from rmb_peer.queues.cancel_search import CancelSearch, mark_of
+from rmb_peer.queues.dead_totals import read_totals
 from rmb_peer.queues.departed import DepartedRequests
 from rmb_peer.queues.janitor import Janitor
 from rmb_peer.queues.journal import Journal
@@ -253,6 +254,7 @@ async def test_copies_of_delivered_messages_use_the_quota_until_it_is_needed(sit
         await site.report(uid, kind=Message.FINISHED, error_code=7)
     assert await site.told() == [7, 7, 7]
     assert [bool(letter) for letter in await site.letters()] == [not is_needed, True, True]
+    assert (await read_totals(site.redis.execute_command)).dropped()["copies"] == is_needed
 
 
 async def test_outcomes_of_keys_use_only_a_quarter_of_the_quota(site: Site) -> None:
