@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from rmb_peer.apps.logins import LOGINS, Login, read_logins
 from rmb_peer.bridges.backup_files import mark_restored, names_in, restore_files
@@ -14,6 +14,7 @@ from rmb_peer.commands.backup import GATEWAY, add_place_flags, bridge_data, last
 from rmb_peer.commands.shared.command_line import make_parser
 from rmb_peer.embedded.backup_commands import EXIT_OK, add_check_flag, check_command, reporting_errors, restore_command
 from rmb_peer.runtime import installed_units
+from rmb_peer.runtime.arguments import SuggestingParser
 from rmb_peer.runtime.output_files import ownership_advice
 from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.settings import path_type
@@ -54,10 +55,14 @@ def build_parser() -> argparse.ArgumentParser:
 
 def main(argv: list[str]) -> int:
     """Run `rmb-peer restore` and return its exit code; the help lists the codes."""
-    installed_units.create_lost_directories(installed_units.GATEWAY, installed_units.BRIDGE)
-    arguments = build_parser().parse_args(argv)
+    parser = cast(SuggestingParser, build_parser())
+    completions, parser.completions = parser.completions, ()  # they look for the site's Redis in its directory
+    arguments = parser.parse_args(argv)
     if arguments.check:
         return check_command(PROG, GATEWAY, arguments.file, partial(_check, arguments.file))
+    installed_units.create_lost_directories(installed_units.GATEWAY, installed_units.BRIDGE)
+    for complete in completions:
+        complete(arguments)
     return reporting_errors(PROG, arguments.file, partial(_restore_site, arguments))
 
 

@@ -124,6 +124,11 @@ def test_a_restore_makes_a_lost_state_directory_for_the_services_user(machine, c
     shutil.chown(config, "nobody")
     machine.directory("state")
     (file := machine.root / "backup").write_bytes(b"")
+    for flag in ("--help", "--mistyped"):
+        with pytest.raises(SystemExit):
+            restore.main([str(file), "--config", str(config), flag])
+    restore.main([str(file), "--config", str(config), "--check"])
+    assert not (machine.state / "rmb-peer").exists()
     restore.main([str(file), "--config", str(config)])
     assert "root's directory" not in capsys.readouterr().err
     assert (machine.state / "rmb-peer").owner() == "nobody"
