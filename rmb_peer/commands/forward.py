@@ -74,7 +74,7 @@ def build_parser() -> argparse.ArgumentParser:
     )
     text = f"connections that may be open at the same time (default {CONNECTIONS_DEFAULT})"
     add_connections_flag(parser, text, CONNECTIONS_DEFAULT)
-    add_wait_flag(parser, default=False)
+    add_wait_flag(parser, default=False, awaited="service or gateway")
     add_drain_flag(parser)
     add_metrics_flag(parser)
     add_redis_flag(parser, replicas=True)

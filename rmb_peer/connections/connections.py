@@ -14,6 +14,7 @@ from rmb_peer.connections.core import frames
 from rmb_peer.connections.core.frames import End, Key, Kind, Side
 from rmb_peer.connections.program import Opening as Opening
 from rmb_peer.connections.program import Program, shared_program
+from rmb_peer.connections.waiting_client import LOOK_EVERY_S
 from rmb_peer.monitoring import prometheus
 from rmb_peer.protocol.names import FAIL_FAST, NEED_WORKER
 from rmb_peer.queues.program_side import read_answer
@@ -22,10 +23,12 @@ from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.errors import BAD_REQUEST, ServiceError
 from rmb_peer.sdk.handling import Request
 from rmb_peer.sdk.payloads import Payload
+from rmb_peer.store.library import AWAY
 from rmb_peer.streaming.core.limits import UID_CHARS_MAX
 
 NOT_SUPPORTED = 501
 _NO_GATEWAY = "gateway does not carry connections: it is not running, or is older than 0.4.0. Start or upgrade it"
+_NO_OWN_GATEWAY = f"this site's {_NO_GATEWAY}, or correct --redis"
 _PROGRAMS = {"tcp": "forward", "http": "proxy"}
 
 
@@ -49,6 +52,7 @@ class Connections:
         self._url = redis_url
         self._program: Program | None = None
         self._open: dict[Key, Connection] = {}
+        self._waiting = asyncio.Lock()
 
     async def __aenter__(self) -> Self:
         self._sharing = shared_program(self._url)
@@ -75,6 +79,19 @@ class Connections:
         for connection in list(self._open.values()):
             connection.close(code, text)
 
+    async def wait_for_gateway(self, client: Client, timeout_s: float) -> None:
+        """Wait for the own gateway and its Redis, first in, first out. Raise `NoGateway` after `timeout_s`."""
+        try:
+            async with asyncio.timeout(timeout_s), self._waiting:
+                while True:
+                    with suppress(*AWAY):
+                        if await self.program.link.is_available():
+                            await client._connect()  # later calls could overtake those that wait for this
+                            return
+                    await asyncio.sleep(LOOK_EVERY_S)
+        except TimeoutError:
+            raise NoGateway(NOT_SUPPORTED, _NO_OWN_GATEWAY) from None
+
     async def open(
         self, client: Client, site: int | str, command: str, protocol: str, timeout_s: float, *, fail_fast: bool = True
     ) -> Connection:
@@ -85,7 +102,7 @@ class Connections:
             Reset: the own gateway or the service does not support connections.
         """
         if not await self.program.link.is_available():
-            raise NoGateway(NOT_SUPPORTED, f"this site's {_NO_GATEWAY}, or correct --redis")
+            raise NoGateway(NOT_SUPPORTED, _NO_OWN_GATEWAY)
         queued_tags = None if self._waits else NEED_WORKER
         tags = self.tags if fail_fast else queued_tags
         with self.offer() as opening:

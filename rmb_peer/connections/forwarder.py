@@ -46,20 +46,21 @@ class Target:
 
 async def _open(connections: Connections, client: Client, target: Target, waiting: WaitingClient | None) -> Connection:
     """Fail at once if a gateway is offline, unless the target waits, or the client cannot be told any more."""
-    attempt = partial(connections.open, client, target.site, target.command, PROTOCOL, target.timeout_s)
+    attempt = partial(connections.open, client, target.site, target.command, PROTOCOL)
     if not target.waits:
         try:
-            return await attempt()
+            return await attempt(target.timeout_s)
         except (RelayError, NoGateway, StoreUnavailable) as error:
             is_offline = not isinstance(error, RelayError) or OFFLINE in error.text
             if not (is_offline and waiting and waiting.has_finished_writing()):
                 raise
     until_s = time.monotonic() + target.timeout_s
     while True:
+        await connections.wait_for_gateway(client, until_s - time.monotonic())
         try:
-            return await attempt(fail_fast=False)
+            return await attempt(max(round(until_s - time.monotonic(), 1), 0.1), fail_fast=False)
         except (NoGateway, StoreUnavailable):  # no byte has been sent, so another opening repeats none
-            if time.monotonic() >= until_s:
+            if time.monotonic() + LOOK_EVERY_S >= until_s:
                 raise
         await asyncio.sleep(LOOK_EVERY_S)
 

@@ -272,6 +272,9 @@ class Client(Caller):
         inherited, self._loop_clients = self._loop_clients, {}
         return inherited
 
+    async def _connect(self) -> None:
+        await self._loop_client()._redis.connect()
+
     def _loop_client(self) -> "_LoopClient":
         forks.notice()
         loop = asyncio.get_running_loop()

@@ -692,6 +692,24 @@ async def test_with_the_wait_flag_a_client_waits_before_it_has_written(setup, mo
     assert await reader.read() == b"report"
 
 
+async def test_clients_that_wait_for_the_own_gateway_keep_their_order(setup):
+    await setup.serve()
+    await setup.forward(waits=True)
+    await setup.near.gateway.stop()
+    try:
+        await setup.near.redis.delete(keys.CONNECTION_ADVERT)  # as an embedded Redis would vanish
+        await until(lambda: not setup.forwarder._connections.is_linked)
+        for number in range(8):
+            with socket.create_connection(("127.0.0.1", setup.port)) as client:
+                client.sendall(b"%d" % number)
+            await asyncio.sleep(0.07)  # separate timers would now be out of step
+    finally:
+        await setup.near.gateway.start()
+    for number in range(8):
+        reader, _ = await asyncio.wait_for(setup.accepted.get(), PATIENCE_S)
+        assert await reader.read() == b"%d" % number
+
+
 async def test_only_a_client_that_has_finished_writing_waits_for_an_offline_site(setup, caplog):
     await setup.serve()
     await setup.forward()

@@ -27,7 +27,7 @@ def add_drain_flag(parser: argparse.ArgumentParser, condition: str = "") -> None
     )
 
 
-def add_wait_flag(parser: argparse.ArgumentParser, *, default: bool) -> None:
+def add_wait_flag(parser: argparse.ArgumentParser, *, default: bool, awaited: str = "service") -> None:
     """Add `--wait-for-service` and `--no-wait-for-service`."""
-    text = f"let clients wait for a stopped service until --timeout (default: {'yes' if default else 'no'})"
+    text = f"let clients wait for a stopped {awaited} until --timeout (default: {'yes' if default else 'no'})"
     parser.add_argument("--wait-for-service", action=argparse.BooleanOptionalAction, default=default, help=text)
