@@ -25,6 +25,7 @@ public class Worker {
     }
 
     static Object step(String... args) { // without a lock: an upload must not delay the renewals
+        int tries = 20; // after a signal; the request is then retried
         while (true) {
             try {
                 String sha = loaded;
@@ -39,6 +40,7 @@ public class Worker {
                 loaded = null;
                 redis.getPool().clear(); // reconnects: the primary may have changed
                 if (stopping && entry.isEmpty()) return "";
+                if (stopping && !args[0].equals("renew") && --tries == 0) Runtime.getRuntime().halt(1);
                 LockSupport.parkNanos(1_000_000_000);
             }
         }

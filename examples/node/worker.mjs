@@ -22,7 +22,7 @@ let stopping = false;
 
 async function step(...args) {
   const connection = args[0] === "renew" ? renewals : redis;
-  for (;;) {
+  for (let tries = 20; ; ) {
     try {
       if (!sha) {
         const script = await connection.get("rmb:worker-script");
@@ -35,6 +35,7 @@ async function step(...args) {
       sha = null;
       if (connection.status === "ready") connection.disconnect(true); // reconnects: the primary may have changed
       if (stopping && !entry.length) return "";
+      if (stopping && connection === redis && !--tries) process.exit(1);
       await sleep(1000);
     }
   }

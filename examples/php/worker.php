@@ -23,6 +23,7 @@ function stopping(): bool {
 function step(...$args): string|int {
     global $redis, $lease, $entry;
     static $sha; // of the loaded script
+    $tries = 20; // after a signal; the request is then retried
     while (true) {
         try {
             $redis ??= connect();
@@ -33,6 +34,7 @@ function step(...$args): string|int {
             error_log($error->getMessage());
             $redis = $sha = null;
             if (stopping() && $entry === '') return '';
+            if (stopping() && !--$tries) exit(1);
             sleep(1);
         }
     }

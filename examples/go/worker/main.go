@@ -88,10 +88,11 @@ func try(client *redis.Client, lease string, args []any) (any, error) {
 }
 
 // steps returns a function with its own connection, which repeats a step until it succeeds or `while` ends.
-func steps(lease string) func(while context.Context, args ...any) any {
+// It ends the process after 20 failures since the end of `running`; the request is then retried.
+func steps(running context.Context, lease string) func(while context.Context, args ...any) any {
 	client := connect()
 	return func(while context.Context, args ...any) any {
-		for {
+		for tries := 20; ; {
 			result, err := try(client, lease, args)
 			if err == nil {
 				return result
@@ -102,6 +103,11 @@ func steps(lease string) func(while context.Context, args ...any) any {
 			client = connect()
 			if while.Err() != nil {
 				return ""
+			}
+			if running.Err() != nil {
+				if tries--; tries == 0 {
+					os.Exit(1)
+				}
 			}
 			time.Sleep(time.Second)
 		}
@@ -118,7 +124,7 @@ func main() {
 	lease := "rmb:lease:" + worker + ":1:" + command
 	running, _ := signal.NotifyContext(ctx, syscall.SIGTERM, os.Interrupt)
 
-	step, renew := steps(lease), steps(lease) // an upload must not delay the renewals
+	step, renew := steps(running, lease), steps(running, lease) // an upload must not delay the renewals
 	var renewing sync.Mutex
 	go func() {
 		for range time.Tick(time.Duration(seconds) * time.Second / 3) {
