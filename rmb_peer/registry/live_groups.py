@@ -81,6 +81,10 @@ class LiveGroups:
             self._recheck(view.directory.partners.guests)
         self._follow()
 
+    def full_names(self) -> list[str]:
+        """Return the names of partners' sites that the settings use, such as `warehouse@acme`."""
+        return [one.word for one in self._guest_sets if not one.word.startswith("*")]
+
     def is_guest(self, twin: int) -> bool:
         """Return whether a twin is or was a partner's site."""
         return twin in (self._all_guests() or ())

@@ -1,11 +1,11 @@
 """Which pinned site names have got another holder, and whether that one is accepted."""
 
 import logging
-from collections.abc import Callable, Container
+from collections.abc import Callable, Collection, Container
 from typing import TYPE_CHECKING
 
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.errors import TwinChanged
+from rmb_peer.registry.errors import RegistryUnavailable, TwinChanged
 from rmb_peer.registry.name_pins import NamePin, NamePins, StoredName
 from rmb_peer.runtime.logs import event, get_logger
 
@@ -32,6 +32,8 @@ class NameChanges:
         self.follows = follows and view is not None
         self.conflicts: dict[str, int] = {}
         self.names_of: dict[int, set[str]] = {}
+        self._in_rules: dict[str, tuple[int, int]] = {}
+        """The accepted and the present holder of each full name in the settings."""
         self.count = 0
         self.listeners: list[Callable[[str], None]] = []
 
@@ -69,6 +71,24 @@ class NameChanges:
                 event(_LOG, logging.WARNING, "a name has a new holder", site=name, twin=twin.id, former=pin.twin_id)
         await pins.check(name, twin)
 
+    async def review_rules(self, pins: NamePins, names: Collection[str]) -> bool:
+        """Compare the holders of the full names in the settings with the accepted ones; return whether any differs."""
+        self._in_rules = {name: holders for name, holders in self._in_rules.items() if name in names}
+        for name in names:
+            before = self._in_rules.get(name)
+            if self._view is None or (twin_id := self.announced(name)) is None or before == (twin_id, twin_id):
+                continue
+            holder = NamePin(twin_id, self._view.directory.partners.guests[twin_id].account)
+            try:
+                accepted = await pins.compare_in_rule(name, holder, follow=self.follows)
+            except RegistryUnavailable:  # the status reports an outage of Redis, and the next call tries again
+                break
+            self._in_rules[name] = accepted, twin_id
+            if accepted != twin_id and before != (accepted, twin_id):
+                text = "a name in the rules has a new holder"
+                event(_LOG, logging.WARNING, text, site=name, twin=twin_id, former=accepted)
+        return any(accepted != present for accepted, present in self._in_rules.values())
+
     def awaits_successor(self, twin_id: int | None) -> bool:
         """Return whether durable messages for a twin's names wait for their next holder, because it was removed."""
         return self.follows and self._view is not None and twin_id in self._view.directory.removed
@@ -91,7 +111,15 @@ class NameChanges:
 
     def problems(self) -> list[tuple[str, str]]:
         """Return a text and advice for each conflict that can be accepted."""
-        return [
+        in_rules = [
+            (
+                f"The name {name} has passed from twin {accepted} to twin {present}, and so have the rules for it",
+                f"if twin {present} is the right site, run `rmb-peer twin accept {name}`; otherwise edit those rules",
+            )
+            for name, (accepted, present) in sorted(self._in_rules.items())
+            if accepted != present and present not in self._excluded and name not in self.conflicts
+        ]
+        return in_rules + [
             (
                 f"The name {name} is in conflict: calls to it fail, durable messages wait, and it allows nobody",
                 f"if twin {twin_id} is the right site, run `rmb-peer twin accept {name}`",

@@ -1,11 +1,13 @@
 """Persistent pins of site names: the twin and key that each name had when it was first used.
 
-One table has three kinds of entries:
+One table has four kinds of entries:
 
 - `NAME REGISTRY`: `ID ACCOUNT`, the pin.
 - `holders:NAME REGISTRY`: `ID ID ...`, the twins that the name has stood for here. A pin whose twin is not among them
   is unconfirmed: an earlier release stored it, perhaps only because that twin sent a message.
 - `ID REGISTRY`: `NAME`, the name that was last pinned to a twin.
+- `rule:NAME REGISTRY`: `ID ACCOUNT`, the accepted holder of a full name in the settings. It is no pin, and only
+  serves to report a change.
 
 A second table holds conflicting answers of the registry until the operator accepts them. `known_twins.py` explains
 `REGISTRY`.
@@ -29,6 +31,7 @@ STORE_S_MAX = 5.0
 """Timeout in seconds for accessing the pinned names."""
 
 _HOLDERS = "holders:"
+_RULE = "rule:"
 
 
 class NamePin(NamedTuple):
@@ -196,6 +199,23 @@ class NamePins:
             await self._check_room(name)
             await self._pins.put(_HOLDERS + self._field(name), _encode_ids([twin_id]))
 
+    async def compare_in_rule(self, name: str, holder: NamePin, *, follow: bool) -> int:
+        """Return the accepted holder of a name in a rule: the first one, or with `follow` the present one.
+
+        If `holder` is another twin, it is stored for the operator to accept.
+        """
+        accepted = await self.pin_of(_RULE + name)
+        field = self._field(_RULE + name)
+        async with self._storage():
+            if accepted is None or follow:
+                accepted = holder
+                await self._pins.put(field, _encode(holder))
+            if accepted.twin_id == holder.twin_id:
+                await self._changed.delete(field)
+            else:
+                await self._changed.put(field, _encode(holder))
+        return accepted.twin_id
+
     async def contradicted(self, name: str, pin: NamePin, now: NamePin) -> TwinChanged:
         """Store `now` for the operator to accept, and return the error to raise until then."""
         async with self._storage():
@@ -230,14 +250,15 @@ class NamePins:
         return TwinChanged(f"{name} was {pin}, and the registry now says {now}; if that is right, {how}")
 
     async def accept(self, name: str) -> list[tuple[NamePin | None, NamePin]]:
-        """Pin a name to the twin that was rejected for it, in any registry. Return each old and new pin.
+        """Accept the twin that was rejected or reported for a name, in any registry. Return each old and new holder.
 
         Raises:
             TwinChanged: that twin is deleted or suspended.
         """
         changes = []
         async with self._storage():
-            for field, raw in (await self._changed.matching(f"{name} *")).items():
+            waiting = await self._changed.matching(f"{name} *") | await self._changed.matching(f"{_RULE}{name} *")
+            for field, raw in waiting.items():
                 if (now := _decode(raw)) is not None:
                     if state := await self._state_of(now, field.partition(" ")[2]):
                         raise _excluded_claimant(name, now, state)
@@ -247,7 +268,7 @@ class NamePins:
                     await self._pins.put(_HOLDERS + field, _encode_ids(before.holders))
                     await self._pins.put(field, _encode(now))
                 await self._changed.delete(field)
-        return changes
+        return list(dict.fromkeys(changes))
 
     @asynccontextmanager
     async def _storage(self) -> AsyncIterator[None]:

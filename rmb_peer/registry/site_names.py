@@ -181,6 +181,11 @@ class SiteNames:
                     self._lookups.start_if_due(name)
         return bool(disputed)
 
+    async def review_rules(self, full_names: Collection[str]) -> bool:
+        """See `NameChanges.review_rules`. This pins nothing."""
+        pins = self._registry.name_pins()
+        return pins is not None and await self.changes.review_rules(pins, full_names)
+
     def _is_disputed(self, name: str) -> bool:
         if name in self._ids or name in self._local_ids or name in self._groups:
             return False

@@ -88,6 +88,7 @@ class LiveRules:
         self.refresher = NameRefresher(
             lambda: reloads.config.site_names().union(reloads.config.tables.sites),
             lambda: self._apply_names(reloads.config),
+            self.groups.full_names,
         )
         self._reloads = reloads
         self._names = names

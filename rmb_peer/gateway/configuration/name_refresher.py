@@ -23,8 +23,17 @@ def site_names(config: GatewayConfig, cache: CachedRegistry) -> SiteNames:
 class NameRefresher:
     """A resolver of the site names in the gateway's settings: at startup, after a reload, and every `RETRY_S`."""
 
-    def __init__(self, wanted: Callable[[], Collection[str]], changed: Callable[[], None]) -> None:
-        """Create the resolver. `wanted` returns the names, and `changed` is called when a twin id has changed."""
+    def __init__(
+        self,
+        wanted: Callable[[], Collection[str]],
+        changed: Callable[[], None],
+        full_names: Callable[[], Collection[str]] = tuple,
+    ) -> None:
+        """Create the resolver. `wanted` returns the names, and `changed` is called when a twin id has changed.
+
+        `full_names` returns the names of partners' sites. They are not resolved, but a new holder is reported.
+        """
+        self._full_names = full_names
         self._wanted = wanted
         self._changed = changed
         self._configured = ConfiguredNames()
@@ -51,6 +60,7 @@ class NameRefresher:
     async def refresh(self, names: SiteNames) -> None:
         """Resolve the names once, and log those that are unresolved."""
         self._reloaded.clear()
+        await names.review_rules(self._full_names())
         if await self._configured.refresh(names, self._wanted()):
             self._changed()
 
@@ -69,7 +79,8 @@ class NameRefresher:
 
     async def _until_due(self, names: SiteNames) -> None:
         due_s = time.monotonic() + RETRY_S
-        while await names.review():
+        while await names.review_rules(self._full_names()) | await names.review():
             if await is_set_within(self._reloaded, REVIEW_S) or time.monotonic() >= due_s:
                 return
-        await is_set_within(self._reloaded, RETRY_S if self._configured.ids or self._configured.failures else None)
+        has_names = self._configured.ids or self._configured.failures or self._full_names()
+        await is_set_within(self._reloaded, RETRY_S if has_names else None)
