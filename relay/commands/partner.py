@@ -1,6 +1,7 @@
 """`rmb-relay partner ...`: connects a named network with another one, and chooses what they share."""
 
 import argparse
+import re
 import sys
 import time
 from collections.abc import Sequence
@@ -81,15 +82,19 @@ def build_parser() -> argparse.ArgumentParser:
     for action in ("invite", "join"):
         text = "let the partner's relays have private addresses (default: only if the inviting relay has one)"
         actions[action].add_argument("--private", action="store_true", help=text)
-    for action in ("share", "unshare", "end"):
-        actions[action].add_argument("partner", metavar="PARTNER", type=name, help=named)
+    actions["end"].add_argument("partner", metavar="PARTNER", type=flag_type(_read_ended), help=f"{named}, or its key")
     for action in ("share", "unshare"):
+        actions[action].add_argument("partner", metavar="PARTNER", type=name, help=named)
         text = "site names, twin ids or @groups"
         actions[action].add_argument("what", nargs="+", metavar="SITE", type=flag_type(_read_shared), help=text)
     actions["list"].add_argument("partner", nargs="?", metavar="PARTNER", type=name, help="show this one in detail")
     for command in actions.values():
         add_network_flags(command)
     return parser
+
+
+def _read_ended(text: str) -> str:
+    return text if re.fullmatch("[0-9a-f]{64}", text) else read_name(text)
 
 
 def _read_shared(text: str) -> int | str:

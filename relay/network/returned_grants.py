@@ -128,7 +128,7 @@ class ReturnedGrants:
         match grant:
             case Site() | Export(is_shared=True) if subject in (grant.twin_id, grant.name, grant.account.hex()):
                 return await self._against_site(withdrawal, grant, returned)
-            case Partner() if action == "end" and subject == grant.name:
+            case Partner() if action == "end" and subject in (grant.name, grant.key.hex()):
                 return [grant._replace(is_active=False, may_resume=False, resume_until_s=0)]
             case Share(key, what) if action == "unshare" and key in self._partners_named(scope, returned):
                 is_meant = subject in (what, f"@{what}") or what in await self._holders_before(subject, recorded)

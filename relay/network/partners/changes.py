@@ -8,6 +8,7 @@ from functools import partial
 from http import HTTPStatus
 from typing import NamedTuple
 
+from relay.directory.arrivals import OWN, values_of
 from relay.directory.partner_addresses import check_partner_relay, looks_private
 from relay.directory.store import PAGE
 from relay.directory.writer import DirectoryWriter
@@ -27,8 +28,9 @@ from relay.network.partners.handshake import (
 )
 from relay.network.partners.invitations import ASK_AGAIN, PartnerInvitations, partnership_of
 from relay.network.pending_withdrawals import OTHERS_UNCHANGED, RECORDED, Withdrawal, record_withdrawal
+from relay.network.since_restore import were_lost
 from relay.store.client import Store
-from rmb_peer.protocol.directory.facts import COMMON, Fact
+from rmb_peer.protocol.directory.facts import COMMON, Fact, fact_of
 from rmb_peer.protocol.directory.keys import NetworkKeys
 from rmb_peer.protocol.directory.partner_facts import SHARED_MAX, Partner, PartnerRelay, Share
 from rmb_peer.protocol.directory.state import Directory
@@ -270,9 +272,19 @@ class PartnerChanges:
         return twin, twin_label(twin, {twin: name} if (name := part.name_of(twin)) else {})
 
     async def end(self, name: str) -> tuple[bool, int]:
-        """End a partnership and revoke invitations to it. Return whether that is news, and their number."""
-        partner = (await self._read()).partners.named(name)
-        await record_withdrawal(self._redis, self._writer, Withdrawal("end", name))
+        """End a partnership and revoke invitations to it. Return whether that is news, and their number.
+
+        `name` may also be the partner's key in hex.
+        """
+        partners = (await self._read()).partners
+        if partner := partners.named(name):
+            await self._check_not_replaced(partner)
+        partner = partner or next((one for one in partners.known.values() if one.key.hex() == name), None)
+        subject = name
+        if partner and (partner.is_active or partner.may_resume):  # a lost successor with its name is not meant
+            subject = partner.key.hex()
+            name = partner.name
+        await record_withdrawal(self._redis, self._writer, Withdrawal("end", subject))
         revoked = await self._invitations.revoke(name)
         if partner is None:
             if not revoked:
@@ -289,6 +301,22 @@ class PartnerChanges:
         if not (partner.is_active or partner.may_resume):  # a restore may have lost a later partnership
             await self._writer.change(again)
         return partner.is_active or partner.may_resume, revoked
+
+    async def _check_not_replaced(self, partner: Partner) -> None:
+        """Reject a name whose change of partnership a restore had lost: a repeated command may mean the former one."""
+        store = self._writer.store
+        if not (partner.is_active and await were_lost(self._redis, store, [partner.place])):
+            return
+        places = [one.place for one in self._directory.partners.known.values() if one.name == partner.name]
+        last_values = {
+            fact.invitation: (fact, value.origin)
+            for values in await values_of(self._redis, await store.get(places))
+            for value in values
+            if isinstance(fact := fact_of(value.entry), Partner) and fact.invitation != partner.invitation
+        }
+        if any(fact.is_active or origin != OWN for fact, origin in last_values.values()):
+            reason = f"the partnership with {partner.name} has replaced another since the backup that was restored"
+            raise unchanged(reason, f"To end the present one too, give its key, {partner.key.hex()}")
 
     def _partner(self, name: str, *, may_be_dormant: bool = False) -> Partner:
         if (partner := self._directory.partners.named(name)) is None:

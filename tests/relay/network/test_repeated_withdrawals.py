@@ -13,6 +13,7 @@ from rmb_peer.protocol.directory.facts import (
 from rmb_peer.protocol.directory.partner_facts import Share
 from tests.relay.commands.test_network_restore import NETWORK, relay_on, valkey
 from tests.relay.network.test_returned_entries import GLOBEX, export, exported, give_back, lost, run, site
+from tests.support.directory import key_of
 from tests.support.named_network import named_relay
 
 pytestmark = pytest.mark.slow
@@ -89,3 +90,37 @@ async def test_recorded_commands_apply_to_a_later_backup_and_after_it(tmp_path):
             assert set(relay.live.directory.removed) == {1}
             await give_back(relay, entries)
             assert set(relay.live.directory.removed) == {1, 3}
+
+
+async def active_partners(relay):
+    await relay.live.sync()
+    return [one for one in relay.live.directory.partners.known.values() if one.is_active]
+
+
+@pytest.mark.parametrize("key", [GLOBEX.key, key_of(101)], ids=["same network", "another network"])
+async def test_a_partnership_that_has_replaced_the_backups_ends_only_by_its_key(acme, key):
+    later = GLOBEX._replace(key=key, invitation="1" * 64)
+    await return_from_ahead(acme, GLOBEX._replace(is_active=False), later)
+    assert key.hex() in await run(acme, "partner end globex", 1)
+    if key != GLOBEX.key:
+        await run(acme, f"partner end {GLOBEX.key.hex()}")
+    assert await active_partners(acme) == [later]
+    await run(acme, f"partner end {key.hex()}")
+    assert not await active_partners(acme)
+
+
+async def test_a_name_that_had_no_partner_in_the_backup_needs_no_key(acme):
+    await run(acme, "partner end globex")
+    await mark_restored(acme)
+    await return_from_ahead(acme, GLOBEX._replace(key=key_of(101), invitation="1" * 64))
+    await run(acme, "partner end globex")
+    assert not await active_partners(acme)
+
+
+@pytest.mark.parametrize("repeats", [1, 2])
+async def test_each_repeated_end_applies_to_one_network_with_the_name(acme, repeats):
+    entries = await lost(acme, later := GLOBEX._replace(key=key_of(101), invitation="1" * 64))
+    for _ in range(repeats):
+        await run(acme, "partner end globex")
+    await give_back(acme, entries)
+    assert await active_partners(acme) == [later] * (2 - repeats)
