@@ -11,6 +11,9 @@ from pathlib import Path
 from rmb_peer.remaphore.core.filters import Filter
 from rmb_peer.remaphore.diagnostics import StderrWriter
 
+SKIPPED = b"skipped"
+"""The value of a claim for a message that the same relative command has handled in another directory."""
+
 
 class Claimant:
     """Names a receiver's claims, and reports those of the same command in another directory."""
@@ -43,11 +46,21 @@ class Claimant:
         typed = b"\0".join([*self._place, *self._verbs, b"", *self._command])
         return hashlib.sha256(resolved).digest(), hashlib.sha256(typed).digest()
 
+    def has_relative_path(self) -> bool:
+        """Return whether the command names a file relative to the working directory."""
+        paths = [word for word in self._command[:1] if b"/" in word]
+        paths += filter(os.path.isfile, self._command[1:])
+        return not all(path.startswith(b"/") for path in paths)
+
+    def is_from_elsewhere(self, mark: bytes) -> bool:
+        """Return whether a claim is known to have been made in another directory."""
+        return mark.partition(b" ")[2] not in (b"", self._directory)
+
     def report_skip(self, mark: bytes) -> None:
         """Log, once per directory, that messages are skipped because of claims that were made elsewhere."""
         if (directory := mark.partition(b" ")[2]) not in self._reported:
             self._reported.add(directory)
             self._notes.log(
                 f"Skipping the messages that this command has handled in {os.fsdecode(directory)!r}: "
-                "if that is another receiver, give each the absolute path of its own script"
+                "if that is another receiver, give each the absolute path of its own script, which then gets them"
             )

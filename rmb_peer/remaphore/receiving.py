@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from rmb_peer.remaphore import execute
-from rmb_peer.remaphore.claimant import Claimant
+from rmb_peer.remaphore.claimant import SKIPPED, Claimant
 from rmb_peer.remaphore.core import program, replies, subjects, wire
 from rmb_peer.remaphore.core.envelopes import CannotSign, Refused, sign_reply
 from rmb_peer.remaphore.core.filters import Filter
@@ -88,6 +88,7 @@ class Receiver:
         self._reply_tasks: TaskSet[asyncio.Task[None]] = TaskSet()
         self._claims = what.retention_ns is not None and not what.once  # every run with `once` gets it
         self.handled = 0
+        self.has_killed_claimed = False
         self.stop = asyncio.Event()
         intake = Intake(
             what.settings, what.passing, notes, self._accept, self._reply_with_time, accept_stored=self._accept_stored
@@ -173,8 +174,14 @@ class Receiver:
     async def _claim(self, resolved: bytes, typed: bytes, encoded: bytes, mark: bytes) -> bool:
         """Claim a message under both scopes, and return whether this receiver has yet to handle it."""
         rival = await self._record(DurableMessages.rival_claim, resolved, encoded, mark)
+        if rival == SKIPPED and not self._claimant.has_relative_path():
+            await self._record(DurableMessages.release, resolved, encoded, SKIPPED)
+            rival = await self._record(DurableMessages.rival_claim, resolved, encoded, mark)
         if rival is None and typed != resolved:
             rival = await self._record(DurableMessages.rival_claim, typed, encoded, mark)
+            if rival and self._claimant.is_from_elsewhere(rival) and self._claimant.has_relative_path():
+                await self._record(DurableMessages.release, resolved, encoded, mark)
+                await self._record(DurableMessages.rival_claim, resolved, encoded, SKIPPED)
         if rival:
             self._claimant.report_skip(rival)
         return rival is None
@@ -247,7 +254,8 @@ class Receiver:
             self._notes.log(f"ERROR: {outcome.failure}")
         if outcome.may_start_later and self._claims:
             return None
-        if outcome.failure and self._claims and self.stop.is_set():
+        if outcome.exit_code == execute.NOT_RUN and self._claims and self.stop.is_set():
+            self.has_killed_claimed = True
             self._notes.log("ERROR: -t ended the command, and its message will not run again: send it again")
         payload = replies.answer(outcome.exit_code, outcome.output)
         if outcome.left_out or len(payload) > limit > 0:
@@ -294,7 +302,7 @@ async def receive(what: ReceiveOptions, dialer: Dialer, notes: StderrWriter) -> 
     With the option `once`, stop after the first message.
 
     Returns:
-        the exit code: 0 if a message was handled, else 1.
+        the exit code: 0 if a message was handled; 1 if none was, or if the timeout has killed a claimed one's command.
 
     Raises:
         LinkError: a fatal NATS error.
@@ -317,4 +325,4 @@ async def receive(what: ReceiveOptions, dialer: Dialer, notes: StderrWriter) -> 
         for task in (working, listening):
             task.cancel()
         await asyncio.wait({working, listening})
-    return 0 if receiver.handled else 1
+    return 0 if receiver.handled and not receiver.has_killed_claimed else 1

@@ -59,12 +59,14 @@ class Site:
             outgoing = sending.Outgoing(self.nodes.settings("a"), self.nodes.identities["a"], draft, "remaphore.all", 0)
             await sending.send(outgoing, Dialer([self.url], ""), PATIENCE_NS, self.notes)
 
-    async def receive_one(self, command=("./deploy",), verbs=(b"deploy",), *, once=False, timeout_ns=PATIENCE_NS):
+    async def receive_one(
+        self, command=("./deploy",), verbs=(b"deploy",), *, once=False, timeout_ns=PATIENCE_NS, exit_code=0
+    ):
         passing = Filter(b"b", verbs=verbs)
         what = receiving.ReceiveOptions(
             self.nodes.settings("b"), passing, "remaphore.all", once, command, timeout_ns, 0
         )
-        assert await receiving.receive(what, Dialer([self.url], ""), self.notes) == 0
+        assert await receiving.receive(what, Dialer([self.url], ""), self.notes) == exit_code
 
 
 @pytest.fixture
@@ -96,6 +98,19 @@ async def test_a_new_release_directory_repeats_nothing_and_is_reported(site, mon
     await site.receive_one(command)
     assert site.ran() == ["1", "2"]
     assert f"has handled in {str(tmp_path)!r}" in str(site.log)
+
+
+@pytest.mark.parametrize("is_absolute", [False, True])
+async def test_only_an_absolute_path_gets_the_messages_that_another_directory_took(site, monkeypatch, is_absolute):
+    await site.send("1", "2", "3")
+    await site.receive_one()
+    (other := site.script.with_name("other")).mkdir()
+    script = shutil.copy(site.script, other)
+    monkeypatch.chdir(other)
+    await site.receive_one()
+    for _ in range(1 + is_absolute):
+        await site.receive_one([script if is_absolute else "./deploy"], (b"deploy", b"undo"))
+    assert site.ran() == (["1", "2", "1", "3"] if is_absolute else ["1", "2", "3"])
 
 
 async def test_scripts_with_absolute_paths_each_get_every_message(site, tmp_path):
@@ -168,7 +183,7 @@ async def test_the_timeout_kills_the_command_and_says_that_its_message_is_used_u
         return await until_ready(listener, running, None)
 
     monkeypatch.setattr(receiving, "until_ready", until_begun)
-    await asyncio.wait_for(site.receive_one(timeout_ns=1), PATIENCE_S)
+    await asyncio.wait_for(site.receive_one(timeout_ns=1, exit_code=1), PATIENCE_S)
     assert "send it again" in str(site.log)
     site.script.with_name("go").touch()
     await site.receive_one()
