@@ -105,7 +105,8 @@ async def _change(
             account = encode_account(twin.account)
             raise RegistryRefused(f"this is a working key of twin {twin.id}: give the mnemonic of its root, {account}")
         change = plan(arguments, twin, root, int(time.time()))
-        await _write(change, registry, arguments)
+        await _write(change, registry, arguments, twin)
+        await _check_not_undone(registry, twin, change.twin)
     except EntryToEdit as edit:
         print(json.dumps({"entry": edit.entry}) if arguments.json else edit.entry)
         then = "" if change.mnemonic is None else f". Then: {change.advice}"
@@ -118,10 +119,11 @@ async def _change(
     return EXIT_OK
 
 
-async def _write(change: _Change, registry: "Registry", arguments: argparse.Namespace) -> None:
+async def _write(change: _Change, registry: "Registry", arguments: argparse.Namespace, before: "Twin") -> None:
     """Save the new key's mnemonic to the `--out` file, then publish the changed record to the registry.
 
-    The file is written first, so that the record never lists a key whose secret was lost.
+    The file is written first, so that the record never lists a key whose secret was lost. The record is then
+    compared with `before` once more, because the registry accepts any later version.
     """
     from rmb_peer.protocol.errors import BadSecret
     from rmb_peer.protocol.twin_record import sign_twin
@@ -133,6 +135,8 @@ async def _write(change: _Change, registry: "Registry", arguments: argparse.Name
         except OSError as error:
             raise BadSecret(f"cannot write {arguments.out}: {error.strerror}; nothing was changed") from None
     try:
+        if (present := await registry.get(before.id)) and _keys_of(present) != _keys_of(before):
+            raise RegistryRefused("the record has changed meanwhile: check it, and try again")
         await registry.put_keys(sign_twin(change.twin, change.root.signer))
     except EntryToEdit:
         raise
@@ -140,6 +144,24 @@ async def _write(change: _Change, registry: "Registry", arguments: argparse.Name
         if change.mnemonic is not None:  # a rejection may be that of a retry whose first attempt succeeded
             complain(PROG, f"delete {arguments.out} only if `rmb-peer twin show {change.twin.id}` shows no new key")
         raise
+
+
+async def _check_not_undone(registry: "Registry", before: "Twin", written: "Twin") -> None:
+    """Raise `RegistryRefused` if a later record lacks a key that was added, or has one that was removed."""
+    from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
+
+    try:
+        present = await registry.get(written.id)
+    except (RegistryRefused, RegistryUnavailable):  # the write was confirmed, and a replaced root may no longer read
+        return
+    changed = _keys_of(before) ^ _keys_of(written)
+    if present and present.version > written.version and changed & (_keys_of(present) ^ _keys_of(written)):
+        advice = f"check `rmb-peer twin show {written.id}`, and try again"
+        raise RegistryRefused(f"another command has undone this change at the same time: {advice}")
+
+
+def _keys_of(twin: "Twin") -> set[bytes]:
+    return {twin.account, *(key.key for key in twin.keys)}
 
 
 def _new_key(like: "Identity") -> "tuple[Identity, str]":

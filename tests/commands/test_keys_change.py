@@ -4,11 +4,15 @@ import asyncio
 import io
 import json
 import time
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from rmb_peer.cli import main
+from rmb_peer.commands import keys_change
+from rmb_peer.protocol.twin_record import sign_twin
+from rmb_peer.protocol.working_keys import without_keys
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from rmb_peer.sdk import Call, DirectClient
 from tests.support.gateways import new_identity
@@ -45,6 +49,38 @@ async def test_earlier_keys_end_in_a_day_unless_they_are_kept(keys):
     assert (code, Path("c").stat().st_mode & 0o777, Path("c").read_text().strip() in out + err) == (0, 0o600, False)
     await keys("revoke", "--all")
     assert (await keys.registry.get(1)).keys == ()
+
+
+async def test_a_rotation_does_not_undo_a_concurrent_revocation(keys, monkeypatch):
+    await keys("rotate", "--out", "stolen")
+    before = await keys.registry.get(1)
+    revoked = sign_twin(without_keys(before, {before.keys[0].key}, 0), ROOT.signer)
+    write = keys_change._write
+
+    async def revoke_first(change, registry, *rest):
+        await registry.put_keys(revoked)
+        await write(change._replace(twin=replace(change.twin, version=change.twin.version + 1)), registry, *rest)
+
+    monkeypatch.setattr(keys_change, "_write", revoke_first)
+    code, _, err = await keys("rotate", "--out", "new")
+    assert (code, "has changed meanwhile" in err, (await keys.registry.get(1)).keys) == (1, True, ())
+
+
+@pytest.mark.parametrize("words", [("rotate", "--out", "new"), ("revoke", "--all")])
+@pytest.mark.parametrize("is_undone", [False, True])
+async def test_a_change_fails_if_a_concurrent_one_undoes_it(keys, monkeypatch, words, is_undone):
+    await keys("rotate", "--out", "old")
+    before = await keys.registry.get(1)
+    put_keys = RelayHostedRegistry.put_keys
+
+    async def overwritten(registry, record):
+        await put_keys(registry, record)
+        later = replace(before if is_undone else record.twin, version=record.twin.version + 1)
+        await put_keys(registry, sign_twin(later, ROOT.signer))
+
+    monkeypatch.setattr(RelayHostedRegistry, "put_keys", overwritten)
+    code, _, err = await keys(*words)
+    assert (code, "has undone" in err) == (int(is_undone), is_undone)
 
 
 async def test_mistakes_change_nothing(keys):
