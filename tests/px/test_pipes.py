@@ -4,6 +4,7 @@ import asyncio
 import os
 import shutil
 import sys
+import threading
 from contextlib import ExitStack, closing
 from dataclasses import replace
 
@@ -205,6 +206,24 @@ async def test_a_line_that_spans_a_restart_is_neither_cut_nor_joined_to_another(
         path.write_text("o\n")
         await until(lambda: len(members.words["a"].words) == 2)
     assert members.words["a"].words == ["one", "two" if writer_stays else "o"]
+
+
+async def test_a_stop_keeps_an_unfinished_line_of_standard_input_in_a_file(members, monkeypatch) -> None:
+    monkeypatch.setattr("rmb_peer.px.node.DRAIN_S", 0)
+    monkeypatch.setattr("rmb_peer.px.node._without_standard_streams", lambda settings: replace(settings, output=""))
+    members.make("a", **{"in": ["-"]})
+    earlier = set(threading.enumerate())
+    for whole, begun in (("one", "tw"), ("three", "fo")):
+        reader, writer = os.pipe()
+        with os.fdopen(reader) as stdin, os.fdopen(writer, "wb", buffering=0) as pipe:
+            monkeypatch.setattr(sys, "stdin", stdin)
+            pipe.write(f"{whole}\n{begun}".encode())
+            members.start("a")
+            await until(lambda whole=whole: whole in members.words["a"].words)
+            await members.stop("a")
+            await until(lambda: all(thread.name != "input" for thread in set(threading.enumerate()) - earlier))
+    assert members.words["a"].words == ["one", "three"]
+    assert (members.settings("a").data / "unfinished-lines").read_text() == "tw\nfo\n"
 
 
 @pytest.mark.parametrize(("before", "after"), [("one\ntw", "one\n"), ("tw", ""), ("on", "on\n"), ("one\n", "one\n")])

@@ -39,6 +39,7 @@ Writes are batched because a switch to the output thread costs as much as commit
 
 PORTION_BYTES = 4 << 20
 PRINTED = "printed"
+UNFINISHED = "unfinished-lines"
 _POSITION = Struct(f"<Q{CLUSTER_ID_BYTES}s")
 """Binary layout of the file that records how much of the replicated log the member has printed.
 
@@ -197,7 +198,7 @@ class Pipes:
 
     @contextmanager
     def _keeping_begun_line(self, source: Input, splitter: LineSplitter) -> Iterator[None]:
-        """After the block, leave an unfinished line in its named pipe for the next start, or report its loss."""
+        """After the block, leave an unfinished line in its named pipe for the next start, or else in a file."""
         try:
             yield
         finally:
@@ -205,9 +206,20 @@ class Pipes:
                 if source.path and source.put_back(begun):
                     text = "an unfinished input line stays in its pipe for as long as the writer keeps that open"
                 else:
-                    text = "the start of an unfinished input line is lost; send that line again"
+                    text = f"an unfinished input line is not submitted; send that line again. {self._set_aside(begun)}"
                     self._has_cut_line |= source.path is not None
                 event(_log, logging.WARNING, text, input=str(source.path or "standard input"), bytes=len(begun))
+
+    def _set_aside(self, begun: bytes) -> str:
+        """Append the start of a line to a file, and say where it is. The next input may not continue it."""
+        file = self._settings.data / UNFINISHED
+        try:
+            earlier = file.read_bytes() if file.exists() else b""
+            with replacing(file) as new:
+                new.write_bytes(earlier + begun + b"\n")
+        except OSError as error:
+            return f"Its start is lost: {error}"
+        return f"Its start is the last line of {file}"
 
     async def _next_bytes(self, call: Call, source: Input, splitter: LineSplitter) -> bytes | None:
         """Return the next bytes of an input, or None if there are none yet."""
