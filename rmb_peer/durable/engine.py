@@ -74,6 +74,7 @@ class Durable:
             is_removed, readdressing, names: see `Sender`.
         """
         self._queue = queue
+        queue.clock.is_right = endpoint.pool.confirms_clock
         self._link = EndpointLink(endpoint)
         batch_bytes = min(BATCH_BYTES, endpoint.message_bytes_max // 2)
         self._has_lost_data = asyncio.Event()

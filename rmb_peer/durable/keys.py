@@ -40,8 +40,8 @@ INDEX = PREFIX + "index"
 
 TOTALS = PREFIX + "totals"
 """Hash. `bytes` is the size of all records, `order` the score of the newest message, and `spare` the size of the
-spare values. `booted` is the Unix time of the machine's boot with the id `boot`, by the clock of the deadlines. A step
-of that clock moves those of the messages with a score above `since`, or all deadlines if that is -1.
+spare values. A step of the clock moves the deadlines of the messages with a score above `since`; `booted` is the Unix
+time of the boot with the id `boot`, by their clock.
 """
 
 POSITIONS_PREFIX = PREFIX + "positions:"
@@ -102,7 +102,6 @@ OWED_PREFIX = PREFIX + "owed:"
 hash of its idempotency key, which `queues/cancel_search.lua` frees when it removes the waiting request. `stays` is
 set if its list was given no expiry. `account` is that of its sender. `unfinished` replaces `untaken` if a worker had
 the request before. `respond_by` is the Unix time until which a response may come, if that is after the expiry.
-`shift` is the sum of the clock's steps since the push; it applies to that time, and to the expiry of the list's entry.
 """
 
 OWED_DEADLINES = PREFIX + "owed-deadlines"

@@ -5,7 +5,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from rmb_peer.durable.accounts import Accounts
 from rmb_peer.durable.base import NO_PUSH, STRAY, Outcome, Push
 from rmb_peer.durable.changes import ChangeWriter
-from rmb_peer.durable.clock_steps import Use
 from rmb_peer.durable.intake import Intake
 from rmb_peer.durable.outcomes import Outcomes
 from rmb_peer.durable.queue import DurableQueue
@@ -52,8 +51,6 @@ class LocalPrograms:
 
     async def conclude(self, outcomes: Sequence[Outcome]) -> None:
         """Remove messages from their queues, and report their outcomes."""
-        if any(outcome.error is None for outcome in outcomes):
-            await self.queue.follow_clock(Use.EXCHANGING)
         await self.reports.replace_too_large(outcomes)
         await self.outcomes.conclude(outcomes)
 
@@ -63,7 +60,6 @@ class LocalPrograms:
         A report takes effect only once, so it needs no position. A program's unread `ret` list thus cannot hold up the
         sender's other messages.
         """
-        await self.queue.follow_clock(Use.EXCHANGING)
         reports = [message for message in messages if message.kind != Message.REQUEST]
         expected = await self.outcomes.receive(source, reports) if reports else set()
         account = b""

@@ -178,7 +178,6 @@ class Outcomes:
 
     async def sweep(self, now_s: float) -> int:
         """Handle one batch of what is due at the Unix time `now_s`, and return its size."""
-        await self._queue.follow_clock()
         due, expired = await self._store.call_many(
             [
                 ("ZRANGE", name, "-inf", repr(now_s), "BYSCORE", "LIMIT", 0, SWEEP_COUNT)

@@ -14,7 +14,7 @@ from google.protobuf.message import DecodeError
 
 from rmb_peer.durable import keys
 from rmb_peer.durable.base import MessageId
-from rmb_peer.durable.clock_steps import ClockSteps, Use
+from rmb_peer.durable.clock_steps import ClockSteps
 from rmb_peer.durable.lanes import site_of
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.queues.keys import PROBE
@@ -75,13 +75,13 @@ class DurableQueue:
         self._run = os.urandom(16)
         self._numbers = itertools.count(1)
         self._appending = asyncio.Lock()
-        self._clock = ClockSteps(store, queue_script(lua_source("clock_steps.lua"), [PROBE]))
+        self.clock = ClockSteps(store, queue_script(lua_source("clock_steps.lua"), [PROBE]))
 
-    async def follow_clock(self, use: Use = Use.READING) -> None:
+    async def follow_clock(self) -> None:
         """Make the stored deadlines agree with the clock. This must precede their use, except in `appending`."""
-        if not self._clock.is_ready(use):
+        if not self.clock.is_ready(is_storing=False):
             async with self._appending:
-                await self._clock.prepare(use)
+                await self.clock.prepare(is_storing=False)
 
     @asynccontextmanager
     async def appending(self) -> AsyncIterator[Callable[[str, int | str], MessageId]]:
@@ -100,7 +100,7 @@ class DurableQueue:
             return MessageId(uid, name, series[name], next(self._numbers), int(time.time()))
 
         async with self._appending:
-            await self._clock.prepare(Use.STORING)
+            await self.clock.prepare(is_storing=True)
             yield new_id
         for destination in series:
             self.on_added(destination)

@@ -222,7 +222,6 @@ class Reports:
 
     async def sweep(self, now_s: float) -> int:
         """Report on one batch of the requests that have expired at the Unix time `now_s`, and return its size."""
-        await self._queue.follow_clock()
         command = ("ZRANGE", keys.OWED_DEADLINES, "-inf", repr(now_s), "BYSCORE", "LIMIT", 0, SWEEP_COUNT, "WITHSCORES")
         found = await self._store.call(command)
         due = {name.decode(): float(deadline_s) for name, deadline_s in zip(found[::2], found[1::2], strict=True)}
@@ -304,7 +303,7 @@ class Reports:
         return present
 
     async def _owed(self, names: Sequence[str]) -> list[_Owed | None]:
-        fields = ("request", "untaken", "unfinished", "stays", "account", "withheld", "respond_by", "shift")
+        fields = ("request", "untaken", "unfinished", "stays", "account", "withheld", "respond_by")
         commands = [("HMGET", keys.OWED_PREFIX + name, *fields) for name in names]
         rows = await self._store.call_many(commands) if names else ()
         return [_parsed(name, row) for name, row in zip(names, rows, strict=True)]
@@ -404,7 +403,7 @@ def _timeout(owed: _Owed, overdue_s: float | None, may_be_evicted: bool) -> Mess
 
 
 def _parsed(name: str, row: Sequence[bytes | None]) -> _Owed | None:
-    request, untaken, unfinished, stays, account, withheld, respond_by, shift = row
+    request, untaken, unfinished, stays, account, withheld, respond_by = row
     with suppress(DecodeError):
         if request:
             return _Owed(
@@ -415,6 +414,6 @@ def _parsed(name: str, row: Sequence[bytes | None]) -> _Owed | None:
                 bool(stays),
                 account or b"",
                 None if withheld is None else withheld.decode(),
-                int(respond_by) + int(shift or 0) if respond_by else 0,
+                int(respond_by or 0),
             )
     return None

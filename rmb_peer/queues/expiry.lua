@@ -15,7 +15,6 @@ local function read(entry, from)
   one.began = tonumber(entry:match('^,"received":(%d+)', rest) or sent)
   -- Nobody would report the removal of a one-way message that is owed no report, such as a retried dead letter.
   one.ends = is_one_way and not one.is_durable and math.huge or one.began + life
-  if one.is_durable then one.ends = one.ends + (redis.call("HGET", OWED .. one.name, "shift") or 0) end
   return one
 end
 

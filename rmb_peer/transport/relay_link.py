@@ -265,6 +265,10 @@ class RelayLink:
             is_receiving=driver is not None and driver.is_receiving,
         )
 
+    def confirms_clock(self) -> bool:
+        """Return whether the relay has responded to a handshake, with a time that agrees with this machine's."""
+        return self._last_response is not None and self._wrong_clock() is None
+
     def _wrong_clock(self) -> str | None:
         if self._last_response is None:
             return None

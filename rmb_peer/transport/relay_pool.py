@@ -166,6 +166,10 @@ class RelayPool:
         """Whether no envelope is queued or in flight, apart from the responses that a relay has made wait."""
         return self._open == self.deferred.responses
 
+    def confirms_clock(self) -> bool:
+        """Return whether this machine's clock agrees with that of any relay."""
+        return any(lane.link.confirms_clock() for lane in self._lanes)
+
     def status(self) -> list[LinkStatus]:
         """Return a snapshot of the connection to each relay, starting with the one preferred for sending."""
         return [lane.link.status() for lane in self._lanes]

@@ -1,4 +1,4 @@
-"""A step of the gateway's clock does not change the time that is left to a durable message."""
+"""The correction of a gateway's clock does not change the time that is left to a durable message."""
 
 import time
 from collections.abc import Callable
@@ -8,9 +8,6 @@ import pytest
 
 from rmb_peer.durable import keys
 from rmb_peer.durable.backlog import find_message
-from rmb_peer.queues.keys import EXPIRY_CLOCK, lease_list
-from rmb_peer.queues.scripts import with_constants
-from rmb_peer.store.heartbeats import FILE_STATE
 from tests.durable.test_local_programs import DAY_S, Site
 from tests.durable.test_local_programs import site as site
 
@@ -68,21 +65,23 @@ async def test_a_cancelled_message_stays_cancelled(site: Site, set_clock: SetClo
     assert await queue.withdrawn() == ids
 
 
-async def test_a_delivered_message_is_still_awaited_with_its_copy(site: Site, set_clock: SetClock):
-    await site.send(one_way=True)
-    await site.conclude()
-    set_clock(YEAR_S)
-    await site.local.queue.follow_clock()
-    assert await site.local.outcomes.sweep(time.time()) == 0
-    assert await site.local.outcomes.sweep(time.time() + 3 * DAY_S) == 2
+async def test_a_pause_of_a_virtual_machine_counts(site: Site, set_clock: SetClock):
+    """It looks like a step. A command must not be delivered after its `keep`, once the clock has been confirmed."""
+    before_confirmation = await site.send()
+    site.local.queue.clock.is_right = lambda: True
+    after_confirmation = await site.send()
+    site.local.queue.clock.is_right = lambda: False
+    set_clock(3 * DAY_S)
+    assert [await days_left(site, uid) for uid in (before_confirmation, after_confirmation)] == [-2, -2]
 
 
-async def test_a_received_message_still_reaches_its_worker(site: Site, set_clock: SetClock):
-    await site.receive("u")
-    set_clock(YEAR_S)
-    await site.redis.set(EXPIRY_CLOCK, YEAR_S)
-    await site.local.queue.follow_clock()
-    assert await site.local.reports.sweep(time.time()) == 0
-    source = FILE_STATE + with_constants("expiry.lua", "requeued.lua", "worker.lua")
-    assert await site.redis.eval(source, 1, lease_list("w", "1", "x"), "take", 60)
-    assert await site.local.reports.sweep(time.time() + DAY_S) == 1
+async def test_a_clock_that_goes_wrong_for_a_while_changes_no_keep(site: Site, set_clock: SetClock):
+    clock = site.local.queue.clock
+    clock.is_right = lambda: True
+    earlier = await site.send()
+    clock.is_right = lambda: False
+    set_clock(-YEAR_S)
+    later = await site.send()
+    clock.is_right = lambda: True
+    set_clock(0)
+    assert [await days_left(site, uid) for uid in (earlier, later)] == [1, 1]

@@ -213,8 +213,10 @@ async def test_a_wrong_clock_is_called_so() -> None:
         await first_of(running, pool.connected.acquire())
         error = link.status().last_error
         assert "ahead of the relay" in str(link.status().wrong_clock)
+        assert not link.confirms_clock()
         off_s = 0
         assert link.status().wrong_clock is None
+        assert link.confirms_clock()
         running.cancel()
         await asyncio.wait([running])
     assert error is not None
