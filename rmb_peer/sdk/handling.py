@@ -148,12 +148,6 @@ class Command:
     _threads: ThreadPoolExecutor | None = field(default=None, repr=False)
     description: str | None = None
     _abandoned: set[Future[Any]] = field(default_factory=set, init=False, repr=False)
-    _unclaimed: set[Future[Any]] = field(default_factory=set, init=False, repr=False)
-
-    @property
-    def has_busy_thread(self) -> bool:
-        """Whether a thread's work has outlasted its request, and still goes on."""
-        return bool(self._abandoned)
 
     async def answer(self, request: Request, sink: PartSink | None = None) -> HandlerResult:
         """Call the function registered for this command with `request`, and return its response payload or error.
@@ -173,7 +167,7 @@ class Command:
     def claim_busy_thread(self) -> Future[Any] | None:
         """Return a thread's work that has outlasted its request, if any. The caller takes no request until it ends."""
         try:
-            thread = self._unclaimed.pop()
+            thread = self._abandoned.pop()
         except KeyError:
             return None
         event(_LOG, logging.WARNING, "an interrupted handler is still running; its worker waits", command=self.name)
@@ -216,9 +210,8 @@ class Command:
             return _internal_error("SystemExit" if isinstance(error, TaskExited) else type(error).__name__)
         finally:
             if thread is not None and not thread.done():
-                for threads in (self._abandoned, self._unclaimed):
-                    threads.add(thread)
-                    thread.add_done_callback(threads.discard)
+                self._abandoned.add(thread)
+                thread.add_done_callback(self._abandoned.discard)
 
     def close(self) -> None:
         """Shut down the thread pool that runs this command's synchronous function; do not wait for its threads."""

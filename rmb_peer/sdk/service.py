@@ -174,9 +174,8 @@ class Service:
         """Serve until SIGINT or SIGTERM, then finish the requests in progress and return.
 
         A second signal aborts them: their callers get error 503, and `aborted` is set. So does a wait of 10 s for a
-        process pool whose workers the signal has killed. If such a pool or an interrupted handler then blocks the exit
-        for 10 s, the process ends with code 1. Signals work only in the main thread; elsewhere use `stop`. SIGHUP is
-        ignored unless you handle it.
+        process pool whose workers the signal has killed. If such a pool then blocks the exit for 10 s, the process ends
+        with code 1. Signals work only in the main thread; elsewhere use `stop`. SIGHUP is ignored unless you handle it.
 
         Args:
             begun: called at startup, once the signal handlers are installed.
@@ -205,7 +204,7 @@ class Service:
             finally:
                 await end_tasks(watching)
             if self._is_signalled:
-                stuck.limit_exit(lambda: self.aborted or any(command.has_busy_thread for command in self._commands))
+                stuck.limit_exit()
 
         with green.private_loop():
             self._run_loop(main())

@@ -1,8 +1,7 @@
 """Ends the stop of a service that waits for something which cannot finish. A job that is only long is never given up.
 
 A signal to the whole process group also kills the workers of a `multiprocessing.Pool`, which then waits forever for
-their results and locks. And at its exit, Python waits for the threads of handlers whose requests have ended already.
-Python has no API that reports either, so this module looks at the threads' stacks.
+their results and locks. Python has no API that reports this, so this module looks at the threads' stacks.
 """
 
 import asyncio
@@ -35,6 +34,7 @@ class StuckStop:
 
     def __init__(self) -> None:
         self._workers: list[Any] = []
+        self._has_aborted = False
 
     async def watch(self, stopping: asyncio.Event, running: Callable[[], int], abort: Callable[[], None]) -> None:
         """Call `abort` if the pools' workers die at the stop, and all `running` requests keep waiting for a pool."""
@@ -52,22 +52,23 @@ class StuckStop:
                 since_s = time.monotonic()
         advice = "signal only the main process, as systemd does with KillMode=mixed"
         event(_LOG, logging.ERROR, "the signal has killed the workers of a process pool", advice=advice)
+        self._has_aborted = True
         abort()
 
-    def limit_exit(self, has_left_threads: Callable[[], bool]) -> None:
-        """End the process if it keeps waiting for a broken pool or for handlers' threads. Other code may go on."""
-        if self._workers or has_left_threads():
-            threading.Thread(target=self._end_if_blocked, args=(has_left_threads,), daemon=True).start()
+    def limit_exit(self) -> None:
+        """End the process if it keeps waiting for a broken pool, or for the handlers that do. Other code may go on."""
+        if self._workers:
+            threading.Thread(target=self._end_if_blocked, daemon=True).start()
 
-    def _end_if_blocked(self, has_left_threads: Callable[[], bool]) -> None:
+    def _end_if_blocked(self) -> None:
         since_s = time.monotonic()
         while time.monotonic() - since_s < STUCK_S:
             time.sleep(LOOK_S)
             main = sys._current_frames().get(threading.main_thread().ident or 0)
             is_in_pool = _is_in(main, _AWAITS_POOL) and self._have_workers_died()
-            if not is_in_pool and not (_is_in(main, _AWAITS_THREADS) and has_left_threads()):
+            if not is_in_pool and not (_is_in(main, _AWAITS_THREADS) and self._has_aborted):
                 since_s = time.monotonic()
-        event(_LOG, logging.ERROR, "exiting without waiting for an interrupted handler or a broken process pool")
+        event(_LOG, logging.ERROR, "exiting without waiting for a broken process pool")
         for worker in _pool_workers():
             worker.kill()
         with suppress(OSError, ValueError, AttributeError):  # it is closed or missing

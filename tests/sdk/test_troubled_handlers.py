@@ -227,9 +227,10 @@ def signal_and_work(send, target):
 def handle(request):
     looked.clear()
     looked.wait()
-    if case == "hung":
-        os.kill(os.getpid(), signal.SIGTERM)
-        threading.Event().wait()
+    if case == "late":
+        signal_and_work(os.kill, os.getpid())
+        time.sleep(1)
+        return print("finished", file=sys.stderr)
     if case == "beside":
         return signal_and_work(os.killpg, 0)
     return pool.apply(signal_and_work, (os.kill, os.getpid()) if case == "main" else (os.killpg, 0))
@@ -239,7 +240,7 @@ async def in_a_thread(request):
 
 logging.basicConfig()
 service = Service(url)
-service.add("x", in_a_thread if case == "async" else handle, timeout_s=1 if case == "hung" else None)
+service.add("x", in_a_thread if case == "async" else handle, timeout_s=0.5 if case == "late" else None)
 with multiprocessing.get_context("fork").Pool(2) as pool:
     service.run()
 """
@@ -248,7 +249,7 @@ with multiprocessing.get_context("fork").Pool(2) as pool:
 @pytest.mark.slow
 @pytest.mark.real_start
 @pytest.mark.parametrize(
-    ("case", "code"), [("group", 503), ("async", 503), ("hung", 504), ("main", None), ("beside", None)]
+    ("case", "code"), [("group", 503), ("async", 503), ("late", 504), ("main", None), ("beside", None)]
 )
 async def test_a_stop_gives_up_only_what_cannot_end(redis_url: str, redis: Any, case: str, code: int | None) -> None:
     """SIGTERM to the group kills a pool's workers. A job that needs none, or whose workers live, may take longer."""
@@ -261,4 +262,5 @@ async def test_a_stop_gives_up_only_what_cannot_end(redis_url: str, redis: Any, 
     answer = await answered(redis)
     assert answer["err"]["code"] == code if code else value(answer) == 7
     assert (b"request given up uid=u-1" in log) is (code == 503)
-    assert case == "beside" or process.returncode == (1 if code else 0)
+    assert (b"finished" in log) is (case == "late")
+    assert case == "beside" or process.returncode == (1 if code == 503 else 0)
