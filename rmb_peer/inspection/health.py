@@ -278,15 +278,15 @@ def _dead_letter_problems(summary: Mapping[str, Any]) -> Iterator[Problem]:
         advice = "retry or purge the others, or raise the limit; then run `rmb-peer dead acknowledge`"
         yield Problem("dead_letters_dropped", Severity.ERROR, f"Dead letters were dropped: {causes}", advice)
     for limit in summary.get("near_limits", ()):
-        text = (
-            f"Dead letters use {summary['used_percent'][limit]} % of {LIMITS[limit]}; above it the oldest are deleted"
-        )
-        yield Problem(
-            "dead_letters_near_limit",
-            Severity.ERROR,
-            text,
-            "retry or purge them, or accept that with `rmb-peer dead acknowledge`",
-        )
+        percent = summary["used_percent"][limit]
+        if limit == "copies":  # a site whose services never respond is always there
+            text = f"Unfinished one-way messages use {percent} % of their room; above it, failed ones can lack content"
+            advice = "let the services respond, raise --durable-bytes-max, or run `rmb-peer dead acknowledge`"
+            yield Problem("copies_near_limit", Severity.WARNING, text, advice)
+        else:
+            text = f"Dead letters use {percent} % of {LIMITS[limit]}; above it the oldest are deleted"
+            advice = "retry or purge them, or accept that with `rmb-peer dead acknowledge`"
+            yield Problem("dead_letters_near_limit", Severity.ERROR, text, advice)
 
 
 def stuck_queues(queues: Iterable[Queue]) -> list[Problem]:

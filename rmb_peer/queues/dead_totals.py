@@ -24,7 +24,7 @@ LIMITS = {
     "count": f"their maximum number ({keys.DEAD_ENTRIES_MAX:,})",
     "bytes": "--dead-bytes",
     "durable": "the room for those of durable messages (--durable-bytes-max)",
-    "copies": "the room for the content of unfinished one-way messages (run workers, or raise --durable-bytes-max)",
+    "copies": "the room for the content of unfinished one-way messages (--durable-bytes-max)",
 }
 
 CAUSES = {

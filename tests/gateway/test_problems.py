@@ -233,6 +233,7 @@ CAUSES = {
     "connections_without_socket": method_returns(Listener, "status", {"socket_problem": "denied"}),
     "data_rolled_back": returns("collector._rollbacks", 1),
     "dead_letters_dropped": stores(keys.DEAD_TOTALS, {"dropped:age": 1}),
+    "copies_near_limit": stores(keys.DEAD_TOTALS, {"copies": 9, "limit:copies": 10}),
     "dead_letters_near_limit": stores(keys.DEAD_TOTALS, {"entries:o": 9, "limit:count": 10}),
     "deny_group_unknown": returns("collector.access", {"unknown_denied": ["@typo"]}),
     "directory_key_replaced": network(replacing_key=True),
