@@ -13,6 +13,7 @@ from rmb_peer.commands.app import acl_command
 from rmb_peer.commands.backup import GATEWAY, add_place_flags, bridge_data, last_status, place_of
 from rmb_peer.commands.shared.command_line import make_parser
 from rmb_peer.embedded.backup_commands import EXIT_OK, add_check_flag, check_command, reporting_errors, restore_command
+from rmb_peer.queues.keys import ORDERED
 from rmb_peer.runtime import installed_units
 from rmb_peer.runtime.arguments import SuggestingParser
 from rmb_peer.runtime.output_files import ownership_advice
@@ -67,7 +68,17 @@ def main(argv: list[str]) -> int:
 
 
 def _check(file: Path, redis: Any) -> list[str]:
-    return [*(f"it has the bridge's {name}" for name in names_in(file)), *_rules_note(redis)]
+    return [*(f"it has the bridge's {name}" for name in names_in(file)), *_ordered_note(redis), *_rules_note(redis)]
+
+
+def _ordered_note(redis: Any) -> list[str]:
+    """Return a warning if messages wait for the px log, which cannot recognise those that it got after the backup."""
+    if not (count := redis.llen(ORDERED)):
+        return []
+    return [
+        f"warning: messages for ordered lists wait in this backup: {count}. Those that were ordered since will be "
+        "ordered again, so let the consumers skip repeats by `src` and `ref`"
+    ]
 
 
 def _restore_site(arguments: argparse.Namespace) -> int:

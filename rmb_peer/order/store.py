@@ -47,15 +47,6 @@ If the log is rolled back, they show from which message on it differs from what 
 
 WAIT_S = 5.0
 
-_SUBMITTED = ":submitted"
-"""The field of `keys.ORDER_POSITIONS` for the position up to which Redis knows of this gateway's submissions."""
-
-_NOTE_SUBMITTED = f"""{DESPITE_FULL}
-local cluster, number = string.match(redis.call("HGET", KEYS[1], ARGV[1]) or "", "^(.*) (%d+)$")
-if cluster ~= ARGV[2] or tonumber(number) < tonumber(ARGV[3]) then
-  redis.call("HSET", KEYS[1], ARGV[1], ARGV[2] .. " " .. ARGV[3])
-end"""
-
 
 class Stamp(NamedTuple):
     """The parameters with which a batch of messages is submitted to px.
@@ -145,7 +136,6 @@ class OrderStore:
         self._finish = Script(
             script_source("order_finish.lua"), outbox, (keys.LIST_ENTRIES_MAX, keys.CALLER_GONE, keys.UNREAD_ERROR_S)
         )
-        self._note_submitted = Script(_NOTE_SUBMITTED, (keys.ORDER_POSITIONS,), (_SUBMITTED,))
         self._hand_over = Script(
             script_source("list_room.lua") + script_source("order_hand_over.lua"),
             (keys.ORDER_POSITIONS,),
@@ -161,28 +151,15 @@ class OrderStore:
             if await self._taker.call(("BLMOVE", keys.ORDERED, keys.ORDERED, "RIGHT", "RIGHT", WAIT_S)) is not None:
                 return
 
-    async def take(self, stamp: Stamp, *, single: bool = False) -> tuple[Stamp, list[bytes]]:
+    async def take(self, stamp: Stamp) -> tuple[Stamp, list[bytes]]:
         """Return the next batch to append to the px log, as (stamp, messages).
 
         The stamp holds the client id and sequence number by which px detects a resubmission. A batch that was taken
         earlier but not finished is returned again, with the stamp stored for it. Otherwise a new, possibly empty batch
-        is dequeued and stored with `stamp`; with `single`, it has at most one message.
+        is dequeued and stored with `stamp`.
         """
-        bytes_max = 0 if single else TAKE_ENTRIES * stamp.entry_bytes_max
-        stored, batch = await self._taker.run(self._take, (bytes_max, stamp.stored()))
+        stored, batch = await self._taker.run(self._take, (TAKE_ENTRIES * stamp.entry_bytes_max, stamp.stored()))
         return Stamp(*orjson.loads(stored)), batch[::-1]
-
-    async def backlog(self) -> tuple[int, Position] | None:
-        """Return the number of waiting messages and the last `note_submitted`; `None` while a batch is unfinished."""
-        if await self._taker.call(("EXISTS", keys.ORDER_OUTBOX)):
-            return None
-        (submitted,) = await self.positions([_SUBMITTED])
-        waiting, _ = await self.lengths(())
-        return waiting, submitted
-
-    async def note_submitted(self, position: Position) -> None:
-        """Store that no waiting message is in the log at or before `position`. A lagging member lowers nothing."""
-        await self._taker.run(self._note_submitted, (position.cluster, position.number))
 
     async def restamp(self, stamp: Stamp) -> None:
         """Give the unfinished batch in Redis the px client id and sequence number in `stamp`.

@@ -10,12 +10,10 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 from rmb_peer.order.core import entries
 from rmb_peer.order.member import RETRY_S, agreeing, message_at
-from rmb_peer.order.repeats import Repeats
-from rmb_peer.order.store import OrderStore, Position, Stamp
+from rmb_peer.order.store import OrderStore, Stamp
 from rmb_peer.protocol.errors import BadRequest, MessageTooLarge, NoAnswer
 from rmb_peer.px.api.socket_client import Agreed, Forgotten, MemberSocket, MemberUnavailable, connected
 from rmb_peer.queues import keys
@@ -69,9 +67,6 @@ class Submitter:
         self._twin = twin
         self._counts = counts
         self._wall_clock = wall_clock
-        self._repeats: Repeats | None = None
-        self._doubtful = 0
-        """How many of the next messages are compared with `_repeats`."""
         self._new_session()
 
     def _new_session(self) -> None:
@@ -91,10 +86,8 @@ class Submitter:
             try:
                 async with connected(socket) as line:
                     while True:
-                        if self._repeats is None:
-                            await self._find_repeats(socket, await agreeing(line))
                         await self._store.until_there_is_work()
-                        await self._order_batch(socket, line, await agreeing(line))
+                        await self._order_batch(socket, line, (await agreeing(line))["message_bytes_max"])
             except MemberUnavailable as error:
                 event(_LOG, logging.DEBUG, "cannot submit to the px member", reason=str(error))
                 await asyncio.sleep(RETRY_S)
@@ -113,40 +106,12 @@ class Submitter:
                 return
             await self._finish(stamp, [await _Item.read(raw) for raw in batch], NO_CLUSTER)
 
-    async def _find_repeats(self, socket: Path, status: dict[str, Any]) -> None:
-        """Search the log for messages that a restored Redis has lost track of, unless a batch is unfinished."""
-        if (backlog := await self._store.backlog()) is None:
-            return
-        waiting, submitted = backlog
-        repeats = Repeats()
-        if waiting and submitted.cluster == status["cluster"] and submitted.number < status["number"]:
-            repeats = await Repeats.read(socket, self._twin, submitted.number, status["number"])
-        if repeats:
-            self._doubtful = waiting
-        else:
-            await self._store.note_submitted(Position(status["cluster"], status["number"]))
-        self._repeats = repeats
-
-    def _is_repeat(self, item: _Item) -> bool:
-        """Return whether the log already has a message, and give it that number."""
-        self._doubtful -= 1
-        if self._repeats and item.error is None:
-            item.number = self._repeats.take(item.request)
-        if item.number:
-            event(_LOG, logging.WARNING, "a restored message is already ordered", number=item.number)
-        return bool(item.number)
-
-    async def _order_batch(self, socket: Path, line: MemberSocket, status: dict[str, Any]) -> None:
-        entry_bytes_max = status["message_bytes_max"]
+    async def _order_batch(self, socket: Path, line: MemberSocket, entry_bytes_max: int) -> None:
         new = Stamp(self._client, self._seq, self._twin, entry_bytes_max)
-        stamp, batch = await self._store.take(new, single=self._doubtful > 0)
+        stamp, batch = await self._store.take(new)
         items = [await _Item.read(raw) for raw in batch]
         if not stamp.client:
             await self._finish(stamp, items, NO_CLUSTER)
-            return
-        if self._doubtful and stamp == new and len(items) == 1 and self._is_repeat(items[0]):
-            self._new_session()
-            await self._finish_ordered(status, stamp, items)
             return
         pieces = _split(items, stamp)
         if stamp == new:
@@ -158,22 +123,14 @@ class Submitter:
             if stamp == new or forgotten.expected > 1:  # never sent before, or known not to have arrived
                 await self._store.restamp(new._replace(client=self._client, seq=self._seq))
             else:
-                await self._finish_ordered(status, stamp, items, UNKNOWN)
+                await self._finish(stamp, items, UNKNOWN)
             return
         for item in replaced:
             found = await message_at(socket, item.number) if item.number else None
             if not isinstance(found, Agreed) or found.data == _FILLER:
                 item.error = _LIMIT_LOWERED if isinstance(found, Agreed) else UNKNOWN
                 item.number = None
-        await self._finish_ordered(status, stamp, items)
-
-    async def _finish_ordered(
-        self, status: dict[str, Any], stamp: Stamp, items: list[_Item], failure: tuple[int, str] | None = None
-    ) -> None:
-        """Like `_finish`, but first store the batch's end in the log, so that no later message passes for a repeat."""
-        last = max((item.number for item in items if item.number), default=status["number"])
-        await self._store.note_submitted(Position(status["cluster"], last))
-        await self._finish(stamp, items, failure)
+        await self._finish(stamp, items)
 
     async def _finish(self, stamp: Stamp, items: list[_Item], failure: tuple[int, str] | None = None) -> None:
         """Report the outcome of a batch of ordered-list messages to their senders.

@@ -83,3 +83,16 @@ def test_a_restore_names_the_data_that_is_in_its_way(store_of_worker: str, tmp_p
         back_up(redis, GATEWAY, tmp_path / "x", pause_s=30)
     assert [main([str(tmp_path / "x"), "--data", str(tmp_path / "store")]) for _ in range(2)] == [0, 1]
     assert str(tmp_path / "store") in capsys.readouterr().err
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("waiting", [0, 2])
+def test_a_restore_counts_what_may_be_ordered_again(store_of_worker: str, tmp_path: Path, capsys, waiting) -> None:
+    with Redis.from_url(store_of_worker) as redis:
+        redis.flushall()
+        for name in ("answers", *[keys.ORDERED] * waiting):
+            redis.rpush(name, "{}")
+        back_up(redis, GATEWAY, file := tmp_path / "x", pause_s=30)
+        redis.flushall()
+    assert main([str(file), "--redis", store_of_worker]) == 0
+    assert (f"ordered lists wait in this backup: {waiting}." in capsys.readouterr().out) == bool(waiting)

@@ -143,36 +143,6 @@ async def test_a_batch_that_is_found_again_is_ordered_once(place: Place) -> None
         assert await place.data(4) == [*data, b"last"]
 
 
-async def test_restored_messages_are_not_ordered_again(place: Place) -> None:
-    """Equal messages from before the backup, and those beyond the number in the log, are no duplicates."""
-    large = os.urandom(2000)
-    async with member(place.config):
-        async with place.gateway():
-            await place.push(b"tick", ref="r")
-            assert await place.data(1) == [b"tick"]
-            await place.pop()
-        await place.push(b"tick", large, ref="r")
-        backup = {key: await place.redis.dump(key) for key in await place.redis.keys()}
-        async with place.gateway():
-            numbers = [(await place.pop())["num"] for _ in range(2)]
-        await place.redis.flushdb()
-        for key, value in backup.items():
-            await place.redis.restore(key, 0, value)
-        await place.push(b"tick", b"new", ref="r")
-        async with place.gateway():
-            assert [(await place.pop())["num"] for _ in range(2)] == numbers
-            assert await place.data(4) == [b"tick", large, b"tick", b"new"]
-
-
-async def test_a_message_that_equals_one_of_an_unfinished_batch_is_ordered(place: Place) -> None:
-    await place.push(b"tick", ref="r")
-    async with member(place.config):
-        await place.killed_before_the_receipts()
-        await place.push(b"tick", ref="r")
-        async with place.gateway():
-            assert [(await place.pop())["num"] for _ in range(2)] == [1, 2]
-
-
 @pytest.mark.parametrize("was_committed", [False, True])
 async def test_a_batch_outlives_a_lowered_limit(place: Place, was_committed: bool) -> None:
     """What no longer fits keeps its number if it has one, and otherwise fails alone."""
