@@ -115,7 +115,7 @@ def _restore(file: Path, redis: Any, url: str | None, finish: Callable[[], None]
         logins = ["kept the present application logins instead of the backup's: see `rmb-peer app list`"]
     else:
         logins = _logins_note(read_logins(redis.hgetall(LOGINS)), url)
-    return done, [*logins, *_rules_note(redis)]
+    return done, [*logins, *_ordered_note(redis), *_rules_note(redis)]
 
 
 def _logins_note(logins: list[Login], url: str | None) -> list[str]:
