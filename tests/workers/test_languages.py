@@ -70,6 +70,11 @@ NAIVE_FAILURES = {
 }
 
 
+def printed_strings(terminal):
+    """A client's results. It may log a failed read after them."""
+    return [json.loads(line) for line in terminal.output.splitlines() if line.startswith('"')]
+
+
 async def call(client, site, job, text="5 €", seconds=0):
     payload = json.dumps({"id": job, "text": text, "seconds": seconds}, ensure_ascii=False)
     return await site.start(f"{client} {site.name} upper {shlex.quote(payload)}")
@@ -94,7 +99,7 @@ async def client_reconnects_and_prints_the_result(client, site):
     await terminal.until(waits_again)
     await site.start_worker()
     assert await terminal.end() == 0, str(terminal)
-    assert json.loads(terminal.output.splitlines()[-1]) == 'A "B" €'
+    assert printed_strings(terminal) == ['A "B" €']
     assert site.runs("called") == ["called"]
 
 
@@ -119,7 +124,7 @@ async def client_reads_from_a_full_redis(client, site):
     site.line.full_at = b"blmove"
     terminal = await call(client, site, "full")
     assert await terminal.end() == 0, str(terminal)
-    assert json.loads(terminal.output.splitlines()[-1]) == "5 €"
+    assert printed_strings(terminal) == ["5 €"]
 
 
 async def client_sets_now_by_the_gateways_clock(client, site):
@@ -206,7 +211,7 @@ async def client_leaves_a_silent_connection(client, site):
     site.line.silent_with = b'"json":"unheard"'  # the response
     terminal = await call(client, site, "silence", "unheard")
     assert await terminal.end() == 0 and site.line.silent_with is None, str(terminal)
-    assert json.loads(terminal.output.splitlines()[-1]) == "UNHEARD"
+    assert printed_strings(terminal) == ["UNHEARD"]
 
 
 async def client_leaves_nothing_in_redis(client, site):
@@ -226,7 +231,7 @@ async def client_decodes_a_result_without_json(client, site):
     site.line.hides_json = True
     terminal = await call(client, site, "encoded")
     assert await terminal.end() == 0, str(terminal)
-    assert json.loads(terminal.output.splitlines()[-1]) == "5 €"
+    assert printed_strings(terminal) == ["5 €"]
 
 
 async def socket_login(client, site):
