@@ -133,9 +133,16 @@ class LargeData:
         return key in self._served
 
     async def get(
-        self, reference: Reference, peers: Iterable[PeerId], patience_s: float, topic: TopicId = b"", author: PeerId = 0
+        self,
+        reference: Reference,
+        peers: Iterable[PeerId],
+        patience_s: float,
+        topic: TopicId = b"",
+        author: PeerId = 0,
+        *,
+        neighbors: Callable[[], Iterable[PeerId]] = tuple,
     ) -> bytes | None:
-        """Return a large payload from the cache or from one of `peers`, or None if it cannot be fetched.
+        """Return a large payload from the cache, `peers` or the present `neighbors`, or None if none has it.
 
         `reference` is the payload's hash and size. Peers that fail are retried for `patience_s` seconds. A copy that is
         cached for another topic is not used, because access to that topic may be restricted.
@@ -152,6 +159,7 @@ class LargeData:
             asked = dict.fromkeys(peers)
             until_s = time.monotonic() + patience_s
             for turn in count(1):
+                asked.update(dict.fromkeys(neighbors()))
                 all_answered = True
                 for peer in asked:
                     try:
@@ -183,7 +191,9 @@ class LargeData:
         if publication.reference is None:
             return publication
         author = peers[-1] if peers else 0
-        data = await self.get(publication.reference, (*peers, *topic.neighbors), patience_s, topic.id, author)
+        data = await self.get(
+            publication.reference, peers, patience_s, topic.id, author, neighbors=lambda: topic.neighbors
+        )
         try:
             return None if data is None else publication._replace(data=topic.open(data), reference=None)
         except InvalidPayloadData:

@@ -25,6 +25,8 @@ RULE = '"*:rmb.topic*"'
         ({"deny": ["*:rmb.*"]}, [], ("error", "`deny`")),
         ({"deny": ["7:*"]}, [], None),
         ({"allow": ["*:rmb.topic"]}, [7], ("warning", "*:rmb.topic*")),
+        ({"allow": ["7:rmb.topic*", "8:rmb.topic"]}, [7, 8], ("warning", "*:rmb.topic*")),
+        ({"allow": ["7:rmb.topic*"]}, [7, 8], None),
         ({"deny": ["*:rmb.topic.*"]}, [7], ("warning", "rmb.topic.data")),
         ({"allow": ["8:*"], "topic_members": ["news=1,@shops"]}, [], ("error", RULE)),
         ({"allow": ["8:*"], "topic_members": ["news=1,7,8"]}, [], ("warning", RULE)),

@@ -62,9 +62,9 @@ def _obstacles(topic: JoinedTopic, closed: ClosedTopics, access: Access, me: int
     if not neighbors:
         members = closed.members_of(topic.id)
         return list(_reasons_for_isolation(topic.name, members, access, me)) or list(_lone_ticket(topic, members, me))
-    if any(access.permits(peer, TOPIC_DATA_COMMAND) for peer in neighbors):
+    if not (denied := [peer for peer in neighbors if not access.permits(peer, TOPIC_DATA_COMMAND)]):
         return []
-    cause = f"This gateway's rules let no neighbor fetch large messages of the topic {topic.name!r}"
+    cause = f"This gateway's rules do not let twin {min(denied)} fetch large messages of the topic {topic.name!r}"
     remedy = f'allow {TOPIC_DATA_COMMAND} too, as "*:{TOPIC_COMMAND}*" does, and narrow any `deny` rule that covers it'
     return [Problem("topic_without_large_messages", Severity.WARNING, cause, remedy)]
 
