@@ -12,7 +12,6 @@ from rmb_peer.px.api.removal import REMOVED, SERVES_REMOVED, UNDO_REMOVAL, WAS_R
 from rmb_peer.px.core import events as ev
 from rmb_peer.px.core.entries import Configuration, Entry, name_of
 from rmb_peer.px.core.membership import REMOVED_MAX
-from rmb_peer.px.core.quorum import is_majority
 from rmb_peer.px.core.replica import Replica
 from rmb_peer.px.core.validation import is_member_name
 from rmb_peer.px.preflight import credential_warnings
@@ -104,7 +103,7 @@ class AdminHandler:
             "without_removals": links.without_removals(),
             "lost_disks": [name_of(m) for m in (replica.me, *replica.links) if name_of(m) in names and m not in voters],
             "slots": replica.acceptor.mark,
-            "slots_synced": replica.synced_mark,
+            "slots_synced": replica.synced_by_majority({}),
             "slots_behind": {name_of(m): max(0, replica.acceptor.mark - mark) for m, mark in replica.marks.items()},
             "carriers": links.carriers(),
             "not_connected": links.why_not(),
@@ -246,8 +245,7 @@ class AdminHandler:
         notices = self._links.removals.notices if self._links.removals else {}
         if not self._lost_vote_at:
             return replica.election.reaches or not notices
-        marks = {voter: replica.marks.get(voter, notices.get(name_of(voter), 0)) for voter in replica.voters()}
-        return not is_majority(replica.voters(), {voter for voter, mark in marks.items() if mark >= self._lost_vote_at})
+        return replica.synced_by_majority(notices) < self._lost_vote_at
 
     # --- files --------------------------------------------------------------------------------------------------------
 

@@ -166,9 +166,10 @@ async def test_a_removal_needs_a_majority_if_changes_do_and_may_name_an_unknown_
 
 
 @pytest.mark.slow
-async def test_a_voter_reports_a_change_only_once_its_disk_has_it(members, monkeypatch, capsys) -> None:
-    await start(members, "abc")
-    await until(lambda: members["a"].status()["slots_behind"] == {"b": 0, "c": 0})
+@pytest.mark.parametrize("name", ["a", "d"], ids=["voter", "reader"])
+async def test_a_change_is_reported_only_once_it_is_on_disk(members, monkeypatch, capsys, name) -> None:
+    await start(members, "abc", "d")
+    await until(lambda: members["a"].status()["slots_behind"] == dict.fromkeys("bcd", 0))
     answer = control.ControlConnection.ask
 
     def with_a_slow_disk(talk, **question):
@@ -179,9 +180,21 @@ async def test_a_voter_reports_a_change_only_once_its_disk_has_it(members, monke
         return state
 
     monkeypatch.setattr(control.ControlConnection, "ask", with_a_slow_disk)
-    assert await px(members, "members", "a", "remove", "c") == 1
+    assert await px(members, "members", name, "remove", "c") == 1
     assert "disk" in capsys.readouterr().err
-    await until(lambda: members["a"].status()["slots_synced"] == members["a"].status()["slots"])
+    await until(lambda: members[name].status()["slots_synced"] == members[name].status()["slots"])
+
+
+def test_a_slot_counts_as_synced_once_a_majority_of_the_disks_has_it() -> None:
+    voters = Configuration(("a#1", "b#1", "c#1"))
+    member = member_with(voters, voters)
+    (write,) = (one for one in member.handle(ev.Received("b#1", msg.Chosen(3, (voters,))), 0) if type(one) is ev.Write)
+    (sent,) = (one for one in member.handle(ev.Received("b#1", msg.Beat(1)), 0) if type(one) is ev.Send)
+    assert (sent.message.mark, sent.message.unsynced) == (3, 3)
+    member.handle(ev.Synced(write.token), 0)
+    for unsynced in (3, 1, 0):
+        member.handle(ev.Received("b#1", sent.message._replace(unsynced=unsynced)), 0)
+        assert member.replica.synced_by_majority({}) == 3 - unsynced
 
 
 def test_a_removed_member_learns_only_how_much_of_the_log_is_on_disk() -> None:

@@ -143,7 +143,7 @@ class Beat(_message.Message):
     def __init__(self, round: _Optional[int] = ..., recall: _Optional[int] = ...) -> None: ...
 
 class Beaten(_message.Message):
-    __slots__ = ("round", "candidate", "able", "mark", "number", "digest", "time_ms", "seen_ballot", "seen_slot", "abstains")
+    __slots__ = ("round", "candidate", "able", "mark", "number", "digest", "time_ms", "seen_ballot", "seen_slot", "abstains", "unsynced")
     ROUND_FIELD_NUMBER: _ClassVar[int]
     CANDIDATE_FIELD_NUMBER: _ClassVar[int]
     ABLE_FIELD_NUMBER: _ClassVar[int]
@@ -154,6 +154,7 @@ class Beaten(_message.Message):
     SEEN_BALLOT_FIELD_NUMBER: _ClassVar[int]
     SEEN_SLOT_FIELD_NUMBER: _ClassVar[int]
     ABSTAINS_FIELD_NUMBER: _ClassVar[int]
+    UNSYNCED_FIELD_NUMBER: _ClassVar[int]
     round: int
     candidate: Ballot
     able: bool
@@ -164,7 +165,8 @@ class Beaten(_message.Message):
     seen_ballot: Ballot
     seen_slot: int
     abstains: bool
-    def __init__(self, round: _Optional[int] = ..., candidate: _Optional[_Union[Ballot, _Mapping]] = ..., able: _Optional[bool] = ..., mark: _Optional[int] = ..., number: _Optional[int] = ..., digest: _Optional[bytes] = ..., time_ms: _Optional[int] = ..., seen_ballot: _Optional[_Union[Ballot, _Mapping]] = ..., seen_slot: _Optional[int] = ..., abstains: _Optional[bool] = ...) -> None: ...
+    unsynced: int
+    def __init__(self, round: _Optional[int] = ..., candidate: _Optional[_Union[Ballot, _Mapping]] = ..., able: _Optional[bool] = ..., mark: _Optional[int] = ..., number: _Optional[int] = ..., digest: _Optional[bytes] = ..., time_ms: _Optional[int] = ..., seen_ballot: _Optional[_Union[Ballot, _Mapping]] = ..., seen_slot: _Optional[int] = ..., abstains: _Optional[bool] = ..., unsynced: _Optional[int] = ...) -> None: ...
 
 class Recalled(_message.Message):
     __slots__ = ("token", "promised", "mark", "accepted")

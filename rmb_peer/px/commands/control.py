@@ -230,8 +230,8 @@ def members(settings: Settings, removed: list[str] | None, added: list[str]) -> 
 
         if (last := _wait_for(talk, is_done, hint)) is None:
             return 1
-        if last["member"] in last["voters"] and "slots" in last:
-            hint = "this member's disk lacks the change; keep the former voters running"
+        if "slots" in last and not change.removes(last["member"]):  # that one has waited already, and exits
+            hint = "no majority of the voters has the change on disk; keep the former voters running"
             if _wait_for(talk, lambda state: state["slots_synced"] >= last["slots"], hint) is None:
                 return 1
     print(f"{', '.join(change.voters(last))} vote")

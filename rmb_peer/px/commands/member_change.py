@@ -31,6 +31,10 @@ class MemberChange:
         added = self._add - self._readmit.intersection(state.get("readers", ()))
         return sorted(added.union(state["voters"]) - self._remove)
 
+    def removes(self, name: str) -> bool:
+        """Return whether the change removes a member."""
+        return name in self._remove
+
     def next_request(self, state: dict[str, Any]) -> dict[str, list[str]] | None:
         """Return the request to send to the member; None if the change is done, or waits for a member to connect."""
         if self._readmit.intersection(state.get("removed", ())):

@@ -160,6 +160,7 @@ class Member:
             case ev.Unlinked(member):
                 self.replica.links.pop(member, None)
                 self.replica.marks.pop(member, None)
+                self.replica.synced_marks.pop(member, None)
                 self.replica.round_trips.forget(member)
                 self.clocks.report(member, 0, self.replica.now_s)
             case ev.Verify(strict):
@@ -281,7 +282,7 @@ class Member:
         able = election.reaches and self._is_eligible()
         progress = (message.round, election.candidate, able, mark, state.number, state.digest)
         beaten = msg.Beaten(*progress, self.clocks.own_ms(), *self.rejoin.seen(sender), bool(self.rejoin.token))
-        self._out.tell(sender, beaten)
+        self._out.tell(sender, beaten._replace(unsynced=max(0, mark - self.replica.synced_mark)))
         if message.recall:
             self.rejoin.respond(sender, message.recall)
 
@@ -290,6 +291,7 @@ class Member:
         replica.election.answered(sender, message)
         replica.round_trips.answered(sender, message.round, replica.now_s)
         replica.marks[sender] = message.mark
+        replica.synced_marks[sender] = message.mark - message.unsynced
         self.clocks.report(sender, message.time_ms, replica.now_s)
         self.rejoin.on_beaten(sender, message)
         if message.able and (message.round, message.mark) == (replica.election.round, replica.acceptor.mark):

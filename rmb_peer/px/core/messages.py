@@ -113,6 +113,7 @@ class Beaten(NamedTuple):
         seen_ballot: the highest ballot that the sender has seen the receiver promise.
         seen_slot: the highest slot that the sender has seen the receiver accept.
         abstains: whether the sender has stopped voting because its journal may be an old copy (DESIGN.md, R11).
+        unsynced: how far the commit index on the sender's disk is below `mark`; 0 from older releases.
     """
 
     round: int
@@ -125,6 +126,7 @@ class Beaten(NamedTuple):
     seen_ballot: Ballot = NO_BALLOT
     seen_slot: int = 0
     abstains: bool = False
+    unsynced: int = 0
 
 
 class Recalled(NamedTuple):

@@ -4,7 +4,7 @@ It holds the log and the result of applying the committed entries. It also track
 their commit indexes.
 """
 
-from collections.abc import Callable, Set
+from collections.abc import Callable, Mapping, Set
 
 from rmb_peer.px.core.acceptor import Acceptor
 from rmb_peer.px.core.election import Election
@@ -42,6 +42,7 @@ class Replica:
         round_trips: the measured round trips to the other members.
         links: the connected members.
         marks: the commit index that each other member last reported.
+        synced_marks: the one that each has on disk.
         applied: callbacks for every applied entry.
     """
 
@@ -60,6 +61,7 @@ class Replica:
         self.round_trips = RoundTrips(me)
         self.links: dict[str, None] = {}
         self.marks: dict[str, int] = {}
+        self.synced_marks: dict[str, int] = {}
         self.applied: list[Callable[[Entry], None]] = []
         self._out = outbox
         self._asked = (0, self.acceptor.promised)
@@ -69,6 +71,12 @@ class Replica:
     def synced_mark(self) -> int:
         """The highest commit index that a restart would find in the journal."""
         return self._out.synced_mark
+
+    def synced_by_majority(self, unlinked: Mapping[str, int]) -> int:
+        """Return the highest commit index on a majority of the voters' disks. `unlinked` has more indexes, by name."""
+        known = self.synced_marks | {self.me: self.synced_mark}
+        marks = sorted(known.get(voter, unlinked.get(name_of(voter), 0)) for voter in self.voters())
+        return marks[(len(marks) - 1) // 2] if marks else 0
 
     def voters(self) -> tuple[str, ...]:
         """Return the ids of the members that vote on the next log entry.
