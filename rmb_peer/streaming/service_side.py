@@ -231,7 +231,7 @@ class ServiceSide:
                 limits.window_bytes(limits.TWIN_BYTES, self._by_share[stream.share]),
                 limits.window_bytes(limits.TOTAL_BYTES, len(self)),
             )
-            core.grant(window_bytes, streams=self._by_share[stream.share])
+            core.grant(window_bytes)
             entries = core.take_finished_entries()
             if core.saved != saved or time.monotonic() >= save_at_s:
                 saved = core.saved

@@ -12,7 +12,7 @@ from redis.asyncio import Redis
 from rmb_peer.cli import main
 from rmb_peer.commands.call_stream import TerminalText
 from rmb_peer.commands.serving.handler import ProgramHandler
-from rmb_peer.commands.serving.streamed_output import PART_BYTES_MAX, StreamedOutput
+from rmb_peer.commands.serving.streamed_output import PART_BYTES_MAX
 from rmb_peer.queues import keys
 from rmb_peer.queues.stream_credit import Credit, credit_json
 from rmb_peer.sdk import Answer, Service
@@ -70,17 +70,6 @@ async def test_a_program_blocks_while_there_is_no_credit(redis_url: str, redis: 
         await redis.lpush(CREDITS, credit_json(Credit(10**6, 10**9)))
         payloads, error = await received(redis)
     assert (b"".join(payloads) == bytes(size), error) == (True, None)
-
-
-async def test_parts_are_large_only_after_much_output_has_got_through() -> None:
-    output, sizes = StreamedOutput(2**30), [0]
-    output.write(bytes(10_000))
-    assert len(await output.read()) == 10_000
-    while sizes[-1] < PART_BYTES_MAX:
-        output.write(bytes(sizes[-1] or PART_BYTES_MAX))
-        sizes.append(len(await output.read()))
-    assert max(sizes[:200]) == 4096
-    assert len(sizes) < 1000
 
 
 def test_a_terminal_gets_no_control_codes() -> None:

@@ -7,7 +7,7 @@ from itertools import count
 
 import pytest
 
-from rmb_peer.protocol.credit import CREDIT_SILENCE_S, FIRST_CREDIT, PART_BYTES_MAX, Credit
+from rmb_peer.protocol.credit import CREDIT_SILENCE_S, FIRST_CREDIT, PART_BYTES_MAX
 from rmb_peer.protocol.pb.stream_pb2 import StreamAck, StreamPart, StreamParts
 from rmb_peer.streaming.core.limits import READER_IDLE_S, WINDOW_BYTES, WINDOW_PARTS
 from rmb_peer.streaming.core.receiving import Receiving, closed_frame
@@ -130,9 +130,9 @@ def test_nothing_is_resent_without_faults():
         assert (sender.retransmitted, sender.credit.error) == (0, None)
 
 
-def download(bytes_per_s, round_trip_s, streams, parts, credit_bytes=WINDOW_BYTES):
+def download(bytes_per_s, round_trip_s, streams, parts):
     """Send parts of 16 KiB through one bottleneck. Return the duration, and the longest wait in its queue."""
-    senders = [Sending(Saved(credit=Credit(parts, credit_bytes)), 1, 0.0) for _ in range(streams)]
+    senders = [Sending(Saved(credit=FIRST_CREDIT._replace(bytes=WINDOW_BYTES)), 1, 0.0) for _ in range(streams)]
     part = StreamPart(more=True)
     for sender in senders:
         for number in range(parts):
@@ -158,33 +158,6 @@ def test_streams_fill_a_link_but_leave_its_queue_short(bytes_per_s, round_trip_s
     duration_s, longest_s = download(bytes_per_s, round_trip_s, streams, WINDOW_BYTES // 2**14)
     assert duration_s < 1.2 * streams * WINDOW_BYTES / bytes_per_s + 4 * round_trip_s
     assert longest_s < 12
-
-
-def test_a_fast_link_holds_so_little_that_it_may_slow_down():
-    bytes_per_s = 2_000_000
-    duration_s, longest_s = download(bytes_per_s, 0.02, 1, 4 * WINDOW_BYTES // 2**14, credit_bytes=4 * WINDOW_BYTES)
-    assert duration_s < 1.05 * 4 * WINDOW_BYTES / bytes_per_s
-    assert longest_s < 0.25
-
-
-def test_a_stream_keeps_its_rate_if_the_round_trip_grows():
-    sender = Sending(Saved(credit=Credit(10**6, 10**12)), 1, 0.0)
-    now_s, stored = 0.0, 0
-    for number in range(5000):
-        sender.add(str(number), (number + 1, 0), StreamPart(more=True), None, kept_bytes=2**14)
-    for round_trip_s in (0.01, *[1.0] * 20):
-        stored += sum(len(frame.parts.parts) for frame in sender.frames(now_s, sender.room_bytes))
-        now_s += round_trip_s
-        sender.on_ack(StreamAck(stored=stored, timeout_s=TIMEOUT_S), now_s)
-    assert stored > 1000
-
-
-def test_the_streams_to_one_caller_share_their_first_window():
-    senders = [sender_with(0) for _ in range(8)]
-    alone_bytes = senders[0].room_bytes
-    for sender in senders:
-        sender.grant(WINDOW, streams=len(senders))
-    assert sum(sender.room_bytes for sender in senders) == alone_bytes
 
 
 def sender_with(parts):

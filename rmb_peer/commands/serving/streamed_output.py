@@ -8,13 +8,6 @@ PART_BYTES_MAX = 64 * 1024
 The program's pipe is not read while this much output is waiting to be sent.
 """
 
-PART_BYTES_FIRST = 4 * 1024
-PART_DIVISOR = 256
-"""The parts of bulk output grow with their sum, so that they stay small if many streams share a slow link.
-
-Output that has never filled the buffer is not cut, because its readers may expect one part for each write.
-"""
-
 
 class StreamedOutput:
     """A program's unsent output. While the buffer is full, the program blocks on its next write."""
@@ -25,8 +18,6 @@ class StreamedOutput:
         self._changed = asyncio.Event()
         self._pipe: asyncio.ReadTransport | None = None
         self._ended = False
-        self._read_bytes = 0
-        self._is_bulk = False
 
     def attach(self, pipe: asyncio.ReadTransport) -> None:
         """Set the pipe from which the output comes, so that reading from it can be paused."""
@@ -49,13 +40,8 @@ class StreamedOutput:
         while not self._buffer and not self._ended:
             self._changed.clear()
             await self._changed.wait()
-        self._is_bulk = self._is_bulk or len(self._buffer) >= PART_BYTES_MAX
-        size_bytes = self._part_bytes_max
-        if self._is_bulk:
-            size_bytes = min(size_bytes, max(PART_BYTES_FIRST, self._read_bytes // PART_DIVISOR))
-        part = bytes(self._buffer[:size_bytes])
-        del self._buffer[:size_bytes]
-        self._read_bytes += len(part)
+        part = bytes(self._buffer[: self._part_bytes_max])
+        del self._buffer[: self._part_bytes_max]
         if self._pipe is not None and len(self._buffer) < PART_BYTES_MAX:
             self._pipe.resume_reading()
         return part

@@ -8,6 +8,13 @@ WINDOW_PARTS = FIRST_CREDIT.parts
 WINDOW_BYTES = 8 * 2**20
 """Maximum payload bytes of one stream that are in transit or unread. It allows 53 MiB/s at a round trip of 150 ms."""
 
+TRANSIT_S = 4.0
+"""The seconds of data, at the acknowledged rate, that a stream has in transit. Other messages wait behind them."""
+
+TRANSIT_BYTES_MIN = 32 * 1024
+TRANSIT_GROWTH_MAX = 8
+"""The first and lowest limit on a stream's bytes in transit, and the largest factor by which a round trip raises it."""
+
 TWIN_BYTES = 32 * 2**20
 """The bytes that the windows of all streams to one twin share."""
 

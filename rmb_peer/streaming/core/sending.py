@@ -13,9 +13,11 @@ from rmb_peer.streaming.core.limits import (
     PROBE_S_FIRST,
     PROBE_S_MAX,
     TEXT_CHARS_MAX,
+    TRANSIT_BYTES_MIN,
+    TRANSIT_GROWTH_MAX,
+    TRANSIT_S,
     WINDOW_PARTS,
 )
-from rmb_peer.streaming.core.transit import BYTES_MIN, TransitLimit
 
 CALLER_CLOSED = 499, "the caller no longer reads the stream"
 CALLER_SILENT = 504, "the caller's gateway has stopped acknowledging the stream"
@@ -74,10 +76,9 @@ class Sending:
         self.retransmitted = 0
         self._added = self.acknowledged
         self._held: deque[_Held] = deque()
-        self._in_transit: deque[tuple[Position, int, bool, float]] = deque()
-        """For each part in transit: its end, the bytes then in transit, whether it was first, and when it was sent."""
-        self._transit = TransitLimit()
-        self._transit_bytes_min = BYTES_MIN
+        self._in_transit: deque[tuple[Position, int, float]] = deque()
+        """For each part in transit: its end, the bytes that were then in transit, and when it was sent."""
+        self._transit_bytes_max = TRANSIT_BYTES_MIN
         self._finished_entries: list[str] = []
         self._has_last = False
         self._sent = self._stored = self._stored_before_round = self.acknowledged.parts
@@ -102,11 +103,8 @@ class Sending:
     @property
     def room_bytes(self) -> int:
         """How many more bytes may be sent now without a long queue at the slowest link to the caller."""
-        limit_bytes = max(self._transit_bytes_min, self._transit.size_bytes)
-        if not self._in_transit:
-            return limit_bytes
-        sent, _, _, sent_s = self._in_transit[-1]
-        return 0 if self._transit.is_stale(sent_s) else limit_bytes - (sent.bytes - self.acknowledged.bytes)
+        sent = self._in_transit[-1][0] if self._in_transit else self.acknowledged
+        return self._transit_bytes_max - (sent.bytes - self.acknowledged.bytes)
 
     @property
     def _awaits_ack(self) -> bool:
@@ -170,7 +168,9 @@ class Sending:
             self._probe_at_s = now_s + self._probe_after_s
             self._release()
         while self._in_transit and self._in_transit[0][0].parts <= self._stored:
-            self._transit.acknowledged(*self._in_transit.popleft()[1:], now_s)
+            _, size_bytes, sent_s = self._in_transit.popleft()
+            took_s = max(now_s - sent_s, TRANSIT_S / TRANSIT_GROWTH_MAX)
+            self._transit_bytes_max = max(TRANSIT_BYTES_MIN, int(size_bytes * TRANSIT_S / took_s))
         if ack.closed:
             self.close(*CALLER_CLOSED)
             return
@@ -194,12 +194,8 @@ class Sending:
             self.ended = not held.part.more
         self._sent = max(self._sent, self.acknowledged.parts)
 
-    def grant(self, window_bytes: int, *, streams: int = 1) -> None:
-        """Raise the service's credit to the caller's, but at most to `window_bytes` beyond what is acknowledged.
-
-        `streams` is the number of streams to this caller.
-        """
-        self._transit_bytes_min = max(1, BYTES_MIN // streams)
+    def grant(self, window_bytes: int) -> None:
+        """Raise the service's credit to the caller's, but at most to `window_bytes` beyond what is acknowledged."""
         if self.credit.error is None and self._has_heard:
             parts = min(self._caller_credit.parts, self.acknowledged.parts + WINDOW_PARTS)
             size_bytes = min(self._caller_credit.bytes, self.acknowledged.bytes + window_bytes)
@@ -235,12 +231,10 @@ class Sending:
                 frames.append(self._probe())
                 frame_bytes = 0
             frames[-1].parts.parts.append(held.part)
-            is_first = not self._in_transit
-            travels_alone = is_first and self._transit.is_stale(now_s)
-            frame_bytes = FRAME_BYTES if travels_alone else frame_bytes + size_bytes
+            frame_bytes = frame_bytes + size_bytes
             total_bytes = total_bytes + size_bytes
             self._sent += 1
-            self._in_transit.append((held.after, held.after.bytes - self.acknowledged.bytes, is_first, now_s))
+            self._in_transit.append((held.after, held.after.bytes - self.acknowledged.bytes, now_s))
         return frames
 
     def _probe(self) -> StreamFrame:
