@@ -239,9 +239,9 @@ class Standby:
         try:
             if isinstance(lease, NatsLease):
                 await lease.inherit(await self._other_keys(local))
+            await self._share_files(shared, local)  # first, because a write to `shared` also replaces the local copy
             if json.loads(await shared.load(STATUS) or "{}").get("time_s"):  # a crash, or a snapshot of Redis
                 await mark_outdated(shared)
-            await self._share_files(shared, local)
             await local.save(OWN_KEYS, self._author.hex())
             if await shared.load(TERM) != await local.load(TERM):  # also if the server has lost its data
                 for path in (self._settings().data / "objects").glob(f"{publisher_db.FILE}*"):

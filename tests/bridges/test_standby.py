@@ -271,7 +271,8 @@ async def test_faults_under_load_store_each_message_once(tmp_path, lease, role):
 
 
 @pytest.mark.slow
-async def test_positions_outlive_a_redis_that_goes_back(tmp_path):
+@pytest.mark.parametrize("was_running", [False, True])
+async def test_positions_outlive_a_redis_that_goes_back(tmp_path, was_running):
     loaded = []
     async with valkey(tmp_path / "valkey") as (server, redis):
         settings = replace(OFFLINE, redis=server.url, data=tmp_path / "a")
@@ -282,7 +283,8 @@ async def test_positions_outlive_a_redis_that_goes_back(tmp_path):
             stop.set()
 
         for _ in range(2):
-            await redis.hset(KEY, "p", Progress(Position(1, 2)).to_text())
+            status = json.dumps({"time_s": int(was_running)})
+            await redis.hset(KEY, mapping={"p": Progress(Position(1, 2)).to_text(), STATUS: status})
             stop = asyncio.Event()
             await Standby(lambda: settings, b"a").run(stop, partial(once, stop), dict)
     assert loaded == [2, 5]
