@@ -8,6 +8,7 @@ import logging
 import os
 import time
 from collections.abc import Callable
+from enum import IntEnum
 from pathlib import Path
 
 from rmb_peer.queues.retrying_store import RetryingStore
@@ -19,6 +20,14 @@ BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 _UPTIME = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)  # on macOS, the latter counts suspensions
 _LOG = get_logger("durable")
+
+
+class _Occasion(IntEnum):
+    """Why the script runs. Until the next step, a run covers the lower occasions too."""
+
+    READING = 0
+    STORING = 1
+    CONFIRMED = 2
 
 
 class ClockSteps:
@@ -33,7 +42,7 @@ class ClockSteps:
         self._store = store
         self._script = script
         self._booted_s = 0
-        self._moves_deadlines = False
+        self._handled = _Occasion.READING
         try:
             self._boot = BOOT_ID.read_text().strip()
         except OSError:
@@ -41,22 +50,22 @@ class ClockSteps:
 
     def is_ready(self, *, is_storing: bool) -> bool:
         """Return whether `prepare` has nothing to do."""
-        if abs(_booted_s() - self._booted_s) >= STEP_S_MIN:
-            return False
-        if self._moves_deadlines:
-            return not self.is_right()
-        return not is_storing or self.is_right()
+        return abs(_booted_s() - self._booted_s) < STEP_S_MIN and self._occasion(is_storing) <= self._handled
 
     async def prepare(self, *, is_storing: bool) -> None:
         """Move the deadlines if the clock was set. No message may be appended meanwhile."""
         while not self.is_ready(is_storing=is_storing):
             booted_s = _booted_s()
-            arguments = (STEP_S_MIN, self._boot, booted_s, int(self.is_right()), int(is_storing))
-            step_s, moves_deadlines = await self._store.run(self._script, arguments)
-            if step_s:
+            occasion = self._occasion(is_storing)
+            if step_s := await self._store.run(self._script, (STEP_S_MIN, self._boot, booted_s, int(occasion))):
                 event(_LOG, logging.WARNING, "the clock was set: durable messages keep their time", step_s=step_s)
             self._booted_s = booted_s
-            self._moves_deadlines = bool(moves_deadlines)
+            self._handled = occasion
+
+    def _occasion(self, is_storing: bool) -> _Occasion:
+        if self.is_right():
+            return _Occasion.CONFIRMED
+        return _Occasion.STORING if is_storing else _Occasion.READING
 
 
 def _booted_s() -> int:

@@ -41,7 +41,7 @@ INDEX = PREFIX + "index"
 TOTALS = PREFIX + "totals"
 """Hash. `bytes` is the size of all records, `order` the score of the newest message, and `spare` the size of the
 spare values. A step of the clock moves the deadlines of the messages with a score above `since`; `booted` is the Unix
-time of the boot with the id `boot`, by their clock.
+time of the boot with the id `boot`, by their clock. Without `since`, a relay has confirmed that clock.
 """
 
 POSITIONS_PREFIX = PREFIX + "positions:"

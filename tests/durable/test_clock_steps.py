@@ -85,3 +85,12 @@ async def test_a_clock_that_goes_wrong_for_a_while_changes_no_keep(site: Site, s
     clock.is_right = lambda: True
     set_clock(0)
     assert [await days_left(site, uid) for uid in (earlier, later)] == [1, 1]
+
+
+async def test_a_confirmation_outlasts_a_restart_without_a_relay(site: Site, set_clock: SetClock):
+    site.local.queue.clock.is_right = lambda: True
+    await site.local.queue.follow_clock()
+    site.start({})
+    uid = await site.send()
+    set_clock(3 * DAY_S)
+    assert await days_left(site, uid) == -2
