@@ -38,8 +38,10 @@ class StuckStop:
 
     async def watch(self, stopping: asyncio.Event, running: Callable[[], int], abort: Callable[[], None]) -> None:
         """Call `abort` if the pools' workers die at the stop, and all `running` requests keep waiting for a pool."""
+        latest: list[Any] = []
         while not await is_set_within(stopping, LOOK_S):
-            self._workers = _pool_workers()  # a pool forgets a dead worker at once
+            self._workers = latest  # a pool replaces a dead worker at once, so the last look can be too late
+            latest = _pool_workers()
         await asyncio.sleep(STUCK_S / 2)
         if not self._have_workers_died():
             if count := running():

@@ -215,9 +215,9 @@ from rmb_peer.sdk import Service, stuck_stop
 url, case = sys.argv[1:]
 stuck_stop.LOOK_S = 0.02
 stuck_stop.STUCK_S = 0.2
-looked = threading.Event()
+looks = threading.Semaphore(0)
 pool_workers = stuck_stop._pool_workers
-stuck_stop._pool_workers = lambda: (looked.set(), pool_workers())[1]
+stuck_stop._pool_workers = lambda: (pool_workers(), looks.release())[0]
 
 def signal_and_work(send, target):
     send(target, signal.SIGTERM)
@@ -225,8 +225,8 @@ def signal_and_work(send, target):
     return 7
 
 def handle(request):
-    looked.clear()
-    looked.wait()
+    looks.acquire()
+    looks.acquire()
     if case == "late":
         signal_and_work(os.kill, os.getpid())
         time.sleep(1)
