@@ -12,6 +12,7 @@ from rmb_peer.endpoint.large import DecodedPayload
 from rmb_peer.endpoint.sender import Draft
 from rmb_peer.protocol.envelope import FAIL_FAST, Envelope
 from rmb_peer.protocol.errors import OldFormat, RmbError
+from rmb_peer.protocol.forgery import safe_uid
 from rmb_peer.protocol.large_envelope import LARGE_BYTES
 
 Response = asyncio.Future[bytes | RmbError]
@@ -53,7 +54,7 @@ class EndpointLink:
         self, twin: int, command: str, payload: bytes, compress: bool = False, accounts: tuple[bytes, ...] = ()
     ) -> Response:
         """Send a request; see `Link`."""
-        uid = wire.UID_PREFIX + os.urandom(16).hex()
+        uid = safe_uid(wire.UID_PREFIX, os.urandom(16))
         large = DecodedPayload(payload) if len(payload) > LARGE_BYTES else None
         envelope = Envelope(uid=uid, expiration=wire.LIFETIME_S, tags=FAIL_FAST, plain=b"" if large else payload)
         envelope.request.command = command

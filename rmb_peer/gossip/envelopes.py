@@ -9,6 +9,7 @@ from rmb_peer.endpoint.sender import Draft
 from rmb_peer.gossip.core.messages import PeerId
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import InvalidPayloadData, RefusedByRelay, RmbError
+from rmb_peer.protocol.forgery import safe_uid
 from rmb_peer.protocol.names import TOPIC_COMMAND
 
 LIFETIME_S = 20
@@ -59,7 +60,7 @@ class Envelopes:
         """
         uid = self._uids.get(peer)
         if uid is None:
-            uid = self._uids[peer] = f"topic-{os.urandom(8).hex()}"
+            uid = self._uids[peer] = safe_uid("topic-", os.urandom(8))
             self._endpoint.expect(uid, lambda arrival: self._on_response(peer, arrival))
         envelope = Envelope(uid=uid, expiration=LIFETIME_S + _CLOCK_MARGIN_S, tags=_FAIL_FAST, plain=bundle)
         envelope.request.command = TOPIC_COMMAND

@@ -80,6 +80,11 @@ def is_safe_to_repeat(uid: str, session: str | None, signer_twin: int) -> bool:
     return not contains_header(uid, signer_twin) or _RANDOM_HEX.fullmatch(uid) is not None
 
 
+def safe_uid(prefix: str, random: bytes) -> str:
+    """Return a uid that `is_safe_to_repeat` always accepts, because its runs of digits are short."""
+    return prefix + random.hex("-", 4)
+
+
 def is_simple_session(session: str | None) -> bool:
     """Return whether a session id is absent, or consists of at most 64 ASCII letters, digits, `_` and `-`.
 

@@ -12,6 +12,7 @@ from rmb_peer.protocol.forgery import (
     contains_header,
     is_safe_to_repeat,
     is_simple_session,
+    safe_uid,
     tag_plaintext,
     without_command,
 )
@@ -73,3 +74,10 @@ def test_errors_do_not_repeat_a_twin_id_with_a_command(command, shown):
 def test_what_gets_the_plaintext_tag(envelope, tags):
     tag_plaintext(envelope)
     assert envelope.tags == tags
+
+
+def test_a_uid_with_a_prefix_is_safe_whatever_its_random_part():
+    """Only a bare hexadecimal uid is exempt, so one in 200 of the others got no reply in format 1."""
+    random = bytes.fromhex("2" * 30 + "ab")
+    assert not is_safe_to_repeat("rmb-prekey-" + random.hex(), None, 2)
+    assert is_safe_to_repeat(safe_uid("rmb-prekey-", random), None, 2)

@@ -18,6 +18,7 @@ from rmb_peer.endpoint.sealing.keyring import Contact, Keyring
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import FAIL_FAST, Envelope
 from rmb_peer.protocol.errors import InvalidSignature, RmbError
+from rmb_peer.protocol.forgery import safe_uid
 from rmb_peer.protocol.sealed.epochs import ReceivingEpoch
 from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.runtime.logs import event, get_logger
@@ -209,7 +210,7 @@ class Negotiation:
             event(_LOG, logging.DEBUG, "the key of an epoch is lost", source=str(epoch.source), reason=str(error))
 
     async def _request(self, whom: Address, payload: bytes, tags: str | None) -> Arrival:
-        uid = QUESTION_UID_PREFIX + os.urandom(16).hex()
+        uid = safe_uid(QUESTION_UID_PREFIX, os.urandom(16))
         request = Envelope(uid=uid, expiration=LIFETIME_S, tags=tags, plain=payload)
         request.request.command = PREKEY_COMMAND
         whom.write_to(request.destination)

@@ -8,6 +8,7 @@ from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.protocol.envelope import FAIL_FAST
 from rmb_peer.protocol.errors import NoAnswer, RmbError
+from rmb_peer.protocol.forgery import safe_uid
 
 PROBE_S_MAX = 5.0
 """Seconds that the gateway waits for the response to the health-check request that it sends to itself.
@@ -88,7 +89,7 @@ class Prober:
     async def _probe(self) -> None:
         if not self._connected():
             raise ProbeFailed("no relay is connected")
-        uid = PROBE_UID_PREFIX + self._random_bytes(16).hex()
+        uid = safe_uid(PROBE_UID_PREFIX, self._random_bytes(16))
         ourselves = self._endpoint.who.twin_id
         try:
             await self._endpoint.ask(ourselves, "rmb.version", timeout_s=PROBE_S_MAX, tags=FAIL_FAST, uid=uid)
