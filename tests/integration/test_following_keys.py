@@ -188,13 +188,13 @@ async def test_a_void_site_loses_its_requests_and_connections_until_it_is_admitt
             await asyncio.wait_for(tunnel._ends[1][0].read(1), PATIENCE_S)
         assert (view_of(lisbon).keys, view_of(lisbon).pending) == (relay.now.live.network.keys, None)
     await only_the_genuine_request_waits(lisbon)
+    cache = lisbon.gateway.names._registry
+    await until(VoidSites(cache.known_twins(), view_of(lisbon).key).read, equals={thief.id: False})
 
     await thief.stop()
     await relay.now.live.writer.add(*admitted)
     await thief.start()
     await has_followed(relay, thief)
-    cache = lisbon.gateway.names._registry
-    await until(VoidSites(cache.known_twins(), view_of(lisbon).key).read, equals={thief.id: False})
     cache.expire_all()  # a late frame may have left the twin cached as unknown
     await deliver(thief, lisbon)
     await lisbon.stop()
