@@ -305,7 +305,7 @@ async def in_a_term(settings, work):
 
 @pytest.mark.slow
 async def test_a_standby_that_was_never_active_lists_the_positions_in_nats(tmp_path):
-    """A mirror finds its streams in this way while the publisher is away."""
+    """A mirror finds its streams in this way while the publisher is offline."""
     name = "stream 7 Ü"
     async with nats_server(tmp_path) as server:
         first = replace(OFFLINE, redis=None, nats=NatsLogin((server.url,)), data=tmp_path / "a")
