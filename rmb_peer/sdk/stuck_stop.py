@@ -42,6 +42,7 @@ class StuckStop:
         while not await is_set_within(stopping, LOOK_S):
             self._workers = latest  # a pool replaces a dead worker at once, so the last look can be too late
             latest = _pool_workers()
+        self._workers = self._workers or latest  # a pool that only the last look has seen
         await asyncio.sleep(STUCK_S / 2)
         if not self._have_workers_died():
             if count := running():
