@@ -213,6 +213,7 @@ async def test_a_stop_keeps_an_unfinished_line_of_standard_input_in_a_file(membe
     monkeypatch.setattr("rmb_peer.px.node._without_standard_streams", lambda settings: replace(settings, output=""))
     members.make("a", **{"in": ["-"]})
     earlier = set(threading.enumerate())
+    saved = members.settings("a").data / "unfinished-lines"
     for whole, begun in (("one", "tw"), ("three", "fo")):
         reader, writer = os.pipe()
         with os.fdopen(reader) as stdin, os.fdopen(writer, "wb", buffering=0) as pipe:
@@ -222,8 +223,10 @@ async def test_a_stop_keeps_an_unfinished_line_of_standard_input_in_a_file(membe
             await until(lambda whole=whole: whole in members.words["a"].words)
             await members.stop("a")
             await until(lambda: all(thread.name != "input" for thread in set(threading.enumerate()) - earlier))
+        with saved.open("a") as file:
+            file.write("torn")
     assert members.words["a"].words == ["one", "three"]
-    assert (members.settings("a").data / "unfinished-lines").read_text() == "tw\nfo\n"
+    assert saved.read_text() == "tw\ntorn\nfo\ntorn"
 
 
 @pytest.mark.parametrize(("before", "after"), [("one\ntw", "one\n"), ("tw", ""), ("on", "on\n"), ("one\n", "one\n")])

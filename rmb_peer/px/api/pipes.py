@@ -23,8 +23,10 @@ from rmb_peer.px.core.events import Deliver
 from rmb_peer.px.core.state import CLUSTER_ID_BYTES, Era
 from rmb_peer.px.settings import Settings
 from rmb_peer.px.storage.history import History, News
+from rmb_peer.runtime.directory_owner import open_output
+from rmb_peer.runtime.disk_sync import sync_file
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.output_files import replacing
+from rmb_peer.runtime.output_files import replacing, sync_directory
 from rmb_peer.runtime.problems import Problem, Severity
 from rmb_peer.runtime.tasks import TaskGroup
 
@@ -214,9 +216,13 @@ class Pipes:
         """Append the start of a line to a file, and say where it is. The next input may not continue it."""
         file = self._settings.data / UNFINISHED
         try:
-            earlier = file.read_bytes() if file.exists() else b""
-            with replacing(file) as new:
-                new.write_bytes(earlier + begun + b"\n")
+            with os.fdopen(open_output(file, os.O_RDWR | os.O_CREAT | os.O_APPEND, 0o600), "ab") as lines:
+                last = os.pread(lines.fileno(), 1, max(0, lines.tell() - 1))
+                separator = b"" if last in (b"", b"\n") else b"\n"  # a full disk may have cut the last line
+                lines.write(separator + begun + b"\n")
+                lines.flush()
+                sync_file(lines.fileno())
+            sync_directory(file.parent)
         except OSError as error:
             return f"Its start is lost: {error}"
         return f"Its start is the last line of {file}"
