@@ -1,30 +1,34 @@
 """Ends the stop of a service that waits for something which cannot finish. A job that is only long is never given up.
 
-A signal to the whole process group also kills the workers of a `multiprocessing.Pool`, which then waits forever for
-their results and locks. Python has no API that reports this, so this module looks at the threads' stacks.
+A signal to the whole process group also kills the workers of a `multiprocessing.Pool`. The pool replaces them at once,
+and then waits forever for their results and locks. Python has no API that reports this. So this module wraps the
+function with which a pool removes dead workers, and after such a death it looks at the threads' stacks.
 """
 
 import asyncio
 import logging
+import math
 import os
+import signal
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
+from importlib import import_module
 from traceback import walk_stack
 from types import FrameType
 from typing import Any
 
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import is_set_within
 
 LOOK_S = 0.25
 STUCK_S = 10.0
 """Seconds for which a stop is blocked before it gives up: first requests, then the exit. Kubernetes allows 30."""
 
-_AWAITS_RESULT = {"ApplyResult.wait", "IMapIterator.next"}
+_SIGNALLED = {-signal.SIGTERM, 1}  # exit codes; 1 follows a KeyboardInterrupt
 _AWAITS_POOL = {"Pool._terminate_pool", "Pool.join"}
+_AWAITS_RESULT = {"ApplyResult.wait", "IMapIterator.next", *_AWAITS_POOL}
 _AWAITS_THREADS = {"_python_exit", "Runner.close"}
 _LOG = get_logger("serve")
 
@@ -33,25 +37,22 @@ class StuckStop:
     """Watches one run of a service that handles signals."""
 
     def __init__(self) -> None:
-        self._workers: list[Any] = []
+        self._last_death_s = -math.inf
+        self._stop_s = math.inf
         self._has_aborted = False
 
     async def watch(self, stopping: asyncio.Event, running: Callable[[], int], abort: Callable[[], None]) -> None:
-        """Call `abort` if the pools' workers die at the stop, and all `running` requests keep waiting for a pool."""
-        latest: list[Any] = []
-        while not await is_set_within(stopping, LOOK_S):
-            self._workers = latest  # a pool replaces a dead worker at once, so the last look can be too late
-            latest = _pool_workers()
-        self._workers = self._workers or latest  # a pool that only the last look has seen
+        """Call `abort` if a pool's workers die at the stop, and all `running` requests keep waiting for a pool."""
+        self._record_deaths()
+        await stopping.wait()
+        self._stop_s = time.monotonic()
         await asyncio.sleep(STUCK_S / 2)
-        if not self._have_workers_died():
-            if count := running():
-                event(_LOG, logging.WARNING, "waiting for requests; a second signal gives them up", running=count)
-            return
+        if count := running():
+            event(_LOG, logging.WARNING, "waiting for requests; a second signal gives them up", running=count)
         since_s = time.monotonic()
         while time.monotonic() - since_s < STUCK_S / 2:
             await asyncio.sleep(LOOK_S)
-            if not 0 < running() <= sum(_is_in(frame, _AWAITS_RESULT) for frame in sys._current_frames().values()):
+            if not (self._have_workers_died() and 0 < running() <= _count_waiting_threads()):
                 since_s = time.monotonic()
         advice = "signal only the main process, as systemd does with KillMode=mixed"
         event(_LOG, logging.ERROR, "the signal has killed the workers of a process pool", advice=advice)
@@ -60,7 +61,7 @@ class StuckStop:
 
     def limit_exit(self) -> None:
         """End the process if it keeps waiting for a broken pool, or for the handlers that do. Other code may go on."""
-        if self._workers:
+        if _pool_workers() or self._have_workers_died():
             threading.Thread(target=self._end_if_blocked, daemon=True).start()
 
     def _end_if_blocked(self) -> None:
@@ -78,8 +79,32 @@ class StuckStop:
             sys.stdout.flush()
         os._exit(1)
 
+    def _record_deaths(self) -> None:
+        pool_class: Any = import_module("multiprocessing.pool").Pool
+        remove_dead = getattr(pool_class, "_join_exited_workers", None)
+        if remove_dead is None:  # a later Python: the stop then waits, as for any other handler
+            return
+
+        def remove_and_record(workers: list[Any]) -> object:
+            before = list(workers)
+            has_removed = remove_dead(workers)
+            if _is_any_signalled(worker for worker in before if worker not in workers):
+                self._last_death_s = time.monotonic()
+            return has_removed
+
+        pool_class._join_exited_workers = staticmethod(remove_and_record)
+
     def _have_workers_died(self) -> bool:
-        return bool(self._workers) and all(worker.exitcode for worker in self._workers)
+        """A pool can notice the signal before the event loop does. One that is shutting down removes no workers."""
+        return self._last_death_s > self._stop_s - STUCK_S / 2 or _is_any_signalled(_pool_workers())
+
+
+def _is_any_signalled(workers: Iterable[Any]) -> bool:
+    return any(worker.exitcode in _SIGNALLED for worker in workers)
+
+
+def _count_waiting_threads() -> int:
+    return sum(_is_in(frame, _AWAITS_RESULT) for frame in sys._current_frames().values())
 
 
 def _pool_workers() -> list[Any]:

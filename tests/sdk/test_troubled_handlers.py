@@ -17,6 +17,7 @@ import pytest
 from rmb_peer.durable.keys import OWED_PREFIX
 from rmb_peer.queues import keys
 from rmb_peer.queues.janitor import Janitor
+from rmb_peer.runtime.program import kill_group
 from rmb_peer.sdk import Request, Service, leasing
 from rmb_peer.sdk.handling import Command
 from tests.sdk.test_crashes import hearts_end
@@ -209,15 +210,14 @@ async def test_a_wrapped_async_handler_may_return_what_json_accepts(redis_url: s
 
 
 STUCK = """
-import asyncio, logging, multiprocessing, os, signal, sys, threading, time
+import asyncio, logging, multiprocessing, os, signal, sys, time
+from contextlib import nullcontext
 from rmb_peer.sdk import Service, stuck_stop
 
 url, case = sys.argv[1:]
 stuck_stop.LOOK_S = 0.02
-stuck_stop.STUCK_S = 0.2
-looks = threading.Semaphore(0)
-pool_workers = stuck_stop._pool_workers
-stuck_stop._pool_workers = lambda: (pool_workers(), looks.release())[0]
+stuck_stop.STUCK_S = 0.5
+new_pool = lambda: multiprocessing.get_context("fork").Pool(2)
 
 def signal_and_work(send, target):
     send(target, signal.SIGTERM)
@@ -225,15 +225,21 @@ def signal_and_work(send, target):
     return 7
 
 def handle(request):
-    looks.acquire()
-    looks.acquire()
+    if case == "new":
+        return new_pool().apply(signal_and_work, (os.killpg, 0))
     if case == "late":
         signal_and_work(os.kill, os.getpid())
         time.sleep(1)
         return print("finished", file=sys.stderr)
     if case == "beside":
         return signal_and_work(os.killpg, 0)
-    return pool.apply(signal_and_work, (os.kill, os.getpid()) if case == "main" else (os.killpg, 0))
+    if case == "earlier":
+        first = set(pool._pool)
+        pool.apply_async(os._exit, (1,))
+        while set(pool._pool) <= first:
+            time.sleep(0.01)
+        time.sleep(stuck_stop.STUCK_S)
+    return pool.apply(signal_and_work, (os.kill, os.getpid()) if case in ("main", "earlier") else (os.killpg, 0))
 
 async def in_a_thread(request):
     return await asyncio.to_thread(handle, request)
@@ -241,7 +247,7 @@ async def in_a_thread(request):
 logging.basicConfig()
 service = Service(url)
 service.add("x", in_a_thread if case == "async" else handle, timeout_s=0.5 if case == "late" else None)
-with multiprocessing.get_context("fork").Pool(2) as pool:
+with nullcontext() if case == "new" else new_pool() as pool:
     service.run()
 """
 
@@ -249,7 +255,8 @@ with multiprocessing.get_context("fork").Pool(2) as pool:
 @pytest.mark.slow
 @pytest.mark.real_start
 @pytest.mark.parametrize(
-    ("case", "code"), [("group", 503), ("async", 503), ("late", 504), ("main", None), ("beside", None)]
+    ("case", "code"),
+    [("group", 503), ("new", 503), ("async", 503), ("late", 504), ("main", None), ("earlier", None), ("beside", None)],
 )
 async def test_a_stop_gives_up_only_what_cannot_end(redis_url: str, redis: Any, case: str, code: int | None) -> None:
     """SIGTERM to the group kills a pool's workers. A job that needs none, or whose workers live, may take longer."""
@@ -258,7 +265,10 @@ async def test_a_stop_gives_up_only_what_cannot_end(redis_url: str, redis: Any, 
         sys.executable, "-c", STUCK, redis_url, case, stderr=PIPE, env=environment(), start_new_session=True
     )
     async with background(process):
-        _, log = await asyncio.wait_for(process.communicate(), PATIENCE_S)
+        try:
+            _, log = await asyncio.wait_for(process.communicate(), PATIENCE_S)
+        finally:
+            kill_group(process.pid)  # a pool's workers would hold the pipe
     answer = await answered(redis)
     assert answer["err"]["code"] == code if code else value(answer) == 7
     assert (b"request given up uid=u-1" in log) is (code == 503)
