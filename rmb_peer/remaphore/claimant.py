@@ -22,7 +22,7 @@ class Claimant:
         self, name: bytes, subject: str, passing: Filter, command: Sequence[bytes], notes: StderrWriter
     ) -> None:
         self._place = [name, passing.other_name, subject.encode()]
-        self.typed_scope = hashlib.sha256(b"\0".join([*self._place, *passing.verbs, b"", *command])).digest()
+        self._verbs = passing.verbs
         self._command = command
         self._notes = notes
         self._directory = b""
@@ -43,7 +43,8 @@ class Claimant:
         program = [os.path.abspath(shutil.which(name) or name) for name in self._command[:1]]  # noqa: PTH100 - keeps links
         arguments = [os.path.abspath(word) if os.path.isfile(word) else word for word in self._command[1:]]  # noqa: PTH100, PTH113
         resolved = b"\0".join([*self._place, verb, b"", *program, *arguments])
-        return hashlib.sha256(resolved).digest(), self.typed_scope
+        typed = b"\0".join([*self._place, *self._verbs, b"", *self._command])
+        return hashlib.sha256(resolved).digest(), hashlib.sha256(typed).digest()
 
     def has_relative_path(self) -> bool:
         """Return whether the command names a file relative to the working directory."""

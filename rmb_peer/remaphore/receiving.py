@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 from rmb_peer.remaphore import execute
 from rmb_peer.remaphore.claimant import SKIPPED, Claimant
-from rmb_peer.remaphore.core import durations, program, replies, subjects, wire
+from rmb_peer.remaphore.core import program, replies, subjects, wire
 from rmb_peer.remaphore.core.envelopes import CannotSign, Refused, sign_reply
 from rmb_peer.remaphore.core.filters import Filter
 from rmb_peer.remaphore.core.settings import Settings
@@ -25,7 +25,6 @@ from rmb_peer.remaphore.durable import DurableMessages, T
 from rmb_peer.remaphore.intake import Intake
 from rmb_peer.remaphore.links import FLUSH_S, Denied, Dialer, LinkError, Lost
 from rmb_peer.remaphore.listening import AGAIN_S, Listener, until_ready
-from rmb_peer.remaphore.overtime import Overtime
 from rmb_peer.remaphore.timeouts import RunDeadlines
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.tasks import TaskSet, is_set_within
@@ -88,10 +87,6 @@ class Receiver:
         self._live_bytes = 0
         self._reply_tasks: TaskSet[asyncio.Task[None]] = TaskSet()
         self._claims = what.retention_ns is not None and not what.once  # every run with `once` gets it
-        self._overtime = Overtime(self._claimant.typed_scope, notes)
-        self._is_time_up = False
-        self._busy_since_s: float | None = None
-        """When the current claim began, or its command once that runs. `None` between messages."""
         self.handled = 0
         self.has_killed_claimed = False
         self.stop = asyncio.Event()
@@ -136,26 +131,11 @@ class Receiver:
 
         Return when `stop` is set, or after the first message if the option `once` is set.
         """
-        while self._may_begin() and not (self._what.once and self.handled):
+        while not (self.stop.is_set() or (self._what.once and self.handled)):
             taken = await self._next()
             if taken is None:
                 return
             await (self._handle_once(*taken) if self._claims else self._handle(*taken))
-
-    async def finish_claimed(self, working: asyncio.Future[None]) -> None:
-        """Take no further message, and wait for the task of `work` until a claimed one has had a full `-t` of its own.
-
-        A claimed message never runs again, so its command must not be killed only because it began late.
-        """
-        self._is_time_up = True
-        if self._busy_since_s is not None:
-            left_s = self._busy_since_s + durations.seconds(self._what.timeout_ns) - time.monotonic()
-            with self._overtime.held():
-                self._notes.log(f"-t has ended: the current message has {max(0.0, left_s):.1f}s left")
-                await asyncio.wait({working}, timeout=left_s)
-
-    def _may_begin(self) -> bool:
-        return not (self.stop.is_set() or self._is_time_up)
 
     async def _next(self) -> tuple[Message, bytes] | None:
         arrived = asyncio.ensure_future(self._has_waiting.wait())
@@ -176,30 +156,20 @@ class Receiver:
         While the command cannot be started, the message stays unclaimed, and later ones wait behind it.
         """
         await self.listener.ready.wait()
-        while self._may_begin():
-            # once a claim is begun, a signal has to wait for NATS
-            if not self.listener.is_connected or self._overtime.is_held():
+        while not self.stop.is_set():
+            if not self.listener.is_connected:  # once a claim is begun, a signal has to wait for NATS
                 await is_set_within(self.stop, AGAIN_S)
                 continue
             mark = self._claimant.new_mark()
             scopes = self._claimant.scopes(message.verb)
-            with self._signals_postponed(), self._busy():
+            with self._signals_postponed():
                 if not await self._claim(*scopes, encoded, mark):
                     return
-                self._busy_since_s = time.monotonic()
-                if self._may_begin() and await self._handle(message, encoded):
+                if not self.stop.is_set() and await self._handle(message, encoded):
                     return
                 for scope in reversed(scopes):
                     await self._record(DurableMessages.release, scope, encoded, mark)
             await is_set_within(self.stop, AGAIN_S)
-
-    @contextmanager
-    def _busy(self) -> Iterator[None]:
-        self._busy_since_s = time.monotonic()
-        try:
-            yield
-        finally:
-            self._busy_since_s = None
 
     async def _claim(self, resolved: bytes, typed: bytes, encoded: bytes, mark: bytes) -> bool:
         """Claim a message under both scopes, and return whether this receiver has yet to handle it."""
@@ -286,7 +256,7 @@ class Receiver:
             return None
         if outcome.exit_code == execute.NOT_RUN and self._claims and self.stop.is_set():
             self.has_killed_claimed = True
-            self._notes.log("ERROR: the command ran longer than -t and will not run again: raise -t and send it again")
+            self._notes.log("ERROR: -t ended the command, and its message will not run again: send it again")
         payload = replies.answer(outcome.exit_code, outcome.output)
         if outcome.left_out or len(payload) > limit > 0:
             head = payload[: limit - replies.CUT_MARK_BYTES_MAX]
@@ -349,7 +319,6 @@ async def receive(what: ReceiveOptions, dialer: Dialer, notes: StderrWriter) -> 
         await asyncio.wait({listening, working}, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
         if listening.done() and not working.done():
             listening.result()
-        await receiver.finish_claimed(working)
         receiver.stop.set()  # kills a running command; its output so far is the reply
         await working
     finally:

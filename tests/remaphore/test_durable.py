@@ -171,74 +171,23 @@ def test_the_stored_copy_of_a_dropped_live_message_is_accepted_once(tmp_path):
     assert (len(accepted), log) == (1, ["Message error: full"])
 
 
-def time_out_during_the_first_command(site, monkeypatch):
-    """Let the command for message 1 wait for the file `go`, and let `-t` of its receiver end meanwhile."""
-    gate = 'touch begun; until [ -e go ] || [ "$2" != 1 ]; do sleep 0.01; done; echo'
-    site.script.write_text(site.script.read_text().replace("echo", gate))
+async def test_the_timeout_kills_the_command_and_says_that_its_message_is_used_up(site, monkeypatch):
+    await site.send("1", "2")
+    site.script.write_text(
+        site.script.read_text().replace("echo", "touch begun; until [ -e go ]; do sleep 0.01; done; echo")
+    )
     until_ready = receiving.until_ready
-    deadlines = receiving.RunDeadlines
 
     async def until_begun(listener, running, _):
         await until(site.script.with_name("begun").exists)
-        monkeypatch.setattr(receiving, "until_ready", until_ready)
-        monkeypatch.setattr(receiving, "RunDeadlines", deadlines)
         return await until_ready(listener, running, None)
 
     monkeypatch.setattr(receiving, "until_ready", until_begun)
-    monkeypatch.setattr(receiving, "RunDeadlines", lambda _: deadlines(1))
-
-
-async def test_a_command_that_runs_for_the_whole_timeout_is_killed_and_reported(site, monkeypatch):
-    await site.send("1", "2")
-    time_out_during_the_first_command(site, monkeypatch)
     await asyncio.wait_for(site.receive_one(timeout_ns=1, exit_code=1), PATIENCE_S)
     assert "send it again" in str(site.log)
     site.script.with_name("go").touch()
     await site.receive_one()
     assert site.ran() == ["2"]
-
-
-async def test_the_timeout_lets_a_claimed_command_finish_and_takes_no_further_message(site, monkeypatch):
-    monkeypatch.setattr(receiving, "Receiver", StoppedAfterOne.__base__)
-    await site.send("1", "2")
-    time_out_during_the_first_command(site, monkeypatch)
-    receiver = asyncio.ensure_future(site.receive_one())
-    await until(lambda: receiver.done() or "-t has ended" in str(site.log))
-    site.script.with_name("go").touch()
-    await receiver
-    assert site.ran() == ["1"]
-
-
-async def test_the_next_run_waits_for_a_command_that_has_outlasted_the_timeout(site, monkeypatch):
-    await site.send("1", "2")
-    time_out_during_the_first_command(site, monkeypatch)
-    first = asyncio.ensure_future(site.receive_one())
-    await until(lambda: first.done() or "-t has ended" in str(site.log))
-    second = asyncio.ensure_future(site.receive_one())
-    await until(lambda: second.done() or "earlier run" in str(site.log))
-    site.script.with_name("go").touch()
-    await asyncio.gather(first, second)
-    assert site.ran() == ["1", "2"]
-
-
-async def test_a_claim_that_is_confirmed_after_the_timeout_is_left_to_the_next_run(site, monkeypatch):
-    await site.send("1")
-    time_out_during_the_first_command(site, monkeypatch)
-    site.script.with_name("go").touch()
-    create = KeyValue.create
-
-    async def unconfirmed(*arguments):
-        monkeypatch.setattr(KeyValue, "create", create)
-        await create(*arguments)
-        site.script.with_name("begun").touch()
-        await until(lambda: "-t has ended" in str(site.log))
-        raise nats_library.errors.TimeoutError
-
-    monkeypatch.setattr(KeyValue, "create", unconfirmed)
-    await site.receive_one(exit_code=1)
-    assert site.ran() == []
-    await site.receive_one()
-    assert site.ran() == ["1"]
 
 
 async def test_a_background_process_does_not_hold_up_the_receiver(site):
