@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import time
+from collections import Counter
 from collections.abc import Callable, Coroutine
 from typing import Any
 
@@ -15,6 +16,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.sdk.errors import FAILED, STOPPED, TOOK_TOO_LONG, ServiceError
 from rmb_peer.sdk.handling import HandlerResult
+from rmb_peer.sdk.part_sizes import PartSizes
 from rmb_peer.sdk.payloads import Payload
 from rmb_peer.sdk.reconnect import RedisRetryBackoff
 from rmb_peer.sdk.stream_handlers import CLOSE_S_MAX
@@ -36,12 +38,17 @@ _LOG = get_logger("serve")
 
 
 class StreamConnections:
-    """The Redis connections that the streams of one service share. They are opened on first use."""
+    """The Redis connections that the streams of one service share. They are opened on first use.
+
+    Attributes:
+        bulk_streams: by twin, the number of open streams with bulk output.
+    """
 
     def __init__(self, url: str, address: StoreAddress, pushes: StoreClient | None = None) -> None:
         self.url = url
         self.pushes = pushes or StoreClient(address)
         self.pops = PopConnections(address)
+        self.bulk_streams: Counter[str] = Counter()
 
     async def close(self) -> None:
         """Close the connections."""
@@ -75,6 +82,7 @@ class PartWriter:
         self._stopping = stopping
         self._unix_time = unix_time
         self._bytes = 0
+        self._sizes = PartSizes(redis.bulk_streams, entry.return_to.source)
         self._credit = entry.credit
         self._credit_changed = asyncio.Event()
         self._ended = asyncio.Event()
@@ -97,6 +105,7 @@ class PartWriter:
             try:
                 await _cancel_once(handler)
             finally:
+                self._sizes.close()
                 await end_tasks([handler, *self._watchers])
 
     async def open(self) -> None:
@@ -112,9 +121,7 @@ class PartWriter:
         size = len(payload.data)
         if size > PART_BYTES_MAX:
             raise ServiceError(_TOO_LARGE, f"a part of {size} bytes is too large: the limit is {PART_BYTES_MAX}")
-        while not self._credit.allows(self.count, self._bytes):
-            self._credit_changed.clear()
-            await self._credit_changed.wait()
+        await self._wait_for_credit()
         return_to = self._entry.return_to
         now_s = int(self._unix_time())
         part = answer_json(
@@ -125,6 +132,21 @@ class PartWriter:
             await asyncio.Event().wait()  # `run` now cancels the handler
         self.count += 1
         self._bytes += size
+
+    async def send_bulk(self, payload: Payload) -> None:
+        """Push a piece of bulk output as one part, or as several if the stream shares a link that may be slow."""
+        self._sizes.begin(self._credit, time.monotonic())
+        rest = payload.data
+        while rest:
+            await self._wait_for_credit()
+            size_bytes = self._sizes.next_bytes(self._credit, time.monotonic())
+            await self.send(Payload(rest[:size_bytes], payload.schema))
+            rest = rest[size_bytes:]
+
+    async def _wait_for_credit(self) -> None:
+        while not self._credit.allows(self.count, self._bytes):
+            self._credit_changed.clear()
+            await self._credit_changed.wait()
 
     async def _push(self, part: bytes) -> bool:
         names = (self._lease_list, self._entry.return_to.reply_list)

@@ -11,6 +11,7 @@ from typing import Protocol
 from rmb_peer.queues.program_side import BYTES_SCHEMA
 from rmb_peer.runtime.logs import get_logger
 from rmb_peer.sdk.errors import BAD_REQUEST, ServiceError
+from rmb_peer.sdk.part_sizes import BulkOutput
 from rmb_peer.sdk.payloads import Payload, encode
 
 CLOSE_S_MAX = 5.0
@@ -25,13 +26,16 @@ _LOG = get_logger("service")
 
 
 class PartSink(Protocol):
-    """The destination of one response's parts. Both methods raise `ServiceError` if the stream cannot continue."""
+    """The destination of one response's parts. Its methods raise `ServiceError` if the stream cannot continue."""
 
     async def open(self) -> None:
         """Begin the stream, before the handler produces its first part."""
 
     async def send(self, payload: Payload) -> None:
         """Send one part, waiting while the caller is too far behind."""
+
+    async def send_bulk(self, payload: Payload) -> None:
+        """Like `send`, but the payload may be cut into several parts."""
 
 
 async def send_parts(
@@ -57,7 +61,8 @@ async def send_parts(
             if limit.expired():  # the handler caught the cancellation
                 raise TimeoutError
             limit.reschedule(None)
-            await sink.send(encode(Payload(part, BYTES_SCHEMA) if isinstance(part, bytes) else part))
+            send = sink.send_bulk if isinstance(part, BulkOutput) else sink.send
+            await send(encode(Payload(part, BYTES_SCHEMA) if isinstance(part, bytes) else part))
             limit.reschedule(None if timeout_s is None else loop.time() + timeout_s)
     finally:
         await _close(parts)

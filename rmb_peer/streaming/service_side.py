@@ -63,6 +63,8 @@ class _Stream:
     woken: SingleWaiterEvent = field(default_factory=SingleWaiterEvent)
     unsent_bytes: int = 0
     """The size of the frames that no relay has accepted yet."""
+    is_busy: bool = False
+    """Whether it is counted among its twin's busy streams."""
 
 
 class ServiceSide:
@@ -85,6 +87,7 @@ class ServiceSide:
         self._journal = journal
         self._open: dict[tuple[Address, str], _Stream] = {}
         self._by_share: Counter[int] = Counter()
+        self._busy_by_twin: Counter[int] = Counter()
         self._callers: dict[tuple[int, str], set[Address]] = {}
         """The keys of `_open`, by twin and uid."""
         self._ended: Lru[str, bool] = Lru(ENDED_MAX)
@@ -197,6 +200,7 @@ class ServiceSide:
         if others := self._callers.pop((stream.caller.twin, stream.uid)) - {stream.caller}:
             self._callers[stream.caller.twin, stream.uid] = others
         self._by_share -= Counter({stream.share: 1})
+        self._busy_by_twin -= Counter({stream.caller.twin: int(stream.is_busy)})
         self._ended.put(stream.id, stream.core.credit.error == CALLER_CLOSED)
         self._ended_uids.put(hash(stream.uid), True)
         self._note_end(stream)
@@ -239,7 +243,10 @@ class ServiceSide:
                 await self._store.save_sent(stream.id, stream.caller, stream.uid, saved, command=stream.command)
             if entries:
                 self._outbox.acknowledge(entries)
-            for frame in core.frames(time.monotonic(), min(core.room_bytes, window_bytes - stream.unsent_bytes)):
+            self._busy_by_twin[stream.caller.twin] += core.is_busy - stream.is_busy
+            stream.is_busy = core.is_busy
+            room_bytes = core.room_bytes(self._busy_by_twin[stream.caller.twin])
+            for frame in core.frames(time.monotonic(), min(room_bytes, window_bytes - stream.unsent_bytes)):
                 data = frame.SerializeToString()
                 stream.unsent_bytes += len(data)
                 self._wire.send(stream.caller, stream.uid, data, partial(_sent, stream, len(data)))

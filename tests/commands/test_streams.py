@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import signal
+from contextlib import aclosing
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,8 @@ from rmb_peer.commands.serving.handler import ProgramHandler
 from rmb_peer.commands.serving.streamed_output import PART_BYTES_MAX
 from rmb_peer.queues import keys
 from rmb_peer.queues.stream_credit import Credit, credit_json
-from rmb_peer.sdk import Answer, Service
+from rmb_peer.sdk import Answer, Request, Service
+from rmb_peer.sdk.part_sizes import BulkOutput
 from tests.sdk.test_service import serving
 from tests.sdk.test_stream_client import assert_cancelled, parts
 from tests.sdk.test_stream_service import CREDITS, received, request_stream
@@ -70,6 +72,17 @@ async def test_a_program_blocks_while_there_is_no_credit(redis_url: str, redis: 
         await redis.lpush(CREDITS, credit_json(Credit(10**6, 10**9)))
         payloads, error = await received(redis)
     assert (b"".join(payloads) == bytes(size), error) == (True, None)
+
+
+@pytest.mark.parametrize(("script", "is_bulk"), [("cat /dev/zero", True), ("head -c 20000 /dev/zero", False)])
+async def test_output_may_be_cut_only_once_it_has_filled_the_buffer(script: str, is_bulk: bool) -> None:
+    handler = ProgramHandler(["sh", "-c", script], 60, 100, None, stream=True)
+    async with aclosing(await handler(Request("7", "x", b"", None, None, "uid", 0, stream=True))) as output:
+        async for part in output:
+            if isinstance(part, BulkOutput):
+                break
+            await asyncio.sleep(0)
+    assert isinstance(part, BulkOutput) is is_bulk
 
 
 def test_a_terminal_gets_no_control_codes() -> None:

@@ -100,3 +100,32 @@ async def test_parts_wait_for_the_caller_even_if_a_relay_takes_them_at_once(stor
             side.on_ack(caller, "uid", StreamAck(closed=True))
         await store.close()
     assert len(first.parts.parts) == 1
+
+
+@pytest.mark.parametrize(("other_twin", "other_stored", "parts"), [(7, 0, 2), (7, 1, 4), (8, 0, 4)])
+async def test_only_busy_streams_to_one_twin_share_a_first_window(store_of_worker, other_twin, other_stored, parts):
+    caller, other, frames = Address(7), Address(other_twin), asyncio.Queue()
+    wire = SimpleNamespace(
+        counts=Counter(), gate=lone_gate(), send=lambda _to, uid, data, _done: frames.put_nowait((uid, data))
+    )
+    deleted = asyncio.Queue()
+    outbox = SimpleNamespace(acknowledge=deleted.put_nowait, flush=lambda: asyncio.sleep(0))
+    async with emptied(store_of_worker) as redis:
+        for address, uid in ((other, "other"), (caller, "uid")):
+            await redis.set(keys.SEEN_PREFIX + request_mark(stream_id(address, uid)), "")
+        store = StreamStore(StoreAddress.of(redis))
+        async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as tasks:
+            side = ServiceSide(wire, store, outbox, tasks, Journal())
+            side.add("1-0", OutgoingResponse("other", b"x", other, None, 0, None, more=True))
+            await frames.get()
+            if other_stored:
+                side.on_ack(other, "other", StreamAck(stored=other_stored, timeout_s=600))
+                await deleted.get()
+            for number in range(8):
+                side.add(f"2-{number}", OutgoingResponse("uid", bytes(2**13), caller, None, 0, None, more=True))
+            while (sent := await frames.get())[0] != "uid":
+                pass
+            side.on_ack(caller, "uid", StreamAck(closed=True))
+            side.on_ack(other, "other", StreamAck(closed=True))
+        await store.close()
+    assert len(StreamFrame.FromString(sent[1]).parts.parts) == parts

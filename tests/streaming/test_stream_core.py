@@ -84,7 +84,7 @@ class World:
         if not self.sender.ended:
             self.saved = self.sender.saved
             self.deletable += self.sender.take_finished_entries()
-        for frame in self.sender.frames(self.now_s, min(WINDOW, self.sender.room_bytes)):
+        for frame in self.sender.frames(self.now_s, min(WINDOW, self.sender.room_bytes())):
             self.send(frame)
 
     def run_receiver(self):
@@ -142,7 +142,7 @@ def download(bytes_per_s, round_trip_s, streams, parts):
     while acks:
         now_s, sender, stored = acks.popleft()
         sender.on_ack(StreamAck(stored=stored, timeout_s=TIMEOUT_S), now_s)
-        for frame in sender.frames(now_s, sender.room_bytes):
+        for frame in sender.frames(now_s, sender.room_bytes(streams)):
             free_at_s = max(free_at_s, now_s) + len(frame.parts.parts) * 2**14 / bytes_per_s
             longest_s = max(longest_s, free_at_s - now_s)
             acks.append((free_at_s + round_trip_s, sender, frame.parts.first + len(frame.parts.parts)))

@@ -16,6 +16,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.sdk.errors import TOOK_TOO_LONG, ServiceError
 from rmb_peer.sdk.handling import Request
+from rmb_peer.sdk.part_sizes import BulkOutput
 from rmb_peer.sdk.payloads import Payload
 
 _LOG = get_logger("serve")
@@ -61,7 +62,8 @@ class ProgramHandler:
         running.add_done_callback(lambda _: output.end())
         try:
             while part := await self._next_part(output):
-                yield Payload(part, self.schema or BYTES_SCHEMA)
+                kind = BulkOutput if output.is_bulk else Payload
+                yield kind(part, self.schema or BYTES_SCHEMA)
             await running
         finally:
             await end_tasks([running])

@@ -10,9 +10,14 @@ The program's pipe is not read while this much output is waiting to be sent.
 
 
 class StreamedOutput:
-    """A program's unsent output. While the buffer is full, the program blocks on its next write."""
+    """A program's unsent output. While the buffer is full, the program blocks on its next write.
+
+    Attributes:
+        is_bulk: whether the buffer has ever been full. From then on, parts do not follow the program's writes.
+    """
 
     def __init__(self, part_bytes_max: int) -> None:
+        self.is_bulk = False
         self._part_bytes_max = min(part_bytes_max, PART_BYTES_MAX)
         self._buffer = bytearray()
         self._changed = asyncio.Event()
@@ -27,8 +32,10 @@ class StreamedOutput:
         """Add output."""
         self._buffer += data
         self._changed.set()
-        if self._pipe is not None and len(self._buffer) >= PART_BYTES_MAX:
-            self._pipe.pause_reading()
+        if len(self._buffer) >= PART_BYTES_MAX:
+            self.is_bulk = True
+            if self._pipe is not None:
+                self._pipe.pause_reading()
 
     def end(self) -> None:
         """Record that no more output follows."""

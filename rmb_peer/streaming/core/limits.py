@@ -15,6 +15,9 @@ TRANSIT_BYTES_MIN = 32 * 1024
 TRANSIT_GROWTH_MAX = 8
 """The first and lowest limit on a stream's bytes in transit, and the largest factor by which a round trip raises it."""
 
+SHARED_TRANSIT_BYTES_MIN = 8 * 1024
+"""The busy streams to one twin share `TRANSIT_BYTES_MIN`, but each gets at least this much."""
+
 TWIN_BYTES = 32 * 2**20
 """The bytes that the windows of all streams to one twin share."""
 

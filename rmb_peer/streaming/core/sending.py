@@ -12,6 +12,7 @@ from rmb_peer.streaming.core.limits import (
     FRAME_BYTES,
     PROBE_S_FIRST,
     PROBE_S_MAX,
+    SHARED_TRANSIT_BYTES_MIN,
     TEXT_CHARS_MAX,
     TRANSIT_BYTES_MIN,
     TRANSIT_GROWTH_MAX,
@@ -78,7 +79,7 @@ class Sending:
         self._held: deque[_Held] = deque()
         self._in_transit: deque[tuple[Position, int, float]] = deque()
         """For each part in transit: its end, the bytes that were then in transit, and when it was sent."""
-        self._transit_bytes_max = TRANSIT_BYTES_MIN
+        self._transit_bytes_max = 0
         self._finished_entries: list[str] = []
         self._has_last = False
         self._sent = self._stored = self._stored_before_round = self.acknowledged.parts
@@ -101,14 +102,19 @@ class Sending:
         return min(silent_s, self._probe_at_s) if self._awaits_ack else silent_s
 
     @property
-    def room_bytes(self) -> int:
-        """How many more bytes may be sent now without a long queue at the slowest link to the caller."""
+    def is_busy(self) -> bool:
+        """Whether parts are waiting to be sent or acknowledged."""
+        return bool(self._held)
+
+    def room_bytes(self, busy_streams: int = 1) -> int:
+        """Return how many more bytes may be sent now without a long queue at the link that `busy_streams` share."""
+        share_bytes = max(SHARED_TRANSIT_BYTES_MIN, TRANSIT_BYTES_MIN // max(1, busy_streams))
         sent = self._in_transit[-1][0] if self._in_transit else self.acknowledged
-        return self._transit_bytes_max - (sent.bytes - self.acknowledged.bytes)
+        return max(share_bytes, self._transit_bytes_max) - (sent.bytes - self.acknowledged.bytes)
 
     @property
     def _awaits_ack(self) -> bool:
-        return bool(self._held) or not self._has_heard or self.credit.error is not None
+        return self.is_busy or not self._has_heard or self.credit.error is not None
 
     def add(
         self, entry: str, order: tuple[int, int], part: StreamPart, number: int | None, *, kept_bytes: int = 0
@@ -170,7 +176,7 @@ class Sending:
         while self._in_transit and self._in_transit[0][0].parts <= self._stored:
             _, size_bytes, sent_s = self._in_transit.popleft()
             took_s = max(now_s - sent_s, TRANSIT_S / TRANSIT_GROWTH_MAX)
-            self._transit_bytes_max = max(TRANSIT_BYTES_MIN, int(size_bytes * TRANSIT_S / took_s))
+            self._transit_bytes_max = int(size_bytes * TRANSIT_S / took_s)
         if ack.closed:
             self.close(*CALLER_CLOSED)
             return
