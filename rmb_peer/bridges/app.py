@@ -108,6 +108,7 @@ class Bridge:
         self._groups.use(settings.rules.groups)
         self._groups.on_change = self._admission.regroup
         self._positions_error = ""
+        self._new_holders: list[tuple[str, str]] = []
         self._stop = asyncio.Event()
         self._changed = asyncio.Event()
         self._streams: Streams | None = None
@@ -364,6 +365,7 @@ class Bridge:
         while True:
             try:
                 await self._admission.closed.sync(positions)
+                self._new_holders = [] if self._carrier is None else await self._carrier.new_holders()
                 if await positions.load(SAVED_BY) != self.author.hex():
                     await positions.save(SAVED_BY, self.author.hex())
                 if self._carrier is not None and (twin := self._carrier.twin) is not None and twin != owner:
@@ -395,6 +397,8 @@ class Bridge:
         if not is_waiting:  # a standby loads no groups, and gets no requests
             for texts in self._groups.problems():
                 yield Problem("group_unusable", Severity.ERROR, *texts)
+            for texts in self._new_holders:
+                yield Problem("name_conflict", Severity.ERROR, *texts)
             for texts in self._admission.guest_problems():  # a partner must not be able to fail `/health`
                 yield Problem("partner_call_denied", Severity.WARNING, *texts)
             for texts in self._admission.closed.problems():

@@ -68,6 +68,10 @@ class NodeBridgeTransport:
         """Return false: without a registry, keys cannot be revoked."""
         return False
 
+    async def new_holders(self) -> list[tuple[str, str]]:
+        """Return nothing: without a registry, there are no partners."""
+        return []
+
     async def search(self, author: bytes) -> int:
         """Return the numeric peer id of the bridge that publishes under the public key `author`.
 

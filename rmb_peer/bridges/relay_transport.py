@@ -6,6 +6,7 @@ A bridge connects to the relays under its twin id and the session name `bridge`.
 import asyncio
 import logging
 import random
+import shlex
 import time
 from collections.abc import Callable, Container
 
@@ -37,6 +38,7 @@ from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import Registry, RegistryUnavailable, TwinChanged
 from rmb_peer.registry.cached import CachedRegistry, stale_s_of
+from rmb_peer.registry.name_changes import NameChanges
 from rmb_peer.registry.pin_tables import MemoryPinTable
 from rmb_peer.registry.stored_records import StoredRecords
 from rmb_peer.runtime.logs import event, get_logger
@@ -84,6 +86,7 @@ class RelayBridgeTransport:
         known = registry.known_twins()
         self._stored = StoredRecords(MemoryPinTable() if known is None else known.cached_table(), stale_s_of(registry))
         self._cache = CachedRegistry(registry, kept=self._stored.by_id)
+        self._names = NameChanges(registry.network(), settings.follow_names, self._cache.exclusions.current)
         self._plan = plan_relays(self._cache, identity, relay_policy(settings))
         self._endpoint: Endpoint | None = None
         self._own_lookup: asyncio.Task[Twin] | None = None
@@ -174,6 +177,12 @@ class RelayBridgeTransport:
     def has_relay(self) -> bool:
         """Whether at least one relay is connected."""
         return self._endpoint is not None and self._endpoint.pool.anyone_connected.is_set()
+
+    async def new_holders(self) -> list[tuple[str, str]]:
+        """Return a text and advice for each partner's site name in the rules whose holder has not been accepted."""
+        if (pins := self._registry.name_pins()) is not None:
+            await self._names.review_rules(pins, self._settings.rules.live.full_names())
+        return self._names.problems("" if self._settings.redis else f" --data {shlex.quote(str(self._settings.data))}")
 
     async def peers_of(self, author: bytes) -> tuple[int, ...]:
         """Return, as a 1-tuple, the id of the twin whose account key is `author`, or raise `UnknownAccount`."""

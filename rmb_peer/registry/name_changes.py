@@ -109,12 +109,13 @@ class NameChanges:
         for listener in self.listeners:
             listener(name)
 
-    def problems(self) -> list[tuple[str, str]]:
-        """Return a text and advice for each conflict that can be accepted."""
+    def problems(self, flags: str = "") -> list[tuple[str, str]]:
+        """Return a text and advice for each conflict that can be accepted. `flags` say where the pins are."""
         in_rules = [
             (
                 f"The name {name} has passed from twin {accepted} to twin {present}, and so have the rules for it",
-                f"if twin {present} is the right site, run `rmb-peer twin accept {name}`; otherwise edit those rules",
+                f"if twin {present} is the right site, run `rmb-peer twin accept {name}{flags}`; "
+                "otherwise edit those rules",
             )
             for name, (accepted, present) in sorted(self._in_rules.items())
             if accepted != present and present not in self._excluded and name not in self.conflicts
@@ -122,7 +123,7 @@ class NameChanges:
         return in_rules + [
             (
                 f"The name {name} is in conflict: calls to it fail, durable messages wait, and it allows nobody",
-                f"if twin {twin_id} is the right site, run `rmb-peer twin accept {name}`",
+                f"if twin {twin_id} is the right site, run `rmb-peer twin accept {name}{flags}`",
             )
             for name, twin_id in sorted(self.conflicts.items())
             if twin_id not in self._excluded and ("@" not in name or twin_id == self.announced(name))
