@@ -8,6 +8,7 @@ import socket
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer import __version__
@@ -320,8 +321,11 @@ class Bridge:
             if self.settings.needs_nats and not has_nats:
                 has_nats = True
                 tasks.create_task(self._nats.run())
-            await self._apply_buckets(authors, tasks)
-            await self._streams.apply(self.settings, tasks)
+            if self._term is not None and self._term.is_draining:
+                await self._streams.apply(replace(self.settings, subscribe=()), tasks)
+            else:
+                await self._apply_buckets(authors, tasks)
+                await self._streams.apply(self.settings, tasks)
             await self._changed.wait()
 
     async def _apply_buckets(self, authors: Authors, tasks: asyncio.TaskGroup) -> None:

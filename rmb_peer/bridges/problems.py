@@ -43,9 +43,7 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
             remedy = f"unless another site's bridge uses it, run `nats consumer rm {entry['stream']} {name}`"
             yield Problem("consumer_unused", Severity.WARNING, cause, remedy)
         if entry.get("durable", {}).get("can_block_lease"):
-            cause = (
-                f"stream {entry['stream']} can fill the NATS account; no standby can then hold the lease to drain it"
-            )
+            cause = f"stream {entry['stream']} can fill the NATS account; standbys then serve only publications"
             remedy = "give it `discard: new` and a `max_bytes` below the account's limit, or set `redis`"
             yield Problem("queue_unlimited", Severity.WARNING, cause, remedy)
     for entry in (*status["subscribed"], *status["buckets"]["subscribed"]):

@@ -11,10 +11,12 @@ import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from rmb_peer.bridges.core.progress import as_restored
+from rmb_peer.bridges.draining import Draining
 from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.bridges.former_stores import follow, leave, left_in, mark_outdated, take_over
 from rmb_peer.bridges.nats.connection import NatsConnection
@@ -70,12 +72,14 @@ class Term:
         lease: the lease, which is being renewed.
         lost: a task that ends when the lease is lost or must be handed over.
         fence: the fence for all other Redis clients of this term; `None` if the lease is in NATS.
+        is_draining: there is no such lease, because NATS is full. Only the publications run, and nothing can be saved.
     """
 
     positions: Positions
     lease: BaseLease
     lost: "asyncio.Task[None]"
     fence: Fence | None = None
+    is_draining: bool = False
 
     def is_held(self) -> bool:
         """Return whether this term certainly still lasts. Any thread may call this."""
@@ -109,6 +113,7 @@ class Standby:
         self._author = author
         self._nats: NatsConnection | None = None
         self._in_redis: Positions | None = None
+        self._draining: Draining | None = None
         self.candidate = candidate or Candidate()
         self.epoch: int | None = None
         self.takeovers = 0
@@ -140,6 +145,9 @@ class Standby:
             if (redis := self._settings().redis) is not None:
                 self._in_redis = await stack.enter_async_context(open_positions(redis, data))
             await stack.enter_async_context(self.candidate.competing(lease))
+            if isinstance(lease, NatsLease):
+                self._draining = Draining(lease, partial(self._latest_term, local), partial(_drain, work))
+                stack.push_async_callback(self._draining.end)
             tell(READY)
             while await self._acquire(lease, stop, local, status):
                 fence = lease.fence if isinstance(lease, FencedLease) else None
@@ -148,10 +156,14 @@ class Standby:
                 try:
                     async with self._shared(lease, local) as positions:
                         if await self._begin(lease, positions, local):
+                            if self._draining is not None:
+                                await self._draining.end()
                             self.epoch = epoch
                             self.takeovers += 1
                             event(_LOG, logging.INFO, "this bridge is active", epoch=self.epoch)
                             await work(Term(positions, lease, lost, fence))
+                            if isinstance(lease, NatsLease):
+                                lease.note_room()
                 finally:
                     self.epoch = None
                     await end_tasks([lost])
@@ -172,6 +184,9 @@ class Standby:
             while True:
                 if await is_set_within(stop, POLL_S):
                     return False
+                if self._draining is not None:
+                    queues = [one.stream for one in self._settings().publish if one.durable]
+                    await self._draining.update([] if self.candidate.problem else queues)
                 if await self._attempt(lease):
                     return True
                 if not is_reported and not self.error:
@@ -208,6 +223,8 @@ class Standby:
         except AWAY as error:
             is_held = False
             trouble = str(error) or "Redis does not respond"
+        if trouble and self._draining is not None:
+            trouble += self._draining.state
         before, self.error = self.error, f"cannot check the lease: {trouble}" if trouble else ""
         if self.error and self.error != before:
             event(_LOG, logging.WARNING, "cannot check the lease; retrying", reason=trouble)
@@ -229,6 +246,13 @@ class Standby:
             for name, text in (await load_all(file)).items():
                 if name not in _NOT_SHARED:
                     await take_over(shared, name, text)
+
+    async def _latest_term(self, local: Positions, read_only: Positions) -> str:
+        """Return the id of the latest term. Raise `OtherError` if a takeover would have to add to the positions."""
+        if await self._other_keys(local) or (term := await read_only.load(TERM)) is None:
+            raise OtherError("no standby has been active with this key")
+        await self._share_files(read_only, local)
+        return term
 
     async def _begin(self, lease: FencedLease | NatsLease, shared: Positions, local: Positions) -> bool:
         """Record a new term, and return whether that succeeded.
@@ -278,6 +302,13 @@ class Standby:
         else:
             async with open_positions(self._settings().redis, self._settings().data, lease.fence) as positions:
                 yield _CopiedPositions(positions, local)
+
+
+async def _drain(
+    work: Callable[[Term], Awaitable[None]], positions: Positions, turn: BaseLease, lost: "asyncio.Task[None]"
+) -> None:
+    event(_LOG, logging.WARNING, "NATS has no room for the lease; serving only the publications, to drain the queues")
+    await work(Term(positions, turn, lost, is_draining=True))
 
 
 class _CopiedPositions:

@@ -45,8 +45,8 @@ _FALLBACKS: dict[int, dict[str, object]] = {
     _NO_PEERS: {"num_replicas": 1},
     _NEEDS_MAX_BYTES: {"max_bytes": 16 * 1024 * 1024, "discard": "new"},  # never drop a position to make room
 }
-_ACCOUNT_FULL = 10002
-_WHEN_FULL = "; raise the limit, or drain the queues with one bridge without --standby, and then set their max_bytes"
+_FULL = (10002, 10023)  # the account, the server
+_WHEN_FULL = " (if it stays full, raise the limit, or replace the standbys with one bridge without --standby)"
 _ERRORS = (NatsUnavailable, JetStreamRefused)
 
 
@@ -54,6 +54,7 @@ class NatsLease(BaseLease):
     """The lease of one bridge identity, and the values that only its holder can change.
 
     Attributes:
+        connection: the connection to NATS.
         epoch: the sequence of this process's latest takeover.
         members: the competing processes, while `list_members` runs.
         report: returns further details of this process for that list.
@@ -64,13 +65,14 @@ class NatsLease(BaseLease):
     def __init__(self, connection: NatsConnection, name: str, lease_s: float = LEASE_S) -> None:
         """Create the lease `name`, which is one subject token, without acquiring it."""
         super().__init__(name, lease_s=lease_s, now_s=time.monotonic)
-        self._connection = connection
+        self.connection = connection
         self._prefix = f"{SUBJECTS}.{name}"
         self._writing = asyncio.Lock()  # a cluster rejects concurrent writes that have the same condition
         self._saving = asyncio.Lock()  # so that a renewal waits for one value at most
         self._earlier: dict[str, int] = {}  # of each inherited lease, the sequence up to which its values count
         self._seen = 0
         self._expires_s = 0.0
+        self._full_until_s = 0.0
         self._in_term = False
         self._id = secrets.token_hex(8)
         self.successor = ""
@@ -78,6 +80,15 @@ class NatsLease(BaseLease):
         self.members: list[Member] = []
         self.report: Callable[[], dict[str, Any]] = dict
         self.trouble: str | None = None
+
+    @property
+    def lacks_room(self) -> bool:
+        """Whether NATS has recently had no room for a write of this process, other than to the list of members."""
+        return self._now_s() < self._full_until_s
+
+    def note_room(self) -> None:
+        """Note that a term has begun, which outdates the earlier lack of room."""
+        self._full_until_s = 0.0
 
     async def list_members(self) -> None:
         """Keep `members` and this process's entry in the shared list up to date, until cancelled."""
@@ -119,7 +130,7 @@ class NatsLease(BaseLease):
             if isinstance(error, JetStreamRefused) and error.code == _WRONG_SEQUENCE:
                 self.trouble = None
                 return False
-            is_full = isinstance(error, JetStreamRefused) and error.code == _ACCOUNT_FULL
+            is_full = isinstance(error, JetStreamRefused) and error.code in _FULL
             self.trouble = f"NATS: {error}{_WHEN_FULL if is_full else ''}"
             raise ConnectionError(self.trouble) from None
         self.trouble = None
@@ -170,7 +181,7 @@ class NatsLease(BaseLease):
             async with self._saving:  # a value that is saved again moves to the end
                 for prefix in (self._prefix, *self._earlier):
                     after = 0
-                    while message := await message_at(self._connection, STREAM, f"{prefix}.value.*", after=after):
+                    while message := await message_at(self.connection, STREAM, f"{prefix}.value.*", after=after):
                         names.add(unquote(value_of(message.headers, _NAME.encode()) or b""))
                         after = message.sequence
         except _ERRORS as error:
@@ -208,7 +219,7 @@ class NatsLease(BaseLease):
         """Create the stream with three replicas and no size limit, as far as server and account allow that."""
         config = {"name": STREAM, "subjects": [f"{SUBJECTS}.>"], "max_msgs_per_subject": 1, "storage": "file"}
         try:
-            await self._connection.api(f"STREAM.CREATE.{STREAM}", config | {"num_replicas": 3} | options)
+            await self.connection.api(f"STREAM.CREATE.{STREAM}", config | {"num_replicas": 3} | options)
         except JetStreamRefused as error:
             fallback = _FALLBACKS.get(error.code, {})
             if fallback.keys() <= options.keys():
@@ -218,7 +229,7 @@ class NatsLease(BaseLease):
     async def _read(self, token: str, prefix: str = "") -> tuple[int, bytes]:
         subject = f"{prefix or self._prefix}.{token}"
         try:
-            found = await self._connection.api(f"STREAM.MSG.GET.{STREAM}", {"last_by_subj": subject})
+            found = await self.connection.api(f"STREAM.MSG.GET.{STREAM}", {"last_by_subj": subject})
         except JetStreamRefused as error:
             if error.code == NO_MESSAGE:
                 return 0, b""
@@ -247,9 +258,11 @@ class NatsLease(BaseLease):
             return await client.request(subject, data, timeout=self._lease_s / 2, headers=headers)
 
         try:
-            reply = await self._connection.calling(request, lambda _, denial: denial == Denial(True, subject))
+            reply = await self.connection.calling(request, lambda _, denial: denial == Denial(True, subject))
             ack = json.loads(reply.data)
             if error := ack.get("error"):
+                if error.get("err_code") in _FULL and checked != "members":
+                    self._full_until_s = self._now_s() + 2 * self._lease_s  # a failed takeover delays the next one
                 raise JetStreamRefused(error.get("err_code", 0), error.get("description", "rejected"))
             return int(ack["seq"])
         except (ValueError, KeyError, AttributeError):
