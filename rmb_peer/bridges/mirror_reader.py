@@ -101,7 +101,9 @@ class MirrorReader:
                 self.error = self._error_of(reply)
                 self.hops = reply.hops
                 self.share = tuple(one for one in reply.share if is_within(one, *question.filters)) or question.filters
-                made = replace(made, share=self.share)
+                bookmarks = ((str(self.twin), reply.bookmark.hex()),)
+                # Removals are listed afterwards, and the bookmark must not be saved without them.
+                made = replace(made, share=self.share, bookmarks=() if reply.removed else bookmarks)
                 first_unread = progress.latest.sequence + 1
                 yield made, signatures, reply
                 if reply.removed and progress.is_chained:
@@ -109,7 +111,7 @@ class MirrorReader:
                         first_unread, reply.removed, "were removed or skipped", f"the mirror {self._peer}"
                     )
                 cursor = self._cursor = made.end
-                progress.bookmarks[str(self.twin)] = reply.bookmark.hex()
+                progress.bookmarks.update(bookmarks)
                 await self._copy.save()
             await asyncio.sleep(0 if made.records else idle_s)
             del reply, answer, signatures, made  # or an idle stream would keep its last response in memory

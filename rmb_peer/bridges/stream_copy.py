@@ -450,6 +450,7 @@ class StreamCopy:
                 raise NotStored("a queue can take no more from mirrors without repeats: waiting for the publisher")
             if from_author:
                 progress.advance(made.end)
+            progress.bookmarks.update(made.bookmarks)
         finally:
             await self.save()
 

@@ -465,3 +465,22 @@ async def test_late_messages_do_not_push_a_newer_one_over_the_limit_on_bytes(cha
         await until(lambda: reader.copies["S"].confirmed, equals=9)
     await holds(end, [8, 6, 7])
     assert reader.skipped()["total"] == 5
+
+
+async def test_a_mirrors_response_and_its_bookmark_are_saved_together(chain, monkeypatch):
+    source, mirror, end = chain
+    async with mirroring(mirror, source), end.following(source, "s.>", also=(2,)) as reader:
+        await write(source, [0])
+        await holds(end, [0])
+        saved = []
+        save = reader.copies["S"]._record.save
+
+        async def recording(text):
+            await save(text)
+            saved.append(progress.Progress.from_text(text))
+
+        monkeypatch.setattr(reader.copies["S"]._record, "save", recording)
+        for number in (1, 2):
+            await write(source, [number])
+            await until(lambda number=number: saved and number + 1 in saved[-1].ahead)
+    assert len([one for one in saved if one.reached.sequence == 2]) == 1

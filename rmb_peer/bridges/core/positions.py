@@ -84,6 +84,7 @@ class Step:
         end: the position once all of them are stored.
         missed: upper bound on the messages that the source stream no longer has; fewer may match the filter.
         share: the subjects that a mirror serves; empty in a response of the author.
+        bookmarks: a mirror's twin and bookmark, to be saved with the messages once all of them are stored.
     """
 
     start: Position
@@ -91,6 +92,7 @@ class Step:
     end: Position
     missed: int = 0
     share: tuple[str, ...] = ()
+    bookmarks: tuple[tuple[str, str], ...] = ()
 
 
 def step(position: Position, answer: VerifiedResponse) -> Step | None:
