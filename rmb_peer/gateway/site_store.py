@@ -17,6 +17,7 @@ from rmb_peer.embedded.left_behind import left_behind
 from rmb_peer.embedded.valkey import FSYNC_NOT_APPLIED, EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.monitoring.status import StatusCollector
+from rmb_peer.gateway.monitoring.unserved_logins import UnservedLogins
 from rmb_peer.gateway.receiving.waiting_requests import WaitingRequests
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.queues.connection import connect
@@ -106,6 +107,10 @@ class SiteStore:
         )
         collector.doubtful_leases = lambda: {lease.list_name: held for lease, held in self.stranded.doubtful.items()}
         collector.save_next = queues.rollbacks.save_next
+        if not self.is_embedded:
+            logins = UnservedLogins(queues.call)
+            collector.refreshers.append(logins.refresh)
+            collector.problem_sources.append(logins.problems)
         return collector
 
     async def older_gateway(self) -> AnotherGateway | None:

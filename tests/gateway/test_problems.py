@@ -366,6 +366,6 @@ async def test_every_code_is_tested_and_documented():
     arguments = re.findall(r'\bProblem\(\s*("[^,]+),', "".join(path.read_text() for path in paths))
     assert (
         set(re.findall(r'"(\w+)"', " ".join(arguments)))
-        == {*CAUSES, *SEEN_FROM_OUTSIDE, "standby_blocked", "embedded_data_unused"}
+        == {*CAUSES, *SEEN_FROM_OUTSIDE, "standby_blocked", "embedded_data_unused", "logins_not_served"}
         == set(SEVERITIES)
     )

@@ -1,11 +1,14 @@
 """Real processes whose stores are flushed or replaced by an earlier copy while they run."""
 
 import asyncio
+import json
+import re
 
 import pytest
 from redis.asyncio import Redis
 
 from relay.store.keys import REGISTRY_RECORDS
+from rmb_peer.apps.logins import LOGINS, SEEN, Login
 from rmb_peer.embedded.valkey import url_in
 from rmb_peer.queues import keys
 from rmb_peer.registry.known_twins import KNOWN_TWINS
@@ -78,6 +81,22 @@ async def test_a_gateway_reports_the_embedded_data_that_it_has_left_behind(tmp_p
             async with running(GatewayProgram([relay.url], store.url, secret, f"--data={tmp_path}/former")) as gateway:
                 await gateway.connected()
             assert f'"embedded_data_unused","severity":"{severity}"'.encode() in await redis.get(keys.STATUS_LIVE)
+
+
+async def test_a_gateway_warns_of_embedded_logins_in_an_own_redis_until_they_are_deleted(tmp_path):
+    async with running(relay := RelayProgram(tmp_path / "relay")), valkey(tmp_path / "store") as (store, redis):
+        await redis.hset(LOGINS, mapping={"shop": Login("shop", "00" * 32, "127.0.0.1:6380", None).encode(), SEEN: ""})
+
+        async def warnings():
+            problems = json.loads(await until(lambda: redis.get(keys.STATUS_LIVE)))["problems"]
+            return [one for one in problems if one["code"] == "logins_not_served"]
+
+        async with running(gateway := GatewayProgram([relay.url], store.url, new_secret())):
+            await gateway.connected()
+            [warning] = await until(warnings)
+            assert (warning["severity"], warning["cause"].endswith(": shop")) == ("warning", True)
+            await redis.execute_command(re.findall("`(.+?)`", warning["remedy"])[-1])
+        assert not await warnings()
 
 
 async def test_a_gateway_that_lost_its_lease_in_a_flush_writes_its_pins_back(tmp_path):

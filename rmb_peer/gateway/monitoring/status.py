@@ -119,6 +119,7 @@ class StatusCollector:
         name: the gateway's own site name, if it has one.
         exclusion: returns why the registry has excluded this site, if it has.
         problem_sources: the components' functions that yield their problems. Every output shows those.
+        refreshers: read from Redis, before each write of the status, what those functions need.
         access: returns who may call what; see `LiveRules.exposure`.
         tunnels: returns the state of `rmb-peer tunnels`; see `Tunnels.status`.
         relays_problem: returns why the site cannot follow the relays of its network, if so.
@@ -163,6 +164,7 @@ class StatusCollector:
         self.name: OwnName | None = None
         self.exclusion: Callable[[], str | None] = lambda: None
         self.problem_sources: list[ProblemSource] = []
+        self.refreshers: list[Callable[[], Awaitable[None]]] = []
         self.access: Callable[[], dict[str, Any] | None] = lambda: None
         self.tunnels: Callable[[], dict[str, Any] | None] = lambda: None
         self.relays_problem: Callable[[], str | None] = lambda: None
@@ -218,6 +220,8 @@ class StatusCollector:
             with suppress(*AWAY):  # the metrics keep their last values, and `store_up` reports the failure
                 self._backlogs = await read_backlog(self._call)
                 self._dead_letters = await read_totals(self._call)
+                for refresh in self.refreshers:
+                    await refresh()
         await self._check_clock()
         rollbacks = self._rollbacks()
         live = self.live()
