@@ -27,8 +27,9 @@ from relay.network.partners.handshake import (
     read_acceptance,
 )
 from relay.network.partners.invitations import ASK_AGAIN, PartnerInvitations, partnership_of
+from relay.network.partners.link_state import OTHER_PARTNERSHIP, LinkState, LinkStates
 from relay.network.pending_withdrawals import OTHERS_UNCHANGED, RECORDED, Withdrawal, record_withdrawal
-from relay.network.since_restore import were_lost
+from relay.network.since_restore import restored_version, were_lost
 from relay.store.client import Store
 from rmb_peer.protocol.directory.facts import COMMON, Fact, fact_of
 from rmb_peer.protocol.directory.keys import NetworkKeys
@@ -304,9 +305,15 @@ class PartnerChanges:
 
     async def _check_not_replaced(self, partner: Partner) -> None:
         """Reject a name whose change of partnership a restore had lost: a repeated command may mean the former one."""
+        if partner.is_active and (await self._has_returned(partner) or await self._is_successor_missing(partner)):
+            reason = f"the partnership with {partner.name} has replaced another since the backup that was restored"
+            raise unchanged(reason, f"To end the present one too, give its key, {partner.key.hex()}")
+
+    async def _has_returned(self, partner: Partner) -> bool:
+        """Return whether a partnership was lost in a restore, and has replaced another with its name on its return."""
         store = self._writer.store
-        if not (partner.is_active and await were_lost(self._redis, store, [partner.place])):
-            return
+        if not await were_lost(self._redis, store, [partner.place]):
+            return False
         places = [one.place for one in self._directory.partners.known.values() if one.name == partner.name]
         last_values = {
             fact.invitation: (fact, value.origin)
@@ -314,9 +321,19 @@ class PartnerChanges:
             for value in values
             if isinstance(fact := fact_of(value.entry), Partner) and fact.invitation != partner.invitation
         }
-        if any(fact.is_active or origin != OWN for fact, origin in last_values.values()):
-            reason = f"the partnership with {partner.name} has replaced another since the backup that was restored"
-            raise unchanged(reason, f"To end the present one too, give its key, {partner.key.hex()}")
+        return any(fact.is_active or origin != OWN for fact, origin in last_values.values())
+
+    async def _is_successor_missing(self, partner: Partner) -> bool:
+        """Return whether a partnership is the backup's, and the partner states another that has not returned yet.
+
+        A backup has no link states. Once the partner has confirmed this partnership, it cannot delay the end.
+        """
+        restored = await restored_version(self._redis)
+        held = self._directory.get(partner.place)
+        if restored is None or held is None or restored < held.version:
+            return False
+        state = (await LinkStates(self._redis).read()).get(partner.key, LinkState())
+        return state.error == OTHER_PARTNERSHIP and not state.contact_s
 
     def _partner(self, name: str, *, may_be_dormant: bool = False) -> Partner:
         if (partner := self._directory.partners.named(name)) is None:

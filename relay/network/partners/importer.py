@@ -14,6 +14,7 @@ from relay.network.partners.extract import Extract, read_extract
 from relay.network.partners.guest_records import GuestRecords, successor
 from relay.network.partners.handshake import RESUME_DAYS, ending, resumption
 from relay.network.partners.imports import Import, import_page, import_relays
+from relay.network.partners.link_state import OTHER_PARTNERSHIP
 from relay.network.partners.new_keys import key_change, unconfirmed
 from rmb_peer.protocol.directory.facts import Fact, removal_place, site_place
 from rmb_peer.protocol.directory.keys import NetworkKeys
@@ -120,7 +121,8 @@ class Importer:
         """
         live = self.live
         if extract.about_us is None or extract.about_us[1].invitation != partner.invitation:
-            raise BadRequest("its extract is not for the present partnership")
+            has_other = extract.about_us is not None and extract.about_us[1].is_active
+            raise BadRequest(OTHER_PARTNERSHIP if has_other else "its extract is not for the present partnership")
         if not extract.about_us[1].is_active:
             if extract.about_us[1].may_resume:
                 raise BadRequest(_NOT_ENDED_HERE)

@@ -18,6 +18,9 @@ CONTACT_S_MAX = 45.0
 LISTED_MAX = 100
 """Maximum number of ids in each list of a `LinkState`."""
 
+OTHER_PARTNERSHIP = "its extract is for another partnership with this network, not for the present partnership"
+"""The `LinkState.error` while the partner states an active partnership that began with another invitation."""
+
 _ROUTINE = ("relay", "contact_s", "current_s", "asked_s")
 """The attributes that change with each contact."""
 

@@ -15,6 +15,7 @@ from tests.relay.commands.test_network_restore import NETWORK, relay_on, valkey
 from tests.relay.network.test_returned_entries import GLOBEX, export, exported, give_back, lost, run, site
 from tests.support.directory import key_of
 from tests.support.named_network import named_relay
+from tests.support.partners import partner_networks, state_with
 
 pytestmark = pytest.mark.slow
 
@@ -107,6 +108,29 @@ async def test_a_partnership_that_has_replaced_the_backups_ends_only_by_its_key(
     assert await active_partners(acme) == [later]
     await run(acme, f"partner end {key.hex()}")
     assert not await active_partners(acme)
+
+
+@pytest.mark.parametrize("case", ["lost", "no restore", "confirmed since", "ended too"])
+async def test_a_lost_partnership_that_only_the_partner_knows_ends_only_by_its_key(tmp_path, case):
+    async with partner_networks(tmp_path) as (acme, globex):
+        key = globex.live.network.key
+        await state_with(acme, key, lambda state: state.contact_s)
+        if case == "ended too":
+            [theirs] = await active_partners(globex)
+            await globex.live.writer.add(theirs._replace(is_active=False, invitation="2" * 64))
+        changed = globex if case == "confirmed since" else acme
+        [present] = await active_partners(changed)
+        await changed.live.writer.add(present._replace(invitation="1" * 64))
+        if case != "no restore":
+            await mark_restored(acme)
+        await state_with(
+            acme, key, lambda one: "partnership" in one.error and bool(one.contact_s) == (changed is globex)
+        )
+        if case == "lost":
+            assert key.hex() in await run(acme, "partner end globex", 1)
+            assert await active_partners(acme)
+        await run(acme, f"partner end {key.hex() if case == 'lost' else 'globex'}")
+        assert not await active_partners(acme)
 
 
 async def test_a_name_that_had_no_partner_in_the_backup_needs_no_key(acme):
