@@ -4,7 +4,7 @@ import argparse
 from collections.abc import Sequence
 from pathlib import Path
 
-from rmb_peer.bao.core import Check, OutboardStore, WrongArgument, proven_blocks
+from rmb_peer.bao.core import Check, CombinedStore, OutboardStore, WrongArgument, proven_blocks
 from rmb_peer.bao.core.engines.constants import CV_BYTES, PAIR_BYTES
 from rmb_peer.bao.core.geometry import HEADER_BYTES, pairs_bytes
 from rmb_peer.bao.core.layout import Order
@@ -24,7 +24,7 @@ def require_outboard(
 ) -> None:
     """Raise `WrongArgument` unless `outboard` may be overwritten. `copies` are the files that have the content."""
     name = printable(str(arguments.outboard))
-    if _is_combined(store, outboard):
+    if _is_combined(check, store, outboard):
         raise WrongArgument(f"{name} is a combined encoding, and is not overwritten: use `bao decode`")
     inputs = arguments.file, arguments.copy, arguments.from_slice
     if not any(Path(arguments.outboard).samefile(one) for one in inputs if one not in (None, STREAM)):
@@ -41,10 +41,19 @@ def require_outboard(
     )
 
 
-def _is_combined(store: OutboardStore, outboard: FileBytes) -> bool:
+def is_proven(arguments: argparse.Namespace, check: Check, store: OutboardStore, outboard: FileBytes) -> bool:
+    """Return whether `outboard` has this root and the length of its tree, so that it can be nothing else."""
+    length = pairs_bytes(store.size, store.chunk_log) + (HEADER_BYTES if arguments.with_size else 0)
+    return store.groups == 1 or (outboard.size == length and _has_root(check, store))
+
+
+def _is_combined(check: Check, store: OutboardStore, outboard: FileBytes) -> bool:
+    """Return whether `outboard` has the size header, and a combined encoding's length or its first group of content."""
     length = HEADER_BYTES + pairs_bytes(store.size, store.chunk_log) + store.size
-    has_header = outboard.read_at(0, HEADER_BYTES) == store.size.to_bytes(HEADER_BYTES, "little")
-    return store.size > 0 and outboard.size == length and has_header
+    if not store.size or outboard.read_at(0, HEADER_BYTES) != store.size.to_bytes(HEADER_BYTES, "little"):
+        return False
+    combined = Check(CombinedStore(outboard.read_at, store.chunk_log), check.whole.cv, check.engine)
+    return outboard.size == length or combined.edge(last=False) is None
 
 
 def _other_order(store: OutboardStore) -> Order:

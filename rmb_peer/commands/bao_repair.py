@@ -26,7 +26,8 @@ from rmb_peer.commands.bao_common import (
     source_name,
     threads_of,
 )
-from rmb_peer.commands.bao_outboard import require_outboard
+from rmb_peer.commands.bao_kept import KeptOutboard
+from rmb_peer.commands.bao_outboard import is_proven, require_outboard
 from rmb_peer.commands.bao_stored import open_stored
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
 from rmb_peer.commands.shared.payload_text import printable
@@ -43,7 +44,7 @@ def repair(arguments: argparse.Namespace) -> int:
     change = not arguments.plan
     with ExitStack() as stack:
         content = stack.enter_context(FileBytes(arguments.file, writable=change))
-        outboard = stack.enter_context(FileBytes(arguments.outboard, writable=change))
+        outboard = stack.enter_context(KeptOutboard(arguments.outboard, writable=change))
         copy = None if arguments.copy is None else stack.enter_context(FileBytes(arguments.copy))
         encoding = (
             None if arguments.from_slice is None else _Encoding(stack.enter_context(_source(arguments.from_slice)))
@@ -54,6 +55,8 @@ def repair(arguments: argparse.Namespace) -> int:
         check = Check(store, arguments.root, engine)
         if change:
             require_outboard(arguments, check, store, outboard, [content] if copy is None else [content, copy])
+            if not is_proven(arguments, check, store, outboard):
+                outboard.doubt()
         surplus = max(0, content.size - store.size)
         planner = Planner(check)
         with progress("verifying", store.size, not arguments.quiet) as advance:

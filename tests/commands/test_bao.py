@@ -295,13 +295,54 @@ def test_repair_does_not_overwrite_an_unrelated_file(content: Path, root: str, t
     assert notes.read_text() == "a line\n" * lines
 
 
-def test_repair_does_not_overwrite_a_combined_encoding(content: Path, root: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("length", [None, SIZE // 2])
+def test_repair_does_not_overwrite_a_combined_encoding(
+    content: Path, root: str, tmp_path: Path, length: int | None
+) -> None:
     other = tmp_path / "other"
     assert bao("encode", content, "--combined", "-o", other) == 0
-    combined = other.read_bytes()
+    combined = other.read_bytes()[:length]
+    other.write_bytes(combined)
     content.write_bytes(flipped(content.read_bytes(), 5000))
     assert bao("repair", content, other, "--root", root, "--with-size") == 2
     assert other.read_bytes() == combined
+
+
+@pytest.mark.parametrize("order", ["pre", "post"])
+def test_repair_keeps_what_may_belong_to_another_file(
+    tmp_path: Path, order: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    content, outboard, data = tmp_path / "content", tmp_path / "pairs", pattern(20 * GROUP + 1)
+    content.write_bytes(data)
+    root, pairs = encode_outboard(data, 4, order)
+    repair = "repair", content, outboard, "--order", order, "--root"
+    for own in (b"", pairs[:700], flipped(pairs, 700), bytes(len(pairs))):
+        outboard.write_bytes(own)
+        assert bao(*repair, root.hex()) == 0
+    assert bao(*repair, "00" * 32) == 1  # a wrong root proves nothing, so nothing is written
+    assert not list(tmp_path.glob("pairs.*"))
+    others = [encode_outboard(bytes(size), 4, order)[1] for size in (len(data), 7 * GROUP)]
+    for other in (*others, pattern(len(pairs))):
+        outboard.write_bytes(other)
+        assert bao(*repair, root.hex(), "--size", len(data)) == 0
+        (kept,) = tmp_path.glob("pairs.*")
+        assert (outboard.read_bytes(), kept.read_bytes()) == (pairs, other)
+        assert str(kept) in capsys.readouterr().err
+        kept.unlink()
+
+
+def test_repair_keeps_the_old_outboard_elsewhere_if_nothing_fits_beside_it(
+    content: Path, root: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    outboard, temporary = tmp_path / ("n" * 255), tmp_path / "temporary"
+    other = encode_outboard(bytes(SIZE), 4)[1]
+    outboard.write_bytes(other)
+    monkeypatch.setattr("tempfile.tempdir", str(temporary))
+    assert bao("repair", content, outboard, "--root", root) != 0
+    assert outboard.read_bytes() == other
+    temporary.mkdir()
+    assert bao("repair", content, outboard, "--root", root) == 0
+    assert [kept.read_bytes() for kept in temporary.iterdir()] == [other]
 
 
 def test_repair_fills_an_empty_outboard_that_would_fit_a_larger_chunk_log(tmp_path: Path) -> None:
