@@ -7,7 +7,7 @@ HEAD request, because objects change during a listing and some servers omit keys
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Container, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count
@@ -72,8 +72,8 @@ class _RowSet:
     def add(self, row: int) -> None:
         self._blocks[row >> 10] = self._blocks.get(row >> 10, 0) | 1 << (row & 1023)
 
-    def __contains__(self, row: int) -> bool:
-        return bool(self._blocks.get(row >> 10, 0) >> (row & 1023) & 1)
+    def __contains__(self, row: object) -> bool:
+        return isinstance(row, int) and bool(self._blocks.get(row >> 10, 0) >> (row & 1023) & 1)
 
 
 class KeyFilter:
@@ -101,6 +101,7 @@ class Comparison:
         listed: the number of objects listed by all comparisons so far.
         may_inspect: cleared while the database may be outdated; a comparison then waits after its listing.
         on_returned: called by a repairing comparison with the keys that hold an object despite a tombstone.
+        on_occupied: called by it with the ids of the rows whose key holds an object that they do not record.
     """
 
     def __init__(self, local: LocalObjects, notes: SubscribedBucket, lost: Callable[[int], None]) -> None:
@@ -116,6 +117,7 @@ class Comparison:
         self._unknown: KeyFilter | None = None
         self.listed = 0
         self.on_returned: Callable[[Sequence[str]], Awaitable[None]] | None = None
+        self.on_occupied: Callable[[Container[int]], Awaitable[None]] | None = None
         self.may_inspect = asyncio.Event()
         self.may_inspect.set()
 
@@ -155,6 +157,7 @@ class Comparison:
         self._intact.add(intact := _RowSet())
         numbers = count(1)
         unknown = KeyFilter()
+        occupied = _RowSet()
         returned: list[str] = []
         async for page in self._local.store.pages(wanted.local, wanted.prefix, leave_out=PREFIX):
             etags = {key.removeprefix(wanted.prefix): version.etag for key, version in page.items()}
@@ -165,6 +168,7 @@ class Comparison:
                     intact.add(row)
                 else:
                     unknown.add(key)
+                    occupied.add(row)
             if unrecorded := [key for key in etags if key not in known]:
                 returned += await asyncio.to_thread(self._notes.tombstones.among, unrecorded)
             self.listed += len(page)
@@ -181,6 +185,8 @@ class Comparison:
                     await self._inspect(suspects[start : start + INSPECTORS], refetch, found)
         if returned and inspect and refetch and self.on_returned is not None:
             await self.on_returned(returned)
+        if inspect and refetch and self.on_occupied is not None:
+            await self.on_occupied(occupied)
         return found
 
     async def check_headers(self, found: Differences, *, repair: bool) -> None:

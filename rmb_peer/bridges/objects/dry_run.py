@@ -70,7 +70,7 @@ class DryRun(BucketFollower):
 
     async def _decide(self, one: PendingObject) -> tuple[str, str]:
         if one.root == GONE:
-            return ("delete" if await self._may_delete(one) else ""), ""
+            return ("" if await self._etag_to_delete(one) is None else "delete"), ""
         if why := await self._why_skipped(one):
             return "leave out", why
         there = await self.local.head(one.key) if self._may_exist(one) else None

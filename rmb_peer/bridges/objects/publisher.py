@@ -96,6 +96,8 @@ class Publisher:
         """
         self._small: asyncio.Queue[tuple[str, Version]] = asyncio.Queue(4 * WORKERS)
         self._large: asyncio.Queue[tuple[str, Version]] = asyncio.Queue()
+        self._large_checked: asyncio.Queue[tuple[str, Version]] = asyncio.Queue()  # found outside a listing
+        self._large_turn = asyncio.Lock()  # fair, so neither queue can starve the other
         self._to_check: set[str] = set()
         self._checking: set[str] = set()
         self._check_due = asyncio.Event()
@@ -126,6 +128,7 @@ class Publisher:
             sidecars = self._sidecars.run(self.bucket, "", lambda: bool(self.hashing))
             for work in (
                 self._work(self._large),
+                self._work(self._large_checked),
                 self._record_changes(),
                 sidecars,
                 self._recent.run(),
@@ -252,7 +255,7 @@ class Publisher:
             changed, unchanged = await asyncio.to_thread(bucket.compare, page)
             seen.extend(unchanged)
             for key in self._problems.due({key: page[key] for key in changed}, time.monotonic()):
-                await self._hash(key, page[key])
+                await self._hash(key, page[key], self._large)
         # A new log knows earlier objects only by their sidecars. The server may have them without listing them.
         earlier = filter(publication.publishes, self._sidecars.take_unused(self.hashing))
         self._missing.add(dict.fromkeys(earlier, 0), {})
@@ -298,7 +301,7 @@ class Publisher:
             return False
         changed, _ = self.bucket.compare({key: version})
         if changed:
-            await self._hash(key, version)
+            await self._hash(key, version, self._large_checked)
         return False
 
     async def _is_unlisted(self, key: str) -> bool:
@@ -341,13 +344,13 @@ class Publisher:
         self._missing.keys.discard(key)
         return False
 
-    async def _hash(self, key: str, version: Version) -> None:
+    async def _hash(self, key: str, version: Version, large: "asyncio.Queue[tuple[str, Version]]") -> None:
         self._missing.keys.discard(key)
         if key in self.hashing:
             self._again.add(key)
         else:
             self.hashing[key] = version.size
-            await (self._small if version.size <= SMALL_BYTES else self._large).put((key, version))
+            await (self._small if version.size <= SMALL_BYTES else large).put((key, version))
 
     # --- hashing ------------------------------------------------------------------------------------------------------
 
@@ -395,7 +398,8 @@ class Publisher:
             _, headers = await self._store.head(self.bucket.name, key, tags=True)
             return HashedObject(key, version, known[0].root, headers)
         if version.size > SMALL_BYTES:
-            return await self._hash_large_object(key, version)
+            async with self._large_turn:
+                return await self._hash_large_object(key, version)
         await self._pace.take(version.size)
         with self._reading(key):
             read, headers, content = await self._store.read_whole(self.bucket.name, key, SMALL_BYTES, tags=True)

@@ -12,7 +12,7 @@ import logging
 import random
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
@@ -36,7 +36,7 @@ from rmb_peer.bridges.objects.failures import STARTING, Failure, Failures
 from rmb_peer.bridges.objects.lane import RETRY_S_FIRST, Lane
 from rmb_peer.bridges.objects.local import LocalObjects
 from rmb_peer.bridges.objects.multipart_fetch import LargeFetch, Superseded
-from rmb_peer.bridges.objects.ownership import FOREIGN, Ownership
+from rmb_peer.bridges.objects.ownership import FOREIGN, KeyInUse, Ownership
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter, Rate
 from rmb_peer.bridges.objects.sidecars import Sidecars
 from rmb_peer.bridges.objects.sources import Archived, Ask, NotFetched, NotThere, Sources
@@ -155,6 +155,7 @@ class BucketFollower:
         )  # fmt: skip
         self.feed.before_recording = self._adopt_changes
         self.comparison.on_returned = self._delete_again
+        self.comparison.on_occupied = None if wanted.overwrite else self._fill_freed_keys
         self._is_current = False  # whether the database has caught up with what happened before this start
         self._has_asked = asyncio.Event()
         medium = SMALL_BYTES + 1
@@ -321,6 +322,13 @@ class BucketFollower:
             await asyncio.to_thread(self.notes.delete_again, copies)
             await asyncio.to_thread(self.deletions.review, time.time())
             self._wake()
+
+    async def _fill_freed_keys(self, occupied: Container[int]) -> None:
+        """Queue the skipped objects whose key another writer has freed. Those in the rows `occupied` stay skipped."""
+        for key in await asyncio.to_thread(self.notes.skipped_except, FOREIGN, occupied):
+            if await self.local.head(key) is None:  # some servers omit keys from a listing
+                await asyncio.to_thread(self.notes.reconsider, FOREIGN, key)
+                self._wake()
 
     async def _changes(self) -> None:
         backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
@@ -563,15 +571,35 @@ class BucketFollower:
             return self._store
         return self._store.replacing(partial(self._ownership.replaceable, one))
 
-    async def _may_delete(self, one: PendingObject) -> bool:
+    async def _etag_to_delete(self, one: PendingObject) -> str | None:
+        """Return the ETag of the copy of `one`, empty if it is gone already; or `None` if it must not be deleted."""
         has_written = one.held_etag is not None or bool(await asyncio.to_thread(self._ownership.written, one.key))
-        if not self.subscription.follows_deletion(one.key) or not has_written or await self._ownership.is_foreign(one):
-            return False
+        if not self.subscription.follows_deletion(one.key) or not has_written:
+            return None
+        try:
+            etag = await self._ownership.replaceable(one)
+        except KeyInUse:
+            return None
         if await asyncio.to_thread(self.notes.may_be_hidden, one.key) and await self.local.head(one.key):
             raise StoreError("a source object with the name of its folder may hide it: rename that, or delete the copy")
         if not await asyncio.to_thread(self.notes.is_newest, one):
             raise Superseded
-        return True
+        return etag or ""
+
+    async def _delete(self, one: PendingObject, etag: str) -> None:
+        """Delete the copy of `one`. Without `overwrite`, spare what was written since `etag` was seen there."""
+        target = self.subscription.local, self.subscription.prefix + one.key
+        if self.subscription.overwrite:
+            await self._store.delete(*target)
+        elif not etag:
+            await self._store.confirm_absence(*target)
+        else:
+            try:
+                await self._store.delete(*target, etag)
+            except StoreError:  # some servers reject even a condition that holds
+                if await self._ownership.replaceable(one) != etag:
+                    raise
+                await self._store.delete(*target)
 
     async def _remove(self, one: PendingObject) -> None:
         """Delete the local copy of an object that the publisher deleted, unless another writer has replaced it.
@@ -587,8 +615,8 @@ class BucketFollower:
             return
         if policy.follows_deletion(one.key) and one.held_etag is not None:
             await asyncio.to_thread(self.notes.tombstones.add, one.key)
-        if await self._may_delete(one):
-            await self._store.delete(policy.local, key)
+        if (etag := await self._etag_to_delete(one)) is not None:
+            await self._delete(one, etag)
             event(_LOG, logging.INFO, "object deleted", bucket=policy.local, key=printable(key), source=policy.source)
             await self.sidecars.remove(key)
             self.counts["removed"] += 1

@@ -358,10 +358,11 @@ class S3Store:
         except (ObjectArchived, AccessDenied, _Unsupported) as error:
             raise CopyRejected(f"cannot copy: {error}") from None
 
-    async def delete(self, bucket: str, key: str) -> None:
-        """Delete an object; a missing object is not an error."""
+    async def delete(self, bucket: str, key: str, etag: str | None = None) -> None:
+        """Delete an object; a missing object is not an error. With `etag`, the server may delete no other version."""
+        arguments = {"Bucket": bucket, "Key": key, CONDITION: {"If-Match": _quoted(etag)} if etag else {}}
         try:
-            await self._call(lambda s3: s3.delete_object(Bucket=bucket, Key=key), bucket, key, is_write=True)
+            await self._call(lambda s3: s3.delete_object(**arguments), bucket, key, is_write=True)
         except ObjectGone:
             await self.confirm_absence(bucket, key)
 

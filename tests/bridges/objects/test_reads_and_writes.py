@@ -138,3 +138,57 @@ async def test_a_local_copy_does_not_inherit_tags(pair):
     etag = await store.writing(WriteOptions(tags=True)).put("out", "tagged", b"1", ((TAGS, "public=yes"),))
     await store.copy("into", "copy", ("out", "tagged"), etag, ())
     assert store._connection.client().get_object_tagging(Bucket="into", Key="copy")["TagSet"] == []
+
+
+async def test_without_overwrite_an_object_arrives_once_its_key_is_free(pair):
+    a, b = pair
+    for key in ("a", "b"):
+        await b.store.put("into", key, b"own")
+    async with a.publishing("out"), b.following(a, "out", "into", overwrite=False) as follower:
+        await until(lambda: follower.is_complete)
+        await b.store.delete("into", "a")
+        await becomes(b.store, "into", OBJECTS | {"b": b"own"})
+        assert follower.counts["left out"] == 2
+
+
+@pytest.mark.parametrize("is_supported", [True, False])
+async def test_without_overwrite_a_deletion_names_the_version_that_was_checked(pair, is_supported):
+    a, b = pair
+    loop = asyncio.get_running_loop()
+
+    def rule(request):
+        if request.method == "DELETE" and request.url.endswith("/into/a"):
+            if not is_supported:
+                return rejection(400, "InvalidArgument") if "If-Match" in request.headers else None
+            asyncio.run_coroutine_threadsafe(a.store.put("into", "a", b"own"), loop).result()
+        return None
+
+    intercept(b.store, rule)
+    async with a.publishing("out"), b.following(a, "out", "into", overwrite=False) as follower:
+        await until(lambda: follower.is_complete)
+        await a.store.delete("out", "a")
+        await until(lambda: follower.counts["removed"] or follower.counts["deletions not applied"])
+    assert (await contents(b.store, "into")).get("a") == (b"own" if is_supported else None)
+
+
+async def test_an_object_that_an_event_names_takes_turns_with_those_of_a_listing(pair, monkeypatch):
+    a, _ = pair
+    monkeypatch.setattr(publisher_module, "SMALL_BYTES", -1)
+    released, order, hash_large = asyncio.Event(), [], publisher_module.Publisher._hash_large_object
+
+    async def hash_when_released(self, key, version):
+        order.append(key)
+        await released.wait()
+        return await hash_large(self, key, version)
+
+    monkeypatch.setattr(publisher_module.Publisher, "_hash_large_object", hash_when_released)
+    async with a.publishing("out", poll_s=NEVER_S) as publisher:
+        await until(lambda: publisher.listings.age_s is not None)
+        for key in ("y", "z"):
+            await a.store.put("out", key, b"new")
+            publisher.look([key])
+            await until(lambda key=key: key in publisher.hashing)
+        assert order == ["a"]
+        released.set()
+        await until(lambda: not publisher.hashing)
+    assert order == ["a", "y", "b", "z", "dir/c", "empty"]

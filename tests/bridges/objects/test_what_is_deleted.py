@@ -159,12 +159,12 @@ async def test_a_deletion_is_dropped_if_the_object_returns_while_it_is_checked(p
     async with a.publishing("out"), b.following(a, "out", "into") as follower:
         await until(lambda: follower.is_complete)
 
-        async def is_foreign(one):
+        async def replaceable(one):
             await a.store.put("out", "a", b"back")
             await until(lambda: not follower.notes.is_newest(one))
-            return False
+            return one.held_etag
 
-        follower._ownership.is_foreign = is_foreign
+        follower._ownership.replaceable = replaceable
         await a.store.delete("out", "a")
         await becomes(b.store, "into", OBJECTS | {"a": b"back"})
         assert not follower.counts["removed"]
