@@ -13,7 +13,6 @@ from rmb_peer.bridges.core.key_lists import last_gap
 from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.progress import Progress, Run
 from rmb_peer.bridges.core.records import Record, block_at_target, why_unstorable
-from rmb_peer.bridges.core.removed_ends import RemovedEnd
 from rmb_peer.bridges.core.requests import NUMBER_MAX
 from rmb_peer.bridges.core.start import ALL, NEW, Start
 from rmb_peer.bridges.core.stores import is_kv_stream, is_object_stream, is_whole_object_store
@@ -21,8 +20,8 @@ from rmb_peer.bridges.core.subjects import uncovered, why_reserved
 from rmb_peer.bridges.core.succession import change_share
 from rmb_peer.bridges.earlier_filters import Sample
 from rmb_peer.bridges.nats.late_messages import LateMessages
-from rmb_peer.bridges.nats.stamps import message_at, stamp_at
-from rmb_peer.bridges.nats.stream import Changes, StreamFacts, dated_facts, nanoseconds, removed_after, streams_with
+from rmb_peer.bridges.nats.stamps import stamp_at
+from rmb_peer.bridges.nats.stream import StreamFacts, dated_facts, nanoseconds, removed_after, streams_with
 from rmb_peer.bridges.nats.target import NotStored, Placement, StreamPosition, Target
 from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.restarts import short
@@ -112,7 +111,7 @@ class StreamCopy:
         if progress.written and (new := [facts.name for facts in targets if facts.name not in known]):
             for deleted in progress.written.keys() - await streams_with(self._target.connection, (">",)):
                 progress.replace_target(deleted, new[0])
-        went_back = [await self._check(facts, changes) for facts, changes in targets.items()]
+        went_back = [await self._check(facts) for facts in targets]
         await self._search_rhio(targets)
         self._was_restored |= progress.is_restored
         if progress.is_restored or self._lacks_record:
@@ -124,16 +123,15 @@ class StreamCopy:
                 async for record in records:
                     if any(went_back):  # older messages were not lost: they had expired in the target
                         went_back.clear()
-                        if record.timestamp_ns > progress.position.time_ns:
-                            progress.restart(Start(time_ns=record.timestamp_ns), is_repeat=False)
+                        progress.restart(Start(time_ns=record.timestamp_ns), is_repeat=False)
                     elif not progress.is_used and len(targets) == 1:
                         self._begin_at_oldest(record, facts)
                     progress.found(record)
             progress.wrote([(facts.name, facts.last)])
             progress.created[facts.name] = facts.incarnation_ns
-        for facts, changes in targets.items():
+        for facts, last_write in targets.items():
             if facts.name == progress.run.target and facts.last < progress.run.last:
-                await self._pass_removed_end(facts, nanoseconds(changes.last_write))
+                await self._pass_removed_end(facts, nanoseconds(last_write))
         if not self._record.is_entered:
             await self.save()
 
@@ -223,8 +221,8 @@ class StreamCopy:
         now = datetime.fromtimestamp(self._wall_clock(), UTC)
         self.progress.repeats = f"{now:%Y-%m-%d %H:%M} UTC: {text} of {self._stream} again"
 
-    async def _targets(self) -> dict[StreamFacts, Changes]:
-        """Return the target streams."""
+    async def _targets(self) -> dict[StreamFacts, str]:
+        """Return the target streams, each with the time of its last write."""
         connection = self._target.connection
         names = await streams_with(connection, (self._subscription.target_filter,))
         return dict([await dated_facts(connection, name) for name in names])
@@ -238,12 +236,12 @@ class StreamCopy:
         if self.progress.written and any(facts.name not in self.progress.created for facts in targets):
             return True
         state = (await self._target.connection.client(), targets, dict(self.progress.written))
-        if state != self._checked and any([await self._went_back(*target) for target in targets.items()]):
+        if state != self._checked and any([await self._went_back(facts) for facts in targets]):
             return True
         self._checked = state  # the check reads a whole message, which an idle bridge must not repeat
         return False
 
-    async def _check(self, facts: StreamFacts, changes: Changes) -> bool:
+    async def _check(self, facts: StreamFacts) -> bool:
         """Detect and handle the loss of copied messages from the local NATS stream that `facts` describes.
 
         After a loss, restart copying, or block copying until an operator acts.
@@ -252,12 +250,10 @@ class StreamCopy:
         The messages before that beginning had expired, and do not count as lost.
         """
         progress = self.progress
-        if not await self._went_back(facts, changes):
+        if not await self._went_back(facts):
             return False
         searched = min(progress.local.get(facts.name, 0), facts.last)
         newest = await self._newest_in(facts.name) if facts.retention == "limits" else None
-        proven = [end for end in progress.removed_ends if await self._includes(facts, changes, end)]
-        progress.removed_ends = []
         progress.local[facts.name] = 0
         progress.chunks_checked = 0
         progress.written_ns.pop(facts.name, None)
@@ -271,24 +267,13 @@ class StreamCopy:
             self._note_repeats(f"the target {facts.name} was restored or recreated, and gets the missing messages")
             progress.follows_rhio = not is_kv_stream(self._stream)  # until a search finds no such copy
             self._rhio = None
-            share = progress.coverage.share
             if newest is not None and progress.return_to(newest):
                 progress.local[facts.name] = searched
-                progress.pass_removed_ends(proven, share)
                 return False
             progress.restart(Start(time_ns=progress.floor_ns + 1) if progress.floor_ns else Start(), is_repeat=False)
-            progress.pass_removed_ends(proven, share)
         else:
             progress.lost = facts.name
         return refills and progress.created.get(facts.name) == facts.incarnation_ns and facts.first > 1
-
-    async def _includes(self, target: StreamFacts, changes: Changes, end: RemovedEnd) -> bool:
-        """Return whether a restored target certainly had all messages up to the position of `end`."""
-        if (end.target, end.generation) != (target.name, self.progress.generation):
-            return False
-        if message := await message_at(self._target.connection, target.name, ">", after=end.last - 1):
-            return end.is_proven_by(message.sequence, message.timestamp_ns)
-        return end.is_proven_by(target.last, nanoseconds(changes.last_write))
 
     async def _newest_in(self, target: str) -> Record | None:
         """Return the newest message that this subscription has copied to the stream `target`."""
@@ -301,7 +286,7 @@ class StreamCopy:
                     newest = record
         return newest
 
-    async def _went_back(self, facts: StreamFacts, changes: Changes) -> bool:
+    async def _went_back(self, facts: StreamFacts) -> bool:
         """Return whether a target stream was restored or recreated since this copy last wrote to it.
 
         Other writers may have filled it again, so the message at the last written sequence decides. A newer creation
@@ -315,8 +300,6 @@ class StreamCopy:
             return True
         written = progress.written.get(name)
         if not written or (stamp := await stamp_at(self._target.connection, name, written)) is None:
-            if written and facts.retention == "limits" and facts.last >= written:
-                progress.note_removed_end(name, facts.last, nanoseconds(changes.last_write))
             return bool(written) and await self._writers.was_told(name, progress)
         if progress.created.get(name, facts.incarnation_ns) < facts.incarnation_ns <= stamp.stored_ns:
             return True

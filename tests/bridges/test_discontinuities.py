@@ -1,9 +1,7 @@
 """After a gap or a restore, a stream's copy is repaired, or the status says what it lacks."""
 
 import asyncio
-import json
 from dataclasses import replace
-from functools import partial
 
 import pytest
 
@@ -19,7 +17,6 @@ from tests.bridges.test_replication import (
     back_up,
     clusters,
     holds,
-    numbers,
     pair,
     recreate,
     restore,
@@ -429,65 +426,3 @@ async def test_a_message_that_was_removed_after_a_restore_does_not_count_as_a_co
     await target.connection.api("STREAM.PURGE.S", {"filter": "s.local"})
     async with target.following(source, "s.>"):
         await holds(target, range(3))
-
-
-async def copy_and_purge_the_end(source, target):
-    """Copy `s.*.a`, whose sequences have gaps, and purge all but the first message while the subscription is idle."""
-    await recreate(target, duplicate_window=10**8)
-    for number, subject in enumerate(("s.kept.a", "s.purged.a", "s.other.b", "s.purged.a")):
-        await write(source, [number], subject)
-    async with target.following(source, "s.*.a") as follower:
-        await holds(target, [0, 1, 3])
-        checked = follower.copies["S"]
-        await until(lambda: checked._checked and checked._checked[2] == {"S": 3})
-        await target.connection.api("STREAM.PURGE.S", {"filter": "s.purged.a"})
-        await until(lambda: json.loads(checked._saved)["removed_ends"])
-
-
-@pytest.mark.parametrize("change", ["none", "all purged", "other writer"])
-async def test_a_restored_target_does_not_get_back_the_purged_end_of_a_filter(pair, change):
-    source, target = pair
-    await copy_and_purge_the_end(source, target)
-    if change == "all purged":
-        await target.connection.api("STREAM.PURGE.S")
-    if change == "other writer":
-        await write(target, [9], "s.local")
-    back_up(target)
-    kept = await numbers(target)
-    await write(source, [4], "s.kept.a")
-    await copy_through(source, target, 5, "s.*.a")
-    await restore(target)
-    async with target.following(source, "s.*.a"):
-        await holds(target, [*kept, 4])
-
-
-@pytest.mark.parametrize("purge", [{"filter": "s.none"}, {"keep": 1}])
-async def test_a_backup_from_before_a_purge_gets_the_messages_that_it_never_had(pair, purge):
-    """Other messages take the sequences of the purged ones, and may be removed too."""
-    source, target = pair
-    await recreate(target, duplicate_window=10**8)
-    back_up(target)
-    await copy_and_purge_the_end(source, target)
-    await write(source, [4], "s.kept.a")
-    await copy_through(source, target, 5, "s.*.a")
-    await restore(target)
-    await write(target, [7, 8, 9, 10], "s.local")
-    await target.connection.api("STREAM.PURGE.S", purge)
-    kept = await numbers(target)
-    async with target.following(source, "s.*.a"):
-        await holds(target, [*kept, 0, 1, 3, 4])
-
-
-async def test_a_purged_end_does_not_hold_for_a_wider_filter(pair):
-    source, target = pair
-    await copy_and_purge_the_end(source, target)
-    back_up(target)
-    async with target.following(source, "s.>"):
-        await holds(target, [0, 2])
-    await restore(target)
-    async with target.following(source, "s.>"):
-        await until(partial(has, target, 2))
-
-
-async def has(side, number):
-    return number in await numbers(side)

@@ -19,7 +19,6 @@ from typing import Self
 from rmb_peer.bridges.core.coverage import Coverage, Mark
 from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.records import Record
-from rmb_peer.bridges.core.removed_ends import REMOVED_ENDS_MAX, RemovedEnd
 from rmb_peer.bridges.core.requests import NUMBER_MAX
 from rmb_peer.bridges.core.start import ALL, Start
 
@@ -164,7 +163,6 @@ class Progress:
         late_ns: `stored_ns` at the last time that a record was stored out of order.
         chunks_checked: in an object store, the target's sequence up to which the chunks are known to be in order.
         run: the latest stored records, as far as their sequences are consecutive at both source and target.
-        removed_ends: the latest moments at which a target had removed the last stored record, the oldest first.
     """
 
     position: Position = field(default_factory=Position)
@@ -198,7 +196,6 @@ class Progress:
     late_ns: int = 0
     chunks_checked: int = 0
     run: Run = field(default_factory=Run)
-    removed_ends: list[RemovedEnd] = field(default_factory=list)
 
     def to_text(self) -> str:
         """Serialize, as JSON, how far the subscription has copied the source stream.
@@ -236,7 +233,6 @@ class Progress:
             "late_ns": self.late_ns,
             "chunks_checked": self.chunks_checked,
             "run": astuple(self.run),
-            "removed_ends": [astuple(end) for end in self.removed_ends],
         }
         return json.dumps({"rereading": saved} if self.coverage.reread_through else saved)
 
@@ -284,10 +280,6 @@ class Progress:
             late_ns=saved.get("late_ns", 0),
             chunks_checked=saved.get("chunks_checked", 0),
             run=Run(*saved.get("run", ())),
-            removed_ends=[
-                RemovedEnd(target, written, generation, Position(*at), *last_write)
-                for target, written, generation, at, *last_write in saved.get("removed_ends", ())
-            ],
         )
 
     @property
@@ -447,7 +439,6 @@ class Progress:
         self.supplied = Coverage()
         self.latest = Position()
         self.replaced = []
-        self.removed_ends = []
         self.bookmarks = {}
         self.start = start
         self.generation += is_repeat
@@ -478,24 +469,6 @@ class Progress:
         self.stored_ns = newest.timestamp_ns
         self.bookmarks = {}
         return True
-
-    def note_removed_end(self, target: str, last: int, last_ns: int) -> None:
-        """Note that `target` lacks the last stored record, and has had its last write at this sequence and time."""
-        ends = self.removed_ends
-        written = self.written[target]
-        if ends and (ends[-1].target, ends[-1].written) == (target, written):
-            ends[-1].until_ns = last_ns
-        elif self.position.time_ns and last_ns > 0:
-            end = RemovedEnd(target, written, self.generation, self.position, last, last_ns, last_ns)
-            self.removed_ends = [*ends, end][-REMOVED_ENDS_MAX:]
-
-    def pass_removed_ends(self, proven: list[RemovedEnd], share: tuple[str, ...]) -> None:
-        """Continue after the moments that a restored target is known to include. Their positions hold for `share`."""
-        self.removed_ends = proven
-        if proven:
-            self.start = ALL
-            self.coverage.share = share
-            self.advance(proven[-1].position)
 
     def replace_target(self, deleted: str, successor: str) -> None:
         """Record that a new target stream has taken the place of a deleted one, so that it counts as recreated."""

@@ -80,7 +80,6 @@ def _go_back(progress: Progress, scope: Scope, start: Start) -> None:
     progress.position = position or Position()
     progress.ahead = Sequences()
     progress.bookmarks = {}
-    progress.removed_ends = []
     progress.start = start if position is None else ALL
     if position is None and start == ALL:
         progress.floor_ns = 0

@@ -32,13 +32,6 @@ class StreamFacts(NamedTuple):
     retention: str
 
 
-class Changes(NamedTuple):
-    """A stream's time of the last write, which shows regrowth after a restore, and size, which shows a purge."""
-
-    last_write: str
-    messages: int
-
-
 async def stream_facts(connection: NatsConnection, name: str) -> StreamFacts:
     """Query a stream's creation time, sequence range and retention policy.
 
@@ -49,8 +42,8 @@ async def stream_facts(connection: NatsConnection, name: str) -> StreamFacts:
     return (await dated_facts(connection, name))[0]
 
 
-async def dated_facts(connection: NatsConnection, name: str) -> tuple[StreamFacts, Changes]:
-    """Return `stream_facts`, and what shows the changes that leave those as they were."""
+async def dated_facts(connection: NatsConnection, name: str) -> tuple[StreamFacts, str]:
+    """Return `stream_facts`, and the time of the last write, which differs if a restored stream has grown again."""
     try:
         response = await connection.api(f"STREAM.INFO.{name}")
     except JetStreamRefused as error:
@@ -58,8 +51,7 @@ async def dated_facts(connection: NatsConnection, name: str) -> tuple[StreamFact
     state = response["state"]
     first = state["first_seq"] if state["messages"] else 0
     created_ns = nanoseconds(response["created"])
-    facts = StreamFacts(name, created_ns, first, state["last_seq"], response["config"]["retention"])
-    return facts, Changes(state["last_ts"], state["messages"])
+    return StreamFacts(name, created_ns, first, state["last_seq"], response["config"]["retention"]), state["last_ts"]
 
 
 async def removed_after(connection: NatsConnection, name: str, sequence: int) -> int:
