@@ -15,6 +15,7 @@ import asyncio
 import contextlib
 import logging
 import secrets
+import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine
@@ -44,7 +45,6 @@ from rmb_peer.sdk.reconnect import RedisRetryBackoff
 from rmb_peer.sdk.request_reader import OrderedReader, RequestReader
 from rmb_peer.sdk.site_redis import site_redis
 from rmb_peer.sdk.spare_slots import SpareReader, Spares
-from rmb_peer.sdk.stuck_stop import StuckStop
 from rmb_peer.store.library import AWAY, open_redis
 from rmb_peer.store.script import KeyedScript
 from rmb_peer.store.shared import RedisAdapter
@@ -53,6 +53,9 @@ _Rejection = Callable[[Entry], tuple[int, str] | Coroutine[None, None, tuple[int
 _HAS_EXPIRED = KeyedScript(with_constants("expiry.lua", "expired.lua"))
 _NOW = 0  # as a response's time, it makes the gateway use its own clock
 _LOG = get_logger("serve")
+
+SLOW_STOP_S = 5.0
+"""Seconds after which a stop logs that it is waiting for requests."""
 
 
 class Service:
@@ -91,7 +94,6 @@ class Service:
         self._stopping = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._rejection: _Rejection = lambda _: None
-        self._is_signalled = False
         self.aborted = False
 
     def command(
@@ -173,9 +175,8 @@ class Service:
     def run(self, begun: Callable[[], None] = lambda: None) -> None:
         """Serve until SIGINT or SIGTERM, then finish the requests in progress and return.
 
-        A second signal aborts them: their callers get error 503, and `aborted` is set. So does a wait of 10 s for a
-        process pool whose workers the signal has killed. If such a pool then blocks the exit for 10 s, the process ends
-        with code 1. Signals work only in the main thread; elsewhere use `stop`. SIGHUP is ignored unless you handle it.
+        A second signal aborts them: their callers get error 503, and `aborted` is set. Signals work only in the main
+        thread; elsewhere use `stop`. SIGHUP is ignored unless you handle it.
 
         Args:
             begun: called at startup, once the signal handlers are installed.
@@ -191,20 +192,17 @@ class Service:
             )
 
         async def main() -> None:
-            stuck = StuckStop()
             watching = []
             if threading.current_thread() is threading.main_thread() or green.is_first_greenlet():
                 with contextlib.suppress(RuntimeError):  # eventlet does not tell whether this is the main thread
                     watch_signals("serve", self._signalled, hurry=self.abort)
                     reset_signals_in_children()
-                    watching.append(asyncio.create_task(stuck.watch(self._stopping, self._running, self.abort)))
+                    watching.append(asyncio.create_task(self._report_slow_stop()))
             begun()
             try:
                 await self.serve()
             finally:
                 await end_tasks(watching)
-            if self._is_signalled:
-                stuck.limit_exit()
 
         with green.private_loop():
             self._run_loop(main())
@@ -279,11 +277,17 @@ class Service:
             with contextlib.suppress(RuntimeError):  # the loop has just closed
                 loop.call_soon_threadsafe(step)
 
-    def _running(self) -> int:
-        return sum(slot.in_hand is not None for slot in self._slots)
+    async def _report_slow_stop(self) -> None:
+        """Say why a stop takes long. It gives up nothing, because a job that cannot end looks like a long one."""
+        await self._stopping.wait()
+        await asyncio.sleep(SLOW_STOP_S)
+        if running := sum(slot.in_hand is not None for slot in self._slots):
+            text = "waiting for requests; a second signal gives them up"
+            if "multiprocessing.pool" in sys.modules:
+                text += ". Signal only the main process: a Pool waits forever for workers that were killed"
+            event(_LOG, logging.WARNING, text, running=running)
 
     def _signalled(self) -> None:
-        self._is_signalled = True
         if self._stopping.is_set():
             self.abort()
         else:

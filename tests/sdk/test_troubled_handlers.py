@@ -6,8 +6,9 @@ import signal
 import sys
 import threading
 import time
-from asyncio.subprocess import PIPE
-from collections.abc import Iterator
+from asyncio.subprocess import PIPE, Process
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -209,15 +210,12 @@ async def test_a_wrapped_async_handler_may_return_what_json_accepts(redis_url: s
         assert value(await ask(redis)) == {"2026": ["a", "b", "", "", ""]}
 
 
-STUCK = """
-import asyncio, logging, multiprocessing, os, signal, sys, time
-from contextlib import nullcontext
-from rmb_peer.sdk import Service, stuck_stop
+STOPPED = """
+import logging, multiprocessing, os, signal, sys, time
+from rmb_peer.sdk import Service, service
 
 url, case = sys.argv[1:]
-stuck_stop.LOOK_S = 0.02
-stuck_stop.STUCK_S = 0.5
-new_pool = lambda: multiprocessing.get_context("fork").Pool(2)
+service.SLOW_STOP_S = 0
 
 def signal_and_work(send, target):
     send(target, signal.SIGTERM)
@@ -225,52 +223,48 @@ def signal_and_work(send, target):
     return 7
 
 def handle(request):
-    if case == "new":
-        return new_pool().apply(signal_and_work, (os.killpg, 0))
     if case == "late":
         signal_and_work(os.kill, os.getpid())
-        time.sleep(1)
         return print("finished", file=sys.stderr)
-    if case == "beside":
-        return signal_and_work(os.killpg, 0)
-    if case == "earlier":
-        first = set(pool._pool)
-        pool.apply_async(os._exit, (1,))
-        while set(pool._pool) <= first:
-            time.sleep(0.01)
-        time.sleep(stuck_stop.STUCK_S)
-    return pool.apply(signal_and_work, (os.kill, os.getpid()) if case in ("main", "earlier") else (os.killpg, 0))
-
-async def in_a_thread(request):
-    return await asyncio.to_thread(handle, request)
+    return pool.apply(signal_and_work, (os.kill, os.getpid()) if case == "main" else (os.killpg, 0))
 
 logging.basicConfig()
-service = Service(url)
-service.add("x", in_a_thread if case == "async" else handle, timeout_s=0.5 if case == "late" else None)
-with nullcontext() if case == "new" else new_pool() as pool:
-    service.run()
+pool = multiprocessing.get_context("fork").Pool(1)
+served = Service(url)
+served.add("x", handle, timeout_s=0.5 if case == "late" else None)
+served.run()
 """
+
+
+@asynccontextmanager
+async def stopped_in_a_job(redis_url: str, redis: Any, case: str) -> AsyncIterator[Process]:
+    await redis.lpush("msgbus.x", entry())
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", STOPPED, redis_url, case, stderr=PIPE, env=environment(), start_new_session=True
+    )
+    async with background(process), asyncio.timeout(PATIENCE_S):
+        try:
+            yield process
+        finally:
+            kill_group(process.pid)  # a pool's workers would hold the pipe
 
 
 @pytest.mark.slow
 @pytest.mark.real_start
-@pytest.mark.parametrize(
-    ("case", "code"),
-    [("group", 503), ("new", 503), ("async", 503), ("late", 504), ("main", None), ("earlier", None), ("beside", None)],
-)
-async def test_a_stop_gives_up_only_what_cannot_end(redis_url: str, redis: Any, case: str, code: int | None) -> None:
-    """SIGTERM to the group kills a pool's workers. A job that needs none, or whose workers live, may take longer."""
-    await redis.lpush("msgbus.x", entry())
-    process = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", STUCK, redis_url, case, stderr=PIPE, env=environment(), start_new_session=True
-    )
-    async with background(process):
-        try:
-            _, log = await asyncio.wait_for(process.communicate(), PATIENCE_S)
-        finally:
-            kill_group(process.pid)  # a pool's workers would hold the pipe
+@pytest.mark.parametrize("case", ["main", "late"])
+async def test_a_stop_gives_up_no_job_of_a_pool_and_no_timed_out_handler(redis_url: str, redis: Any, case: str) -> None:
+    async with stopped_in_a_job(redis_url, redis, case) as process:
+        _, log = await process.communicate()
     answer = await answered(redis)
-    assert answer["err"]["code"] == code if code else value(answer) == 7
-    assert (b"request given up uid=u-1" in log) is (code == 503)
-    assert (b"finished" in log) is (case == "late")
-    assert case == "beside" or process.returncode == (1 if code == 503 else 0)
+    assert (answer["err"]["code"], b"finished" in log) == (504, True) if case == "late" else value(answer) == 7
+    assert process.returncode == 0
+
+
+@pytest.mark.slow
+@pytest.mark.real_start
+async def test_a_stop_says_how_to_end_the_wait_for_a_killed_pool(redis_url: str, redis: Any) -> None:
+    async with stopped_in_a_job(redis_url, redis, "group") as process:
+        await process.stderr.readuntil(b"a second signal gives them up. Signal only the main process")
+        process.terminate()
+        await process.stderr.readuntil(b"request given up uid=u-1")
+        assert (await answered(redis))["err"]["code"] == 503
