@@ -182,7 +182,8 @@ class RelayBridgeTransport:
         """Return a text and advice for each partner's site name in the rules whose holder has not been accepted."""
         if (pins := self._registry.name_pins()) is not None:
             await self._names.review_rules(pins, self._settings.rules.live.full_names())
-        return self._names.problems("" if self._settings.redis else f" --data {shlex.quote(str(self._settings.data))}")
+        data = shlex.quote(str(self._settings.data.absolute()))
+        return self._names.problems("" if self._settings.redis else f" --data {data}")
 
     async def peers_of(self, author: bytes) -> tuple[int, ...]:
         """Return, as a 1-tuple, the id of the twin whose account key is `author`, or raise `UnknownAccount`."""

@@ -46,6 +46,7 @@ async def test_a_new_holder_is_reported_until_the_advised_command_accepts_it(tmp
 
     monkeypatch.setattr(transport, "open_bridge_registry", open_registry)
     monkeypatch.setattr(app, "STATUS_EVERY_S", 0.02)
+    monkeypatch.chdir(tmp_path)
     (tmp_path / "bridge.toml").write_text(SETTINGS)
     async with running(BridgeFile(tmp_path / "bridge.toml").named.read(), 1) as bridge:
         await until(lambda: len(reviews) > 1)
@@ -56,5 +57,6 @@ async def test_a_new_holder_is_reported_until_the_advised_command_accepts_it(tmp
         assert problem["severity"] == "error"
         assert f"from twin {FIRST} to twin {SECOND}" in problem["cause"]
         advised = shlex.split(re.search("`rmb-peer (.*)`", problem["remedy"])[1])
+        assert advised[-1] == str(tmp_path / "bridge data")
         assert (await run_here(main, *advised)).code == 0
         await until(lambda: not conflicts())
