@@ -123,7 +123,7 @@ class StreamCopy:
                 async for record in records:
                     if any(went_back):  # older messages were not lost: they had expired in the target
                         went_back.clear()
-                        progress.restart(Start(time_ns=record.timestamp_ns), is_repeat=False)
+                        progress.pass_expired(record)
                     elif not progress.is_used and len(targets) == 1:
                         self._begin_at_oldest(record, facts)
                     progress.found(record)
@@ -254,23 +254,27 @@ class StreamCopy:
             return False
         searched = min(progress.local.get(facts.name, 0), facts.last)
         newest = await self._newest_in(facts.name) if facts.retention == "limits" else None
+        # Copying again would repeat finished jobs, or messages that have expired in another target stream.
+        refills = facts.retention == "limits" and progress.written.keys() == {facts.name}
+        if refills:  # first, so that a failure leaves the loss to be found again
+            await self._record.refill_predecessors()
         progress.local[facts.name] = 0
         progress.chunks_checked = 0
         progress.written_ns.pop(facts.name, None)
         if progress.written.pop(facts.name, None) is None:
             return False
-        # Copying again would repeat finished jobs, or messages that have expired in another target stream.
-        refills = facts.retention == "limits" and not progress.written
         self._counts["target recreated"] += 1
         self._warn("a target stream was recreated or restored", target=facts.name, copying_again=refills)
         if refills:
             self._note_repeats(f"the target {facts.name} was restored or recreated, and gets the missing messages")
             progress.follows_rhio = not is_kv_stream(self._stream)  # until a search finds no such copy
             self._rhio = None
+            if facts.last:  # the next restore must be noticed, even if nothing is copied until then
+                progress.written[facts.name] = facts.last
             if newest is not None and progress.return_to(newest):
                 progress.local[facts.name] = searched
                 return False
-            progress.restart(Start(time_ns=progress.floor_ns + 1) if progress.floor_ns else Start(), is_repeat=False)
+            progress.refill()
         else:
             progress.lost = facts.name
         return refills and progress.created.get(facts.name) == facts.incarnation_ns and facts.first > 1

@@ -93,7 +93,7 @@ class StreamRecord:
             return earlier[0][1]
         if sample is not None and all(entry.scope.subject != self._own.scope.subject for entry, _ in earlier):
             earlier = [*await self._edited(targets, sample), *earlier]
-        self.unsearched = [one.local for entry, one in earlier if entry.is_current]
+        self.unsearched = [one.local for entry, one in earlier if entry.is_current or one.awaits_start]
         self.is_blank = not earlier and not self.may_lack_predecessor
         progress = inherited(self._own.scope, await self._start(), [(entry.scope, one) for entry, one in earlier])
         for entry in () if earlier else former:  # the target would drop messages with the ids of that copy
@@ -133,6 +133,15 @@ class StreamRecord:
             await self._positions.save(self._name, json.dumps([*entries, self._own]))
         self.is_entered = True
         self.unsearched = []
+
+    async def refill_predecessors(self) -> None:
+        """Record that the target has lost copies, also for the earlier filters, which may be used again."""
+        for entry in filter(self._is_related, await self._entries()):
+            if not entry.is_current and (text := await self._positions.load(entry.name)):
+                progress = Progress.from_text(text)
+                progress.refill()
+                progress.local = dict.fromkeys(progress.local, 0)
+                await self._positions.save(entry.name, progress.to_text())
 
     async def authors(self) -> list[bytes]:
         """Return the keys with which the publisher has signed, the current one last."""

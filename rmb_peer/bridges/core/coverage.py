@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, Self
 
 from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.records import Record
-from rmb_peer.bridges.core.subjects import covers, matches, overlap, why_reserved
+from rmb_peer.bridges.core.subjects import covers, intersection, matches, overlap, why_reserved, without_covered
 
 MARKS_MAX = 256
 """Maximum number of marks of one subscription in one stream. The oldest is forgotten first."""
@@ -46,6 +46,24 @@ class Mark:
     position: Position
     ahead: tuple[int, ...] = ()
     ahead_ns: int = 0
+
+    @classmethod
+    def from_json(cls, fields: Sequence[Any]) -> Self:
+        """Restore a mark from the JSON of its fields."""
+        filters, excluded, position, ahead, ahead_ns = fields
+        return cls(tuple(filters), tuple(excluded), Position(*position), tuple(ahead), ahead_ns)
+
+    @property
+    def newest_ns(self) -> int:
+        """The timestamp of the newest message that this mark can have."""
+        return max(self.position.time_ns, self.ahead_ns)
+
+    def common_with(self, other: "Mark") -> "Mark":
+        """Return a mark that has no message, but the subjects of both marks, and the later of their times."""
+        both = (intersection(one, another) for one in self.filters for another in other.filters)
+        excluded = tuple(sorted({*self.excluded, *other.excluded}))
+        newest_ns = max(self.newest_ns, other.newest_ns)
+        return Mark(without_covered(filter(None, both)), excluded, Position(), ahead_ns=newest_ns)
 
     def has(self, record: Record) -> bool:
         """Return whether this message needs no copying. A restored stream reuses sequences, so its time counts too."""
@@ -101,11 +119,7 @@ class Coverage:
     @classmethod
     def from_json(cls, share: Sequence[str] = (), marks: Sequence[Any] = (), reread_through: int = 0) -> Self:
         """Restore the fields that `to_json` returned."""
-        restored = [
-            Mark(tuple(filters), tuple(excluded), Position(*position), tuple(ahead), ahead_ns)
-            for filters, excluded, position, ahead, ahead_ns in marks
-        ]
-        return cls(tuple(share), restored, reread_through)
+        return cls(tuple(share), list(map(Mark.from_json, marks)), reread_through)
 
     def add(self, mark: Mark) -> None:
         """Keep `mark`, and drop the marks that it replaces."""

@@ -163,6 +163,7 @@ class Progress:
         late_ns: `stored_ns` at the last time that a record was stored out of order.
         chunks_checked: in an object store, the target's sequence up to which the chunks are known to be in order.
         run: the latest stored records, as far as their sequences are consecutive at both source and target.
+        narrowest: if subjects were added, those that were always copied, and the newest timestamp before the addition.
     """
 
     position: Position = field(default_factory=Position)
@@ -196,6 +197,7 @@ class Progress:
     late_ns: int = 0
     chunks_checked: int = 0
     run: Run = field(default_factory=Run)
+    narrowest: Mark | None = None
 
     def to_text(self) -> str:
         """Serialize, as JSON, how far the subscription has copied the source stream.
@@ -233,6 +235,7 @@ class Progress:
             "late_ns": self.late_ns,
             "chunks_checked": self.chunks_checked,
             "run": astuple(self.run),
+            "narrowest": self.narrowest and astuple(self.narrowest),
         }
         return json.dumps({"rereading": saved} if self.coverage.reread_through else saved)
 
@@ -280,6 +283,7 @@ class Progress:
             late_ns=saved.get("late_ns", 0),
             chunks_checked=saved.get("chunks_checked", 0),
             run=Run(*saved.get("run", ())),
+            narrowest=Mark.from_json(saved["narrowest"]) if saved.get("narrowest") else None,
         )
 
     @property
@@ -291,6 +295,16 @@ class Progress:
         return bool(
             self.position != Position() or self.ahead.bounds or self.generation or self.written or self.coverage.marks
         )
+
+    @property
+    def awaits_start(self) -> bool:
+        """Whether copying has been restarted, or has not begun."""
+        return self.position == Position()
+
+    @property
+    def first_start(self) -> Start:
+        """Where the subscription once began."""
+        return Start(time_ns=self.floor_ns + 1) if self.floor_ns else ALL
 
     @property
     def reached(self) -> Position:
@@ -448,6 +462,18 @@ class Progress:
             self.lost = ""
             self.rejected = []
 
+    def refill(self) -> None:
+        """Begin again where the subscription once began, because a target has lost messages."""
+        self.restart(self.first_start, is_repeat=False)
+
+    def pass_expired(self, oldest: Record) -> None:
+        """Leave out what a restored target had dropped before its `oldest` copy, but no subject that came later."""
+        if self.narrowest is None or self.narrowest.newest_ns < oldest.timestamp_ns:
+            self.restart(Start(time_ns=oldest.timestamp_ns), is_repeat=False)
+        elif self.narrowest.filters:
+            before = Position(oldest.incarnation_ns, oldest.sequence - 1, oldest.timestamp_ns - 1)
+            self.coverage.add(Mark(self.narrowest.filters, self.narrowest.excluded, before))
+
     def note_order(self, record: Record, *, is_late: bool = False) -> None:
         """Note whether a stored record is in order. Nothing is known about the order before the first."""
         is_late = is_late or not 0 < self.stored_ns <= record.timestamp_ns
@@ -457,7 +483,7 @@ class Progress:
 
     def return_to(self, newest: Record) -> bool:
         """Forget what followed the `newest` copy in a restored target; return false if it may lack earlier ones too."""
-        marked_ns = (max(mark.position.time_ns, mark.ahead_ns) for mark in self.coverage.marks)
+        marked_ns = (mark.newest_ns for mark in self.coverage.marks)
         is_undated = self.position.sequence and not self.position.time_ns
         if self.replaced or is_undated or not max([self.late_ns, *marked_ns]) < newest.timestamp_ns <= self.stored_ns:
             return False

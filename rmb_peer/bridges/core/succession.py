@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from copy import deepcopy
+from functools import reduce
 from typing import NamedTuple
 
 from rmb_peer.bridges.core.coverage import Mark, is_within
@@ -53,7 +54,9 @@ def inherited(scope: Scope, start: Start, earlier: Sequence[tuple[Scope, Progres
         coverage.share = share
     else:
         coverage.share = ()
-        _go_back(progress, scope, start)
+        pending = (other.start for other_scope, other in earlier if other.awaits_start and other_scope.includes(scope))
+        _note_addition(progress, [one for other in earlier for one in (_mark(*other), other[1].narrowest)])
+        _go_back(progress, scope, next(pending, start))
     return progress
 
 
@@ -61,11 +64,18 @@ def change_share(progress: Progress, scope: Scope, share: tuple[str, ...]) -> No
     """Record that the publisher now serves `share`. New subjects begin where the subscription once began."""
     coverage = progress.coverage
     before = coverage.share
+    former = _mark(scope, progress)
     if before:
-        coverage.add(_mark(scope, progress))
+        coverage.add(former)
     coverage.share = share
     if before and not all(any(is_within(new, old) for old in before) for new in share):
-        _go_back(progress, scope, Start(time_ns=progress.floor_ns + 1) if progress.floor_ns else ALL)
+        _note_addition(progress, [former, progress.narrowest])
+        _go_back(progress, scope, progress.first_start)
+
+
+def _note_addition(progress: Progress, former: Sequence[Mark | None]) -> None:
+    marks = list(filter(None, former))
+    progress.narrowest = reduce(Mark.common_with, marks, marks[0])
 
 
 def _mark(scope: Scope, progress: Progress) -> Mark:
