@@ -57,6 +57,6 @@ async def test_a_longer_poll_of_a_bucket_does_not_count_as_a_stall(metered, time
         raise TimeoutError
 
     sources = Sources(NETWORK, bytes(32), "files", (1,), ask, lambda twin: False)
-    notes = SimpleNamespace(number=0, incarnation_ns=0, run=0, has_strays=False)
+    notes = SimpleNamespace(number=0, incarnation_ns=0, run=0)
     with pytest.raises(TimeoutError):
         await change_feed.ChangeFeed(sources, notes, lambda: None, metered=metered).ask_author(wait=True)

@@ -14,8 +14,7 @@ from dataclasses import replace
 from rmb_peer.bridges.core.changes import Change
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.object_requests import ARCHIVED, OBJECTS, Listing, ObjectsQuestion, ObjectsReply
-from rmb_peer.bridges.core.requests import NUMBER_MAX, WAIT_S_MAX
-from rmb_peer.bridges.errors import OriginAway
+from rmb_peer.bridges.core.requests import WAIT_S_MAX
 from rmb_peer.bridges.objects.deletions import Deletions
 from rmb_peer.bridges.objects.sources import Sources
 from rmb_peer.bridges.objects.subscriber_db import SubscribedBucket
@@ -87,7 +86,6 @@ class ChangeFeed:
         self.mirror_errors: dict[int, str] = {}
         self._began_at = 0
         self._mirror_positions: dict[int, int] = {}  # the last change number received from each mirror
-        self._later_positions: dict[tuple[int, int], int] = {}  # the same for later logs, by mirror and incarnation
 
     @property
     def listed_s_ago(self) -> float | None:
@@ -107,10 +105,8 @@ class ChangeFeed:
         """
         notes = self._notes
         wait_s = WAIT_S_MAX if self._metered else WAIT_S
-        has_strays = notes.has_strays
-        after = 0 if has_strays else notes.number
         question = replace(
-            self._make_request(after), wait_s=wait_s if wait else 0.0, until_whole=not self.has_caught_up,
+            self._make_request(notes.number), wait_s=wait_s if wait else 0.0, until_whole=not self.has_caught_up,
             began_at=self._began_at, seen_revision=0 if self.listing is None else self.listing.revision,
             listed_within_s=0.0 if self._fresh_since_s is None else max(0.001, time.monotonic() - self._fresh_since_s),
             run=notes.run,
@@ -118,7 +114,7 @@ class ChangeFeed:
         clock = asyncio.get_running_loop().time
         began_s = clock()
         reply, changes = await self._request_changes(self._sources.twins[0], question)
-        if has_strays or reply.incarnation_ns != notes.incarnation_ns or reply.after != notes.number:
+        if reply.incarnation_ns != notes.incarnation_ns or reply.after != notes.number:
             if reply.after != 0:
                 raise BadRecord("the response does not start at the requested change")
             self.has_caught_up = False
@@ -142,7 +138,6 @@ class ChangeFeed:
         self.has_caught_up = is_current and (reply.is_whole or listing.is_complete)
         self.has_all_so_far = (is_current and not listing.hashing) or (bool(listing.error) and not changes)
         self._mirror_positions.clear()
-        self._later_positions.clear()
         self.mirror_errors.clear()
         self._news()
         if wait and not changes:
@@ -197,24 +192,6 @@ class ChangeFeed:
                 self._news()
         except (RmbError, TimeoutError) as error:
             self.mirror_errors[twin] = str(error) or "it does not respond"
-            if isinstance(error, RmbError) and error.code == OriginAway.code:
-                with suppress(RmbError, TimeoutError):  # the first error stays: this mirror cannot complete the copy
-                    await self._read_later_log(twin)
-
-    async def _read_later_log(self, twin: int) -> None:
-        """Record the new objects of a mirror that follows a later change log, as after the publisher lost its own."""
-        probe = replace(self._make_request(NUMBER_MAX), incarnation_ns=0)
-        incarnation_ns = (await self._request_changes(twin, probe))[0].incarnation_ns
-        while incarnation_ns > self._notes.incarnation_ns:
-            after = self._later_positions.get((twin, incarnation_ns), 0)
-            reply, changes = await self._request_changes(
-                twin, replace(probe, incarnation_ns=incarnation_ns, after=after)
-            )
-            if not changes or (reply.incarnation_ns, reply.after) != (incarnation_ns, after):
-                return
-            await asyncio.to_thread(self._notes.note_handed_on, changes)
-            self._later_positions[twin, incarnation_ns] = changes[-1][0].number
-            self._news()
 
     def _make_request(self, after: int) -> ObjectsQuestion:
         sources = self._sources

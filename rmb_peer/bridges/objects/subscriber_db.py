@@ -90,11 +90,6 @@ It is stored in the `round` column. That column otherwise tells in which pass ov
 entry was received.
 """
 
-_STRAY = -1
-"""The `round` of an object from a mirror's later change log, whose numbers cannot be compared with the stored ones."""
-
-_STRAYS = f"objects INDEXED BY strays WHERE subscription = ? AND round = {_STRAY}"
-
 
 @dataclass(frozen=True, slots=True)
 class PendingObject:
@@ -172,7 +167,6 @@ class SubscribedBucket:
         incarnation_ns: when the publisher began its current numbering.
         number: the number of the last change recorded here.
         run: the random id that the publisher chose at startup and sent with that change; 0 if unknown.
-        has_strays: whether objects from a later change log were added. Only a whole log can confirm or delete them.
         repairs, repair_origin: whether objects that are deleted locally are fetched again, and what decided that.
     """
 
@@ -196,8 +190,6 @@ class SubscribedBucket:
             ).fetchone()
             rows.execute("CREATE TABLE IF NOT EXISTS runs (subscription INTEGER PRIMARY KEY, run INTEGER)")
             rows.execute(f"CREATE INDEX IF NOT EXISTS outdated ON objects (subscription) WHERE {_IS_OUTDATED}")
-            rows.execute(f"CREATE INDEX IF NOT EXISTS strays ON objects (subscription) WHERE round = {_STRAY}")
-            self.has_strays = bool(rows.execute(f"SELECT 1 FROM {_STRAYS}", (self.id,)).fetchone())  # noqa: S608
             stored = rows.execute("SELECT run FROM runs WHERE subscription = ?", (self.id,)).fetchone()
             self.run: int = stored[0] if stored else 0
             self.repairs, self.repair_origin = repair_of(rows, name_after_author(wanted), wanted.repair)
@@ -232,8 +224,6 @@ class SubscribedBucket:
         self.incarnation_ns = incarnation_ns
         self._round = self._round + 1
         self._compares = 1
-        rows.execute(f"UPDATE objects SET round = ? WHERE id IN (SELECT id FROM {_STRAYS})", (_UNCONFIRMED, self.id))  # noqa: S608
-        self.has_strays = False
         rows.execute("DELETE FROM changes WHERE subscription = ?", (self.id,))
         self._move(rows, 0)
 
@@ -284,12 +274,8 @@ class SubscribedBucket:
 
         Ignore a change unless its change number proves it newer than what the database has for that object. The saved
         position in the publisher's change log does not advance, so the publisher is still asked for these changes.
-        A later change log proves no order, so it only adds objects at unknown keys.
         """
         with self._database.change() as rows:
-            for change, signature in changes:
-                if self._round and change.incarnation_ns > self.incarnation_ns and not change.is_gone:
-                    self._add_stray(rows, change, signature)
             if self._compares and self._round > 1:  # stored change numbers are not comparable during a resync
                 return
             for change, signature in changes:
@@ -299,23 +285,8 @@ class SubscribedBucket:
                     "SELECT coalesce(max(number), 0) FROM changes WHERE subscription = ? AND key = ?",
                     (self.id, change.key),
                 ).fetchone()
-                is_newer = change.incarnation_ns == self.incarnation_ns and change.number > max(known, self.number)
-                if is_newer and not self._is_stray(rows, change.key):
+                if change.incarnation_ns == self.incarnation_ns and change.number > max(known, self.number):
                     self._record_change(rows, change, signature, _UNCONFIRMED)
-
-    def _is_stray(self, rows: sqlite3.Connection, key: str) -> bool:
-        query = "SELECT 1 FROM objects WHERE subscription = ? AND key = ? AND +round = ?"
-        return self.has_strays and bool(rows.execute(query, (self.id, key, _STRAY)).fetchone())
-
-    def _add_stray(self, rows: sqlite3.Connection, change: Change, signature: bytes) -> None:
-        added = rows.execute(
-            "INSERT OR IGNORE INTO objects (subscription, key, number, round, size, root, headers, signature, state)"
-            " SELECT ?, ?, ?, ?, ?, ?, ?, ?, ? WHERE NOT EXISTS"
-            " (SELECT 1 FROM changes WHERE subscription = ? AND key = ?)",
-            (self.id, change.key, change.number, _STRAY, change.size, change.root, json.dumps(change.headers),
-             signature, WANTED, self.id, change.key),
-        )  # fmt: skip
-        self.has_strays |= bool(added.rowcount)
 
     def _record_change(self, rows: sqlite3.Connection, change: Change, signature: bytes, round_: int) -> None:
         rows.execute(

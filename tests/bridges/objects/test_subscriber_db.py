@@ -48,18 +48,6 @@ def test_a_holder_cannot_turn_time_back(notes):
     assert wanted(notes)[0].root == NEW
 
 
-def test_another_log_only_adds_unknown_keys_and_only_if_it_is_later(notes):
-    notes.begin_anew(7)
-    notes.note([change(4, "a", OLD), change(5, "b", OLD)], 5, is_all=True)
-    notes.note_handed_on([change(9, "older", OLD, 6)])
-    assert not notes.has_strays
-    notes.note_handed_on([change(1, "a", NEW, 8), change(2, "b", GONE, 8), change(3, "c", NEW, 8)])
-    notes.note_handed_on([change(6, "c", GONE)])
-    assert {one.key: one.root for one in wanted(notes)} == {"a": OLD, "b": OLD, "c": NEW}
-    assert [number for number, _, _ in notes.signed_changes(0, 10)] == [4, 5]
-    assert (notes.incarnation_ns, notes.number, notes.has_strays) == (7, 5, True)
-
-
 def test_what_only_a_holder_has_told_goes_when_the_author_does_not_know_it(notes):
     """And it is not handed on any more."""
     notes.note_handed_on([change(1, "a", OLD), change(2, "b", OLD)])

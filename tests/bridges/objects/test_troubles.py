@@ -269,33 +269,3 @@ async def test_a_folder_that_takes_no_file(store, three):
             await until(lambda: str(path) in part.last_error)  # noqa: B023
             path.unlink()
         await until(lambda: follower.notes.totals().held == 1 and not follower.last_error)
-
-
-async def test_a_mirror_with_a_later_log_adds_objects_and_changes_none(store, three):
-    a, b, c = three
-    before = {"changed": b"1", "deleted": b"2"}
-    for key, content in before.items():
-        await store.put(a.bucket, key, content)
-    async with a.publishing(a.bucket), c.following(a, a.bucket, c.bucket) as follower:
-        await until(lambda: follower.is_complete)
-    first_folder = a.folder
-    a.folder /= "new"
-    await store.delete(a.bucket, "deleted")
-    await store.put(a.bucket, "changed", b"3")
-    await store.put(a.bucket, "added", b"4")
-    c.cut_off = {1}
-    async with (
-        a.publishing(a.bucket),
-        b.following(a, a.bucket, b.bucket, readers=None),
-        c.following(a, a.bucket, c.bucket, also=(2,)) as follower,
-    ):
-        await holds(follower, 3)
-        await becomes(store, c.bucket, before | {"added": b"4"})
-        assert "numbering" in follower.last_error
-    a.folder = first_folder  # a restored log, which never learns of the added object
-    await store.delete(a.bucket, "added")
-    c.cut_off = set()
-    async with a.publishing(a.bucket), c.following(a, a.bucket, c.bucket) as follower:
-        await until(lambda: follower.is_complete)
-        await becomes(store, c.bucket, {"changed": b"3"})
-        assert not follower.notes.has_strays
