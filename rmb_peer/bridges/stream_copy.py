@@ -99,6 +99,7 @@ class StreamCopy:
         """
         if self._saved is None:
             self.progress = await self._record.load([facts.name for facts in await self._targets()], sample)
+            await self._adopt_earlier_loss()
             if self._record.may_lack_predecessor:
                 self._warn("an earlier release left a position with an unknown filter; beginning at `start`")
                 self._note_repeats("an earlier release used an unknown filter: the bridge may skip or copy messages")
@@ -134,6 +135,14 @@ class StreamCopy:
                 await self._pass_removed_end(facts, nanoseconds(last_write))
         if not self._record.is_entered:
             await self.save()
+
+    async def _adopt_earlier_loss(self) -> None:
+        """Make a restore show again if it has lost copies of the subjects that return with this filter."""
+        for earlier in self._record.unwatched:
+            for facts in await self._targets():
+                if facts.retention == "limits" and await self._went_back(facts, earlier):
+                    self.progress.adopt_writes(earlier)
+                    return
 
     async def _pass_removed_end(self, target: StreamFacts, last_write_ns: int) -> None:
         """Leave out the last copies that a restored target had received and removed, which no search can find."""
@@ -236,7 +245,7 @@ class StreamCopy:
         if self.progress.written and any(facts.name not in self.progress.created for facts in targets):
             return True
         state = (await self._target.connection.client(), targets, dict(self.progress.written))
-        if state != self._checked and any([await self._went_back(facts) for facts in targets]):
+        if state != self._checked and any([await self._went_back(facts, self.progress) for facts in targets]):
             return True
         self._checked = state  # the check reads a whole message, which an idle bridge must not repeat
         return False
@@ -250,19 +259,17 @@ class StreamCopy:
         The messages before that beginning had expired, and do not count as lost.
         """
         progress = self.progress
-        if not await self._went_back(facts):
+        if not await self._went_back(facts, progress):
             return False
         searched = min(progress.local.get(facts.name, 0), facts.last)
         newest = await self._newest_in(facts.name) if facts.retention == "limits" else None
-        # Copying again would repeat finished jobs, or messages that have expired in another target stream.
-        refills = facts.retention == "limits" and progress.written.keys() == {facts.name}
-        if refills:  # first, so that a failure leaves the loss to be found again
-            await self._record.refill_predecessors()
         progress.local[facts.name] = 0
         progress.chunks_checked = 0
         progress.written_ns.pop(facts.name, None)
         if progress.written.pop(facts.name, None) is None:
             return False
+        # Copying again would repeat finished jobs, or messages that have expired in another target stream.
+        refills = facts.retention == "limits" and not progress.written
         self._counts["target recreated"] += 1
         self._warn("a target stream was recreated or restored", target=facts.name, copying_again=refills)
         if refills:
@@ -274,7 +281,7 @@ class StreamCopy:
             if newest is not None and progress.return_to(newest):
                 progress.local[facts.name] = searched
                 return False
-            progress.refill()
+            progress.restart(progress.first_start, is_repeat=False)
         else:
             progress.lost = facts.name
         return refills and progress.created.get(facts.name) == facts.incarnation_ns and facts.first > 1
@@ -290,13 +297,12 @@ class StreamCopy:
                     newest = record
         return newest
 
-    async def _went_back(self, facts: StreamFacts) -> bool:
-        """Return whether a target stream was restored or recreated since this copy last wrote to it.
+    async def _went_back(self, facts: StreamFacts, progress: Progress) -> bool:
+        """Return whether a target stream was restored or recreated since `progress` last wrote to it.
 
         Other writers may have filled it again, so the message at the last written sequence decides. A newer creation
         time alone is not proof, because NATS can change it for an existing stream.
         """
-        progress = self.progress
         name = facts.name
         if facts.retention != "limits":
             await self._writers.tell_others(name)

@@ -62,6 +62,7 @@ class StreamRecord:
         is_entered: whether the record lists this subscription as current.
         is_blank: neither this subscription nor a predecessor has left a position.
         unsearched: until then, `Progress.local` of each predecessor, which may have stored more after its last save.
+        unwatched: the predecessors whose subjects return. Nobody has refilled those after a restore of the target.
         may_lack_predecessor: an earlier release has copied this stream with a filter that could not be found.
     """
 
@@ -75,6 +76,7 @@ class StreamRecord:
         self.is_blank = False
         self.is_entered = False
         self.unsearched: list[dict[str, int]] = []
+        self.unwatched: list[Progress] = []
         self.may_lack_predecessor = False
 
     async def load(self, targets: Collection[str], sample: Sample | None) -> Progress:
@@ -93,7 +95,9 @@ class StreamRecord:
             return earlier[0][1]
         if sample is not None and all(entry.scope.subject != self._own.scope.subject for entry, _ in earlier):
             earlier = [*await self._edited(targets, sample), *earlier]
-        self.unsearched = [one.local for entry, one in earlier if entry.is_current or one.awaits_start]
+        self.unsearched = [one.local for entry, one in earlier if entry.is_current]
+        is_wider = bool(earlier) and not earlier[-1][0].scope.includes(self._own.scope)
+        self.unwatched = [one for _, one in earlier[:-1] if is_wider and one.written]
         self.is_blank = not earlier and not self.may_lack_predecessor
         progress = inherited(self._own.scope, await self._start(), [(entry.scope, one) for entry, one in earlier])
         for entry in () if earlier else former:  # the target would drop messages with the ids of that copy
@@ -133,15 +137,6 @@ class StreamRecord:
             await self._positions.save(self._name, json.dumps([*entries, self._own]))
         self.is_entered = True
         self.unsearched = []
-
-    async def refill_predecessors(self) -> None:
-        """Record that the target has lost copies, also for the earlier filters, which may be used again."""
-        for entry in filter(self._is_related, await self._entries()):
-            if not entry.is_current and (text := await self._positions.load(entry.name)):
-                progress = Progress.from_text(text)
-                progress.refill()
-                progress.local = dict.fromkeys(progress.local, 0)
-                await self._positions.save(entry.name, progress.to_text())
 
     async def authors(self) -> list[bytes]:
         """Return the keys with which the publisher has signed, the current one last."""

@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from rmb_peer.bridges.core.start import NEW
+from rmb_peer.bridges.core.start import ALL, NEW
 from rmb_peer.bridges.message_server import Publication
 from tests.bridges.test_discontinuities import copy_through
 from tests.bridges.test_replication import back_up, holds, pair, recreate, restore, short_pauses, write
@@ -86,3 +86,60 @@ async def test_a_filter_that_returns_gets_what_a_restore_has_lost_meanwhile(pair
     await write(source, [6], "s.b")
     async with target.following(source, "s.>", **options):
         await holds(target, [*before, 5, 3, 6])
+
+
+@pytest.mark.parametrize("first", ["s.>", "s.b"])
+async def test_a_wider_filter_notices_what_only_an_earlier_one_has_lost(pair, first):
+    """The filter changes in the same stop as the restore, so the first one never sees that."""
+    source, target = pair
+    await recreate(target, duplicate_window=10**8)
+    await write(source, [0], "s.b")
+    await copy_through(source, target, 1, first)
+    back_up(target)
+    await write(source, [1], "s.b")
+    await copy_through(source, target, 2, first)
+    await restore(target)
+    await write(source, [2, 3])
+    await copy_through(source, target, 4, "s.a")
+    await write(source, [4])
+    async with target.following(source, "s.>"):
+        await holds(target, [0, 2, 3, 1, 4])
+
+
+async def test_a_filter_that_returns_repeats_nothing_that_the_backup_had(pair):
+    source, target = pair
+    await recreate(target, duplicate_window=10**8)
+    await write(source, [0], "s.b")
+    await copy_through(source, target, 1)
+    back_up(target)
+    await write(source, [1])
+    await copy_through(source, target, 2, "s.a")
+    await restore(target)
+    await write(source, [2])
+    await copy_through(source, target, 3, "s.a")
+    await target.connection.api("STREAM.PURGE.S")
+    await write(source, [3], "s.b")
+    async with target.following(source, "s.>"):
+        await holds(target, [3])
+
+
+async def test_a_restore_brings_no_history_of_subjects_that_were_added_as_new(pair):
+    source, target = pair
+    await recreate(target, duplicate_window=10**8)
+    await write(source, [9], "s.a")
+    async with target.following(source, "s.a", start=NEW) as follower:
+        await until(lambda: "S" in follower.copies and follower.copies["S"].confirmed == 1)
+        await write(source, [0])
+        await write(source, [1], "s.b")
+        await write(source, [2])
+        await until(lambda: follower.copies["S"].confirmed == 4)
+    await target.connection.api("STREAM.PURGE.S", {"keep": 1})
+    back_up(target)
+    async with target.following(source, "s.>", start=NEW) as follower:
+        await until(lambda: "S" in follower.copies and follower.copies["S"].confirmed == 4)
+        await until(lambda: follower.copies["S"].progress.start == ALL)
+        await write(source, [3], "s.b")
+        await until(lambda: follower.copies["S"].confirmed == 5)
+    await restore(target)
+    async with target.following(source, "s.>", start=NEW):
+        await holds(target, [2, 3])

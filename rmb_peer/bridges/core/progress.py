@@ -297,11 +297,6 @@ class Progress:
         )
 
     @property
-    def awaits_start(self) -> bool:
-        """Whether copying has been restarted, or has not begun."""
-        return self.position == Position()
-
-    @property
     def first_start(self) -> Start:
         """Where the subscription once began."""
         return Start(time_ns=self.floor_ns + 1) if self.floor_ns else ALL
@@ -462,9 +457,12 @@ class Progress:
             self.lost = ""
             self.rejected = []
 
-    def refill(self) -> None:
-        """Begin again where the subscription once began, because a target has lost messages."""
-        self.restart(self.first_start, is_repeat=False)
+    def adopt_writes(self, other: "Progress") -> None:
+        """Take over a predecessor's record of its last writes, by which a restored target is noticed."""
+        self.local = dict(other.local)
+        self.written = dict(other.written)
+        self.written_ns = dict(other.written_ns)
+        self.created = dict(other.created)
 
     def pass_expired(self, oldest: Record) -> None:
         """Leave out what a restored target had dropped before its `oldest` copy, but no subject that came later."""

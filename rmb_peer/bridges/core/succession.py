@@ -8,7 +8,7 @@ from typing import NamedTuple
 from rmb_peer.bridges.core.coverage import Mark, is_within
 from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.progress import Progress, Sequences
-from rmb_peer.bridges.core.start import ALL, Start
+from rmb_peer.bridges.core.start import ALL, NEW, Start
 from rmb_peer.bridges.core.subjects import intersection, mapped, overlap, without_covered
 
 
@@ -39,8 +39,8 @@ def inherited(scope: Scope, start: Start, earlier: Sequence[tuple[Scope, Progres
     latest_scope, latest = earlier[-1]
     progress = deepcopy(latest)
     writer = next((other for _, other in reversed(earlier) if other.written or other.lost), latest)
-    for name in ("local", "written", "written_ns", "created", "lost"):  # by which a restored target is noticed
-        setattr(progress, name, deepcopy(getattr(writer, name)))
+    progress.adopt_writes(writer)
+    progress.lost = writer.lost
     coverage = progress.coverage
     coverage.marks = []
     for other_scope, other in earlier:
@@ -54,9 +54,9 @@ def inherited(scope: Scope, start: Start, earlier: Sequence[tuple[Scope, Progres
         coverage.share = share
     else:
         coverage.share = ()
-        pending = (other.start for other_scope, other in earlier if other.awaits_start and other_scope.includes(scope))
-        _note_addition(progress, [one for other in earlier for one in (_mark(*other), other[1].narrowest)])
-        _go_back(progress, scope, next(pending, start))
+        if start != NEW or len(earlier) > 1:  # otherwise no older message is added
+            _note_addition(progress, [one for other in earlier for one in (_mark(*other), other[1].narrowest)])
+        _go_back(progress, scope, start)
     return progress
 
 
