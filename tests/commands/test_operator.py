@@ -23,7 +23,7 @@ from tests.support.ports import CLOSED
 from tests.support.processes import Ended, exit_code, run_here, run_peer
 from tests.support.programs import Network, network
 from tests.support.shared_network import shared_network, tidy_network
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.slow
 
@@ -63,6 +63,7 @@ async def test_where_a_message_is_on_both_sides_and_after_a_kill(net: Network) -
     async with asyncio.timeout(PATIENCE_S):  # a kill loses what was noted in the last moments
         while b'"sealed"' not in (await run_here(main, "where", "mine", "--json", *redis)).out:
             await asyncio.sleep(0.05)  # polls what a real process writes
+    await until(lambda: a.redis.xlen(keys.OUTBOX), equals=0)  # or the next start would send the request again
     await a.gateway.kill()
     killed = await run_here(main, "where", request["ref"], "--json", *redis)
     (story,) = objects(killed)
