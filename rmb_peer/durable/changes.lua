@@ -7,6 +7,7 @@
 local OUTBOX, DEAD = KEYS[1], KEYS[2]
 local LARGE, RESPONSES, GONE, SPARE_BYTES_MAX = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4])
 local SPARES, SPARE, TOTALS = DURABLE .. "spares", DURABLE .. "spare:", DURABLE .. "totals"
+local MOVING = DURABLE .. "moving" -- exists only between `dequeue` and `keep_copy`
 local SPARE_OVERHEAD_BYTES, LEADER = 300, "first "
 local QUEUED_BYTES_MAX = 4 * SPARE_BYTES_MAX -- `quota.py`
 local OPTIONAL_REPEATS_MAX = 16
@@ -29,8 +30,10 @@ end
 
 function actions.dequeue(id, hold)
   dequeued = id
-  if hold then held = (redis.call("GET", DURABLE .. "message:" .. id) or "") .. ORDER_FIELD .. order_of(id) end
-  return durable_remove(id)
+  if hold then redis.call("COPY", DURABLE .. "message:" .. id, MOVING, "REPLACE") end
+  local was_queued = durable_remove(id)
+  if not was_queued then redis.call("UNLINK", MOVING) end
+  return was_queued
 end
 
 function actions.call(...) return redis.call(...) ~= 0 end
@@ -101,13 +104,21 @@ local function trim_spares()
   end
 end
 
--- Stores the held value.
-function actions.keep_spare(name, until_s)
+-- Replaces a spare value with one of `size` bytes, if that fits. The other arguments are the command that writes it.
+local function add_spare(name, until_s, size, ...)
   actions.drop_spare(name)
-  if #held + SPARE_OVERHEAD_BYTES > spare_bytes_max(name) then return end
-  redis.call("SET", SPARE .. name, held)
+  if size + SPARE_OVERHEAD_BYTES > spare_bytes_max(name) then return end
+  redis.call(...)
   redis.call("ZADD", SPARES, until_s, name)
-  redis.call("HINCRBY", TOTALS, "spare", #held + SPARE_OVERHEAD_BYTES)
+  redis.call("HINCRBY", TOTALS, "spare", size + SPARE_OVERHEAD_BYTES)
+end
+
+-- Stores the dequeued message. SET would add its payload to the append-only file again, and RENAME would keep the
+-- doubled allocation that APPEND leaves.
+function actions.keep_copy(name, until_s)
+  local size = redis.call("APPEND", MOVING, ORDER_FIELD .. order_of(dequeued))
+  add_spare(name, until_s, size, "COPY", MOVING, SPARE .. name, "REPLACE")
+  redis.call("UNLINK", MOVING)
 end
 
 -- Makes a delivered message the one whose outcome the repeats of its key get. An earlier one may still be awaited: the
@@ -130,7 +141,7 @@ end
 -- If the message `name` still leads its key, stores the held outcome and makes the repeats due.
 function actions.release(group, deadlines, name, spare, until_s)
   if redis.call("SREM", group, LEADER .. name) == 0 then return end
-  actions.keep_spare(spare, until_s)
+  add_spare(spare, until_s, #held, "SET", SPARE .. spare, held)
   for _, member in ipairs(redis.call("SMEMBERS", group)) do redis.call("ZADD", deadlines, "XX", 0, member) end
   redis.call("DEL", group)
 end

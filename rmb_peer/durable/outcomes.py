@@ -268,7 +268,7 @@ class Outcomes:
         change.do("call", "SET", keys.AWAITED_PREFIX + name, record.SerializeToString())
         change.do("call", "ZADD", keys.AWAITED_DEADLINES, deadline_s, name)
         if keeps_copy:
-            change.do("keep_spare", name, deadline_s)
+            change.do("keep_copy", name, deadline_s)
         if outcome.duplicate:
             group = keys.REPEATS_PREFIX + _key_name(twin, message)
             change.do("follow", group, keys.AWAITED_DEADLINES, name, int(_is_optional(message)))
