@@ -17,7 +17,8 @@ from rmb_peer.px.core.ballot import Ballot
 from rmb_peer.px.core.entries import Batch, Configuration, Nothing, Submission
 from rmb_peer.px.core.events import Checkpoint, Marked, Promised, Stored
 from rmb_peer.px.core.messages import Chosen
-from rmb_peer.px.recovery import Recovery
+from rmb_peer.px.recovery import Recovery, keep_what_is_whole
+from rmb_peer.px.storage import blocks
 from rmb_peer.px.storage.history import Missing, onlooker, replay
 from rmb_peer.px.storage.reader import BEGINNING, Archive
 from rmb_peer.px.storage.verify import check
@@ -302,3 +303,42 @@ def test_a_folder_has_one_owner(tmp_path) -> None:
     again = Journal(tmp_path, "a")
     assert again.identity == first.identity
     again.close()
+
+
+def logged(caplog) -> list[dict]:
+    return [record.fields for record in caplog.records]
+
+
+@pytest.mark.parametrize("room", [b"", bytes(4096)], ids=["closed", "preallocated"])
+def test_an_unreadable_end_is_kept_and_reported(tmp_path, caplog, room) -> None:
+    """A bad last sector looks like a torn write, but can hold confirmed messages."""
+    filled(tmp_path)
+    path = tmp_path / "00000001.px"
+    path.write_bytes(original := path.read_bytes()[:-200] + b"?" * 200 + room)
+    reopened(tmp_path)
+    (kept,) = tmp_path.glob("*.damaged")
+    assert path.read_bytes() + kept.read_bytes() == original
+    assert logged(caplog) == [{"file": str(path), "from_byte": path.stat().st_size, "kept_in": str(kept)}]
+
+
+def test_preallocated_space_is_neither_kept_nor_reported(tmp_path, caplog) -> None:
+    filled(tmp_path)
+    with (tmp_path / "00000001.px").open("ab") as file:
+        file.write(bytes(4096))
+    reopened(tmp_path)
+    assert (list(tmp_path.glob("*.damaged")), logged(caplog)) == ([], [])
+
+
+def test_a_repair_syncs_the_original_first_and_says_what_it_drops(tmp_path, caplog, monkeypatch) -> None:
+    filled(tmp_path)
+    path, kept = tmp_path / "00000001.px", tmp_path / "00000001.px.damaged"
+    flip(path, 1000)
+    original, member, at_sync = path.read_bytes(), onlooker(), {}
+    monkeypatch.setattr(blocks, "sync_file", lambda file: at_sync.update({os.fstat(file).st_ino: path.stat()}))
+    with closing(Journal(tmp_path, "a")) as journal:
+        with pytest.raises(Damaged):
+            list(member.restore(journal.read()))
+        keep_what_is_whole(journal, member, None)
+    assert kept.read_bytes() == original
+    assert [at_sync[one.stat().st_ino].st_size for one in (kept, tmp_path)] == [len(original)] * 2
+    assert logged(caplog) == [{"after_message": member.replica.state.number, "kept_in": str(kept)}]

@@ -185,7 +185,12 @@ class Journal:
         self.write_snapshot(start, checkpoint)
         for segment in self.archive.numbered(SEGMENT):
             if damage.segment <= segment < start.segment:
-                shutil.copy(self._path(segment), self._path(segment, f"{SEGMENT}.damaged"))
+                kept = self._path(segment, f"{SEGMENT}.damaged")
+                shutil.copy(self._path(segment), kept)
+                sync_path(kept)
+                sync_path(self.folder)
+                text = "dropping the later messages of a damaged journal; keep the copy unless another member has them"
+                event(_log, logging.ERROR, text, after_message=start.number, kept_in=str(kept))
                 os.truncate(self._path(segment), damage.end if segment == damage.segment else 0)
 
     def _reach(self, end: End) -> None:
@@ -198,6 +203,7 @@ class Journal:
         """
         segment, begin, end, _ = self._end
         self._switch_to(os.open(self._path(segment), os.O_RDWR))
+        self._keep_unreadable_end()
         os.ftruncate(self._file, end)
         os.lseek(self._file, begin, os.SEEK_SET)
         write_all(self._file, os.pread(self._file, end - begin, begin))
@@ -207,6 +213,18 @@ class Journal:
         for pattern in (IDENTITY, f"*.{SNAPSHOT}"):
             remove_unfinished(self.folder, pattern)
         sync_path(self.folder)
+
+    def _keep_unreadable_end(self) -> None:
+        """Copy what follows the last intact block, because damage to the last sector looks like a torn write."""
+        path = self._path(self._end.segment)
+        with path.open("rb") as file:
+            file.seek(self._end.end)
+            rest = file.read()
+        if rest.strip(b"\0"):
+            kept = path.with_suffix(f".end-{secrets.token_hex(4)}.damaged")
+            write_durably(kept, [rest])
+            text = "dropping the unreadable end of the journal; after a crash, this is a write that was never confirmed"
+            event(_log, logging.WARNING, text, file=str(path), from_byte=self._end.end, kept_in=str(kept))
 
     # --- writing ------------------------------------------------------------------------------------------------------
 
