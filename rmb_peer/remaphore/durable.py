@@ -278,7 +278,7 @@ class DurableMessages:
             has = durations.show(self._kept_ns)
             raise Denied(
                 f"cannot keep for {wanted}: the bucket {self._has.name} was made for {has}; ask for less, or delete it "
-                f"({self._has.why_not_changed})"
+                f"and lose its retained signals ({self._has.why_not_changed})"
             )
         config = self._has.config
         if _claim_room(config) and self._has.size_bytes + len(encoded) > message_bytes_max(config):
