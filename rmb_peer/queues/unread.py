@@ -91,7 +91,7 @@ class UnreadResponses:
         if not (found := await self._store.run(self._script, (name, expired))):
             return None
         length, oldest, state = found
-        if state == expired:
+        if expired and state == expired:
             self._deleted += length
             return None
         oldest_since_s = last.oldest_since_s if oldest == last.oldest else now_s
