@@ -41,6 +41,7 @@ GROUPS = {
         "dead": "list, show, retry and purge dead letters",
         "backup": "back up a running gateway to a file",
         "restore": "restore a backup into an empty Redis",
+        "repair": "repair the append-only file of a Redis that does not start",
     },
     "replicate data": {
         "bridge": "replicate NATS streams and S3 buckets between sites",

@@ -1,8 +1,4 @@
-"""Valkey's append-only file: when to compact it, the disk space reserved for it, and its repair after a power cut.
-
-Valkey drops an unfinished command or transaction at the end of the file by itself. But some file systems store a
-file's new size before its content, and Valkey does not start with the zero bytes that this leaves.
-"""
+"""Valkey's append-only file: when to compact it, and the disk space reserved for it."""
 
 import os
 import re
@@ -12,9 +8,6 @@ from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO
-
-_INCREMENTAL = re.compile(rb"(?m)^file ([\w.]+) seq \d+ type i\b")
-_BLOCK_BYTES = 64 * 1024
 
 OVERSIZED_BYTES_MIN = 16 * 1024 * 1024
 OVERSIZED_FACTOR = 8
@@ -61,32 +54,3 @@ def is_oversized(info: bytes, room_bytes: int) -> bool:
         return False
     fills_disk = size_bytes > max(room_bytes // 2, 2 * data_bytes)
     return fills_disk or (is_healthy and size_bytes > max(OVERSIZED_BYTES_MIN, OVERSIZED_FACTOR * data_bytes))
-
-
-def trim_zeros(directory: Path) -> int:
-    """Remove the zero bytes at the end of the newest file in a stopped server's directory, and return their number.
-
-    Every command ends with a line break, so no complete one is affected.
-
-    Raises:
-        OSError: the file cannot be read or changed.
-    """
-    try:
-        names = _INCREMENTAL.findall((directory / "appendonly.aof.manifest").read_bytes())
-        if not names:
-            return 0
-        descriptor = os.open(directory / names[-1].decode(), os.O_RDWR | os.O_NOFOLLOW)
-    except OSError:
-        return 0  # a first start, or a problem that the server reports
-    try:
-        size = end = os.fstat(descriptor).st_size
-        while end:
-            start = max(0, end - _BLOCK_BYTES)
-            end = start + len(os.pread(descriptor, end - start, start).rstrip(b"\0"))
-            if end > start:
-                break
-        if end < size:
-            os.ftruncate(descriptor, end)
-        return size - end
-    finally:
-        os.close(descriptor)

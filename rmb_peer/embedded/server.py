@@ -11,9 +11,8 @@ import shutil
 import signal
 import sys
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import BinaryIO, ClassVar, Self
 
@@ -48,16 +47,6 @@ POLL_S = 0.01
 
 _LOADING_POLL_S = 0.1
 _START_ATTEMPTS_MAX = 3
-
-
-def _prepare_child(tie: Callable[[], None] | None) -> None:
-    """Prepare a server's child process before exec: set a umask that keeps its files private, and call `tie`, if given.
-
-    `tie` makes the child exit when its parent does.
-    """
-    os.umask(OTHERS)
-    if tie is not None:
-        tie()
 
 
 def _without_rmb_variables(variables: Mapping[str, str]) -> dict[str, str]:
@@ -179,6 +168,11 @@ class EmbeddedServer(ABC):
         This is safe because the caller holds the directory lock, so no running program owns that server.
         """
 
+    def _prepare_child(self) -> None:
+        """Run in the server's process before exec: keep its files private, and make it exit with its parent."""
+        os.umask(OTHERS)
+        end_with_parent()
+
     async def _spawn(self) -> None:
         words, variables = self._command()
         if (owner := self._owner) is not None:
@@ -192,7 +186,7 @@ class EmbeddedServer(ABC):
             stdout=asyncio.subprocess.DEVNULL,
             stderr=asyncio.subprocess.DEVNULL,
             start_new_session=True,  # Ctrl-C reaches only the parent, which stops the server gracefully
-            preexec_fn=partial(_prepare_child, end_with_parent),
+            preexec_fn=self._prepare_child,
         )
         try:
             await self._until_ready(self._process)

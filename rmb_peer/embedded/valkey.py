@@ -15,10 +15,12 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Literal, Self
 
-from rmb_peer.embedded.append_only_file import RESERVE_BYTES_MAX, Reserve, is_oversized, trim_zeros
+from rmb_peer.embedded.append_only_file import RESERVE_BYTES_MAX, Reserve, is_oversized
 from rmb_peer.embedded.folder import EmbeddedServerFailed as EmbeddedServerFailed
 from rmb_peer.embedded.folder import free_port, make_folder
+from rmb_peer.embedded.repair import close_gap, damaged_files, describe_loss, trim_zeros
 from rmb_peer.embedded.server import POLL_S, START_S_MAX, STOP_S_MAX, EmbeddedServer
+from rmb_peer.embedded.short_writes import deny_truncation
 from rmb_peer.embedded.valkey_socket import checked_url_in as checked_url_in
 from rmb_peer.embedded.valkey_socket import planted_socket, socket_path
 from rmb_peer.embedded.valkey_socket import url_in as url_in
@@ -61,8 +63,6 @@ _ANSWER_BYTES_MAX = 64 * 1024
 _LOADED_PERCENT = re.compile(rb"loading_loaded_perc:([\d.]+)")
 _USED_BYTES = re.compile(rb"used_memory:(\d+)")
 _UNWRITTEN_BYTES = re.compile(rb"aof_buffer_length:(\d+)")
-_DAMAGED = re.compile(r"Bad file format reading the append only file ([\w.]+\.incr\.aof):[^#]*$")
-"""Matches only the last line of the log: earlier ones may be from before a repair."""
 _LOG = get_logger("embedded")
 
 STORE_FOLDER = "appendonlydir"
@@ -197,9 +197,40 @@ class EmbeddedValkey(EmbeddedServer):
         if zeros:
             text = "the append-only file ended in zero bytes, as after a power cut; they were removed"
             self._report(text, logging.WARNING, bytes=zeros)
-        await super()._spawn()
+        try:
+            await super()._spawn()
+        except EmbeddedServerFailed:
+            if not self._close_gaps():
+                raise
+            await super()._spawn()
         if is_new:
             sync_directory(self.folder)  # Valkey syncs only the directory that it has created in this one
+
+    def _close_gaps(self) -> bool:
+        """Close the gaps that a full disk has left in the append-only files, and return whether there were any.
+
+        Raises:
+            EmbeddedServerFailed: a repair would drop data, or the files cannot be changed.
+        """
+        start = f"valkey in {self.folder} exited during startup: its append-only file"
+        try:
+            with as_owner(self.folder):
+                damaged = damaged_files(self.folder / STORE_FOLDER)
+                if losses := "; ".join(filter(None, (describe_loss(*file) for file in damaged.items()))):
+                    raise EmbeddedServerFailed(
+                        f"{start} is damaged. A repair drops {losses}. It keeps all other writes, and the original "
+                        f"file. Restore a backup, or run: rmb-peer repair {shlex.quote(str(self.folder))}"
+                    )
+                for path, (gap,) in damaged.items():
+                    close_gap(path, gap)
+                    self._report("closed a gap of zero bytes, as left by a full disk", logging.WARNING, file=path.name)
+        except OSError as error:
+            raise EmbeddedServerFailed(f"{start} cannot be repaired: {error}. Fix that, and start again") from None
+        return bool(damaged)
+
+    def _prepare_child(self) -> None:
+        super()._prepare_child()
+        deny_truncation()
 
     def _command(self) -> tuple[list[str], dict[str, str]]:
         if self.port == 0:
@@ -235,15 +266,6 @@ class EmbeddedValkey(EmbeddedServer):
             return (
                 f"cannot listen: port {self.port} is in use, perhaps by another Redis. Use that one, or another port "
                 'with the setting `redis = "embedded:PORT"`'
-            )
-        if damaged := _DAMAGED.search(self._log_tail()):
-            store = self.folder.absolute() / STORE_FOLDER
-            # The server is also the repair program, if it is started under that name.
-            name = Path(_binary()).name.replace("server", "check-aof")
-            repair = ["bash", "-c", f'exec -a {name} "$0" --fix "$1"', _binary(), str(store / damaged[1])]
-            return (
-                f"exited during startup: its append-only file is damaged. Restore a backup, or keep a copy of {store} "
-                f"and cut the file at the damage, which drops all later writes: {shlex.join(repair)}"
             )
         return super()._why_ended()
 

@@ -37,6 +37,7 @@ WITHOUT_SITE = {
     "completion": "prints a script",
     "px": "has its own configuration",
     "bao": "works on files",
+    "repair": "takes the data directory of a gateway, relay or Redis",
     "keys new": "creates an identity",
     "service remove": "knows a service by its name",
 }

@@ -148,21 +148,6 @@ async def test_a_failing_start_says_why(tmp_path: Path) -> None:
         await EmbeddedValkey.start(tmp_path)
 
 
-async def test_a_damaged_file_is_repaired_by_the_command_in_the_error(tmp_path: Path) -> None:
-    """The wheel has no `valkey-check-aof`, and that of Valkey 9.1 rejects the manifest that the server names."""
-    folder = tmp_path / "it's data"
-    async with valkey(folder) as (_, client):
-        await client.set("k", "v")
-    (file,) = folder.glob("appendonlydir/*.incr.aof")
-    file.write_bytes(file.read_bytes() + b"damage\r\n")
-    with pytest.raises(EmbeddedServerFailed, match="is damaged") as failed:
-        await EmbeddedValkey.start(folder)
-    command = str(failed.value).partition("later writes: ")[2]
-    await asyncio.to_thread(subprocess.run, command, shell=True, input=b"y\n", check=True, timeout=PATIENCE_S)
-    async with valkey(folder) as (_, client):
-        assert await client.get("k") == b"v"
-
-
 def test_a_full_disk_is_named(tmp_path: Path) -> None:
     """The server cannot write the reason into its log."""
     if not own_network.is_possible():

@@ -140,6 +140,12 @@ async def the_image_is_intact(reader, code):
     shutil.copy(reader.world.root / "mnt/copy/disk.img", reader.directory)
 
 
+@before(r"^rmb-peer repair ")
+async def the_store_is_damaged(reader, code):
+    reader.write("rmb-data/appendonlydir/appendonly.aof.manifest", "file appendonly.aof.1.incr.aof seq 1 type i\n")
+    reader.write("rmb-data/appendonlydir/appendonly.aof.1.incr.aof", "damage")
+
+
 @before(r"from calc import")
 async def the_service_is_a_module(reader, code):
     reader.write("calc.py", next(one.code for one in examples_of(reader.source) if "service.run()" in one.code))

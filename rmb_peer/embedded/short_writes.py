@@ -1,0 +1,38 @@
+"""Keeps Valkey from damaging its append-only file on a full disk.
+
+After a short write, Valkey 9.1 and Redis 7.0 truncate the file, but keep their offset in it if they have compacted it
+before. The next write then leaves a gap, and the next truncation cuts off as many bytes of stored commands.
+If `ftruncate` fails, they keep the short write and append the rest later. They need that call for nothing else.
+"""
+
+import ctypes
+import errno
+import os
+import struct
+import sys
+
+_FTRUNCATE = {"x86_64": (0xC000003E, 77), "aarch64": (0xC00000B7, 46)}
+"""The kernel's id of each architecture, and the number of the system call there."""
+
+_LOAD, _JUMP_IF_EQUAL, _RETURN = 0x20, 0x15, 0x06
+_CALL_OFFSET, _ARCHITECTURE_OFFSET = 0, 4
+_FAIL, _ALLOW = 0x00050000, 0x7FFF0000
+_PR_SET_SECCOMP, _PR_SET_NO_NEW_PRIVS, _MODE_FILTER = 22, 38, 2
+
+
+def deny_truncation() -> None:
+    """Make `ftruncate` fail in this process and the programs that it starts, if the system has seccomp filters."""
+    if sys.platform == "linux" and os.uname().machine in _FTRUNCATE:
+        architecture, call = _FTRUNCATE[os.uname().machine]
+        steps = (
+            (_LOAD, 0, 0, _ARCHITECTURE_OFFSET),
+            (_JUMP_IF_EQUAL, 0, 3, architecture),
+            (_LOAD, 0, 0, _CALL_OFFSET),
+            (_JUMP_IF_EQUAL, 0, 1, call),
+            (_RETURN, 0, 0, _FAIL | errno.EPERM),
+            (_RETURN, 0, 0, _ALLOW),
+        )
+        code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
+        prctl = ctypes.CDLL(None).prctl
+        prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
+        prctl(_PR_SET_SECCOMP, _MODE_FILTER, struct.pack("HP", len(steps), ctypes.addressof(code)), 0, 0)
