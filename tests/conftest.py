@@ -56,9 +56,15 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return is_left_out(collection_path, config) or None
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--part", default="1/1", metavar="K/N", help="run every Nth test file, beginning with the Kth")
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """The slowest files begin first; all else stays in its order."""
-    items.sort(key=lambda item: rank(item.path))
+    part, parts = map(int, config.getoption("--part").split("/"))
+    files = set(sorted({item.path for item in items})[part - 1 :: parts])
+    items[:] = sorted((item for item in items if item.path in files), key=lambda item: rank(item.path))
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:

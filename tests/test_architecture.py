@@ -288,7 +288,7 @@ def test_the_relay_has_no_circle_of_imports() -> None:
     assert not found, " imports ".join(found)
 
 
-@pytest.mark.slow
+@pytest.mark.smoke
 def test_no_modules_import_each_other_in_a_circle() -> None:
     paths = {module_name(path): path for path in FILES}
     graph = {}

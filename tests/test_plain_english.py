@@ -15,7 +15,7 @@ FIXED = re.compile(r'"(under way|in clear)"|\bmend\b(?=[(=:,)])|(?<=if )mend|PAT
 PATTERNS = ("*.md", "docs/**/*.md", "schemas/*.md", "rmb_peer/**/*.py", "r*/**/*.md", "r*/**/*.lua", "relay/**/*.py")
 
 
-@pytest.mark.slow
+@pytest.mark.smoke
 def test_no_dialect():
     paths = {path for pattern in PATTERNS for path in ROOT.glob(pattern)}
     assert len(paths) > 500

@@ -60,7 +60,7 @@ def snapshot():
     return [line for place in listed() for line in describe(place)]
 
 
-@pytest.mark.slow
+@pytest.mark.smoke
 def test_the_listed_api_is_unchanged():
     assert snapshot() == SNAPSHOT.read_text(encoding="utf-8").splitlines()
 

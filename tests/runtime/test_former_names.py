@@ -97,7 +97,7 @@ def holds(module, name, member, earlier):
     return today is not None and accepts(today, earlier)
 
 
-@pytest.mark.slow
+@pytest.mark.smoke
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 def test_every_released_name_is_there_and_takes_its_arguments():
     """Give a moved or renamed name a line in `rmb_peer/runtime/former_names.txt`, and a new parameter a default."""

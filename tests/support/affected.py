@@ -1,0 +1,114 @@
+"""Prints the tests that the changes since a revision can break: `python -m tests.support.affected REVISION`.
+
+A change that no rule here knows selects everything, as does one to the code that all messages pass through.
+"""
+
+import re
+import subprocess
+import sys
+from functools import cache
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+
+EVERYTHING = "tests"
+ALWAYS = r"tests/(test_(?!helm|parsing_memory|forks)|runtime/test_former_names|manual/test_marks|schemas/)"
+"""The checks of the whole tree: imports, wording, links and released names."""
+
+FEATURES = {
+    # the start of a path below rmb_peer/: words in the names of its tests, pages and help texts
+    "bridges/|commands/(bridge|rhio)": "bridge|rhio|s3",
+    "bao/|commands/bao": "bao|bridges/objects",
+    "remaphore/": "remaphore",
+    "px/|commands/px": "px|order|replicated|shared.registry",
+    "order/|(commands|sdk)/order": "order",
+    "gossip/|(commands|sdk)/topic": "gossip|topic|direct",
+    "direct/": "direct",
+    "http/|connections/|commands/(proxy|forward|tunnel)": "(?<!relay/)(http|connections)|proxy|forward|tunnel|tcp",
+    "durable/|commands/(send|cancel)": "durable|send|cancel|dead|full_redis",
+    "streaming/": "(?<!bridges/test_)stream|tests/http|tests/connections",
+    "apps/|commands/app": "app|workers",
+    "testing/": "testing",
+}
+OTHER_FILES = {
+    "examples/": "workers|example|worker|connect-your",
+    "deploy/|Dockerfile|docker-compose": "helm|deployment|kubernetes|docker|service",
+}
+
+
+@cache
+def _sources():
+    return {str(path.relative_to(ROOT)): path.read_text(encoding="utf-8") for path in ROOT.glob("tests/**/*.py")}
+
+
+def _users(path):
+    """Return the files below tests/ that name a module, to import, patch or run it."""
+    package, _, name = path.removesuffix(".py").removesuffix("/__init__").replace("/", ".").rpartition(".")
+    named = re.compile(rf"{package}\.{name}\b|from {package} import (\([^)]*|.*)\b{name}\b")
+    return {user for user, source in _sources().items() if name in source and named.search(source)}
+
+
+def _with_all_users(path):
+    found, waiting = set(), {path}
+    while waiting:
+        found |= waiting
+        waiting = set().union(*map(_users, waiting)) - found
+    return found
+
+
+def _examples(words):
+    from tests.manual.examples import PARTS, TUTORIAL
+
+    test = "tests/manual/test_{}.py::test_the_examples_work[{}]"
+    tests = {source: test.format(part, source) for part, sources in PARTS.items() for source in sources}
+    tests[TUTORIAL] = "tests/integration/test_tutorial.py"
+    return {test for source, test in tests.items() if re.search(words, source)}
+
+
+def _named(words):
+    return {path for path in _sources() if re.search(words, path)} | _examples(words)
+
+
+def _affected_by(path):
+    if path.endswith(".md") or path.startswith("docs/"):
+        readers = {user for user, source in _sources().items() if path in source and "/manual/" not in user}
+        return readers | _examples(f"^{re.escape(path)}$")
+    if path.startswith("tests/") and path.endswith(".py"):
+        return _with_all_users(path)
+    for start, words in FEATURES.items():
+        if re.match(f"rmb_peer/({start})", path):
+            return _named(words) | _users(path) | _named("tests/commands/test_(every|earlier|loaded|.*help)")
+    for start, words in OTHER_FILES.items():
+        if re.match(start, path):
+            return _named(words)
+    return {EVERYTHING}
+
+
+def _argument(found):
+    """Return what pytest must run for an affected file, or nothing."""
+    path = Path(found.partition("::")[0])
+    if found.startswith("tests/direct/loopback/"):
+        return "tests/direct/test_on_loopback.py"  # starts them in their network namespace
+    if path.name == "conftest.py":
+        return str(path.parent)
+    return found if found == EVERYTHING or (path.match("test_*.py") and str(path) in _sources()) else None
+
+
+def affected(changed):
+    """Return pytest's arguments for the changed paths."""
+    found = set(filter(None, map(_argument, _named(ALWAYS).union(*map(_affected_by, changed)))))
+    wholes = tuple(f"{one}{separator}" for one in found for separator in ("/", "::"))
+    return sorted(one for one in found if not one.startswith(wholes))
+
+
+def changed_since(revision, root=ROOT):
+    """Return the paths that differ from a revision, committed or not."""
+    commands = (
+        ["git", "diff", "-z", "--name-only", "--no-renames", revision, "--"],
+        ["git", "ls-files", "-z", "--others", "--exclude-standard"],
+    )
+    return "".join(subprocess.check_output(words, cwd=root, text=True) for words in commands).split("\0")[:-1]
+
+
+if __name__ == "__main__":
+    print(*affected(changed_since(sys.argv[1])), sep="\n")

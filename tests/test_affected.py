@@ -1,0 +1,44 @@
+"""`.ci/run --since` leaves out only what a change cannot break."""
+
+import re
+import subprocess
+
+import pytest
+
+from tests.support.affected import FEATURES, ROOT, affected, changed_since
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("path", ["pyproject.toml", "rmb_peer/protocol/envelope.py", "tests/support/forks.py", "new"])
+def test_shared_and_unknown_files_select_everything(path):
+    assert affected(["README.md", path]) == ["tests"]
+
+
+@pytest.mark.parametrize(
+    ("path", "expected"),
+    [
+        ("rmb_peer/remaphore/cli.py", "tests/remaphore"),
+        ("rmb_peer/remaphore/cli.py", "tests/manual/test_guides.py::test_the_examples_work[docs/guides/remaphore.md]"),
+        ("rmb_peer/gossip/outbox.py", "tests/direct/test_on_loopback.py"),
+        ("tests/bridges/test_replication.py", "tests/bridges/test_object_stores.py"),
+        ("docs/tutorial.md", "tests/integration/test_tutorial.py"),
+        ("tests/test_deleted.py", "tests/test_architecture.py"),
+    ],
+)
+def test_a_change_selects_its_tests_and_not_all(path, expected):
+    selected = affected([path])
+    assert expected in selected
+    assert "tests/protocol/test_token.py" not in selected
+    assert all((ROOT / one.partition("::")[0]).exists() for one in selected)
+
+
+def test_each_feature_exists():
+    paths = [str(path.relative_to(ROOT / "rmb_peer")) for path in ROOT.glob("rmb_peer/*/*.py")]
+    assert [start for start in FEATURES if not any(re.match(start, path) for path in paths)] == []
+
+
+def test_moved_and_new_files_count_before_their_commit(tmp_path):
+    script = "git init -q && echo a > old && git add . && git -c user.name=a -c user.email=a@example.org commit -qm a"
+    subprocess.run(f"{script} && git mv old moved && touch 'a new'", shell=True, cwd=tmp_path, check=True)
+    assert changed_since("HEAD", tmp_path) == ["moved", "old", "a new"]
