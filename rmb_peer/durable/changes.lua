@@ -8,6 +8,7 @@ local OUTBOX, DEAD = KEYS[1], KEYS[2]
 local LARGE, RESPONSES, GONE, SPARE_BYTES_MAX = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4])
 local SPARES, SPARE, TOTALS = DURABLE .. "spares", DURABLE .. "spare:", DURABLE .. "totals"
 local MOVING = DURABLE .. "moving" -- exists only between `dequeue` and `keep_copy`
+local RECEIPTS = DURABLE .. "receipts"
 local SPARE_OVERHEAD_BYTES, LEADER = 300, "first "
 local QUEUED_BYTES_MAX = 4 * SPARE_BYTES_MAX -- `quota.py`
 local OPTIONAL_REPEATS_MAX = 16
@@ -74,6 +75,14 @@ function actions.tell(list, value, uid, ttl_s)
     actions.bury("kind", "response", "reason", "it could not be pushed to the list '" .. list .. "': " .. length.err,
       "raw", value, "uid", uid, "list", list, "group", RESPONSES)
   end
+end
+
+function actions.tell_later(...) redis.call("XADD", RECEIPTS, "*", "tell", cmsgpack.pack(...)) end
+
+function actions.release_receipts(last)
+  for _, row in ipairs(redis.call("XRANGE", RECEIPTS, "-", last)) do actions.tell(cmsgpack.unpack(row[2][2])) end
+  redis.call("XTRIM", RECEIPTS, "MINID", last)
+  redis.call("XDEL", RECEIPTS, last)
 end
 
 function actions.drop_spare(name)

@@ -27,7 +27,9 @@ Word = bytes | str | int
 class Change:
     """One guarded change, and the journal events that are recorded if it is applied. No I/O."""
 
-    def __init__(self, uid: str, *guard: Word) -> None:
+    def __init__(self, uid: str, *guard: Word, tells_later: bool = False) -> None:
+        """With `tells_later`, the entries for programs wait in Redis until `HeldReceipts` releases them."""
+        self._tell = "tell_later" if tells_later else "tell"
         self.uid = uid
         self.actions = [guard]
         self.events: list[tuple[str, dict[str, Any]]] = []
@@ -49,7 +51,7 @@ class Change:
         """Push an entry to a program's `ret` list, if it has one. A push that fails becomes a dead letter."""
         if list_name:
             expiry = (CLIENT_LIST_S,) if list_name.startswith(CLIENT_LIST_PREFIX) else ()
-            self.do("tell", list_name, value, self.uid, *expiry)
+            self.do(self._tell, list_name, value, self.uid, *expiry)
 
     def bury(self, letter: DeadLetter) -> None:
         """Add a dead letter. Those of this site's own requests are evicted last: no other twin can add to them."""

@@ -9,6 +9,7 @@ from rmb_peer.durable import keys, wire
 from rmb_peer.durable.accounts import Accounts
 from rmb_peer.durable.backlog import find_ids, find_message
 from rmb_peer.durable.base import LocalSide, Outcome
+from rmb_peer.durable.disk import Disk
 from rmb_peer.durable.fetching import Abandon, Fetcher, waiting_reports
 from rmb_peer.durable.link import EndpointLink
 from rmb_peer.durable.queue import DurableQueue
@@ -56,6 +57,7 @@ class Durable:
         abandon: Abandon | None = None,
         readdressing: Readdressing | None = None,
         names: SiteNames | None = None,
+        disk: Disk | None = None,
     ) -> None:
         """Register the command `rmb.durable` with `endpoint`; `run` starts the sender.
 
@@ -72,6 +74,7 @@ class Durable:
             give_up, abandon: see `Fetcher`.
             accounts: see `Shared`.
             is_removed, readdressing, names: see `Sender`.
+            disk: see `Receiver`.
         """
         self._queue = queue
         queue.clock.is_right = endpoint.pool.confirms_clock
@@ -98,6 +101,7 @@ class Durable:
             on_fetch=on_fetch,
             message_bytes_max=endpoint.message_bytes_max,
             on_batch=lambda twin, batch: self._fetcher.heard_from(twin, batch.run),
+            disk=disk,
         )
         self._fetcher = Fetcher(
             shared,

@@ -15,6 +15,7 @@ from rmb_peer.durable.local_messages import reply_entry, request_entry, request_
 from rmb_peer.durable.queue import DurableQueue
 from rmb_peer.durable.quota import Allowance, Quota
 from rmb_peer.durable.readdressing import Readdressing
+from rmb_peer.durable.receipts import HeldReceipts
 from rmb_peer.durable.wire import FRAME_BYTES as FRAME_BYTES
 from rmb_peer.protocol.errors import BadRequest, DestinationDeleted, MessageTooLarge, RmbError, UnknownDestination
 from rmb_peer.protocol.names import check_command
@@ -67,7 +68,9 @@ class Intake:
         message_bytes_max: Callable[[], int],
         *,
         accounts: Accounts | None = None,
+        receipts: HeldReceipts | None = None,
     ) -> None:
+        self._receipts = receipts
         self._accounts = accounts or Accounts(registry)
         self._queue = queue
         self._quota = quota
@@ -88,6 +91,8 @@ class Intake:
             while self.readdressing and await self.readdressing.settle(one for one in sites if isinstance(one, str)):
                 routes = await self._routes(sites)
             await self._append(offers, routes | self._removed(routes))
+        if self._receipts is not None:
+            self._receipts.note_added()
 
     async def _append(self, offers: Sequence[Offer], routes: dict[int | str, str | RmbError]) -> None:
         queues = [route for route in routes.values() if isinstance(route, str)]
@@ -148,7 +153,7 @@ class Intake:
         allowance: Allowance,
         new_id: Callable[[str, str], MessageId],
     ) -> Change:
-        change = Change(offer.uid, "take_entry", offer.taken.entry)
+        change = Change(offer.uid, "take_entry", offer.taken.entry, tells_later=self._receipts is not None)
         record = request_record(offer.request, offer.uid, offer.payload)
         sites = _sites(offer)
         if members := offer.members or {}:

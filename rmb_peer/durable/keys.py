@@ -44,6 +44,9 @@ spare values. A step of the clock moves the deadlines of the messages with a sco
 time of the boot with the id `boot`, by their clock. Without `since`, a relay has confirmed that clock.
 """
 
+RECEIPTS = PREFIX + "receipts"
+"""Stream. Receipts and rejections that wait for the disk. `tell` has that action's arguments as MessagePack."""
+
 POSITIONS_PREFIX = PREFIX + "positions:"
 """Prefix of the receiver's hashes, one per sender twin. By series: the last number processed, and when it was."""
 

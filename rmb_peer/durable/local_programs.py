@@ -5,10 +5,12 @@ from collections.abc import Awaitable, Callable, Sequence
 from rmb_peer.durable.accounts import Accounts
 from rmb_peer.durable.base import NO_PUSH, STRAY, Outcome, Push
 from rmb_peer.durable.changes import ChangeWriter
+from rmb_peer.durable.disk import Disk
 from rmb_peer.durable.intake import Intake
 from rmb_peer.durable.outcomes import Outcomes
 from rmb_peer.durable.queue import DurableQueue
 from rmb_peer.durable.quota import Quota
+from rmb_peer.durable.receipts import HeldReceipts
 from rmb_peer.durable.reports import Reports
 from rmb_peer.protocol.pb.durable_pb2 import Message
 from rmb_peer.queues.journal import Journal
@@ -25,6 +27,7 @@ class LocalPrograms:
         accounts: whom twin ids stand for.
         intake, reports: take durable requests, and the responses to them, from the outbox.
         outcomes: reports to the senders' programs. The caller runs it and `reports`.
+        receipts: exists with a `disk`, and must be run too.
     """
 
     def __init__(
@@ -40,12 +43,25 @@ class LocalPrograms:
         on_report: Callable[[int], None] = lambda twin: None,
         until_room: Callable[[], Awaitable[None]] | None = None,
         allowed_as: Callable[[int, str], Sequence[str]] = lambda _twin, _command: (),
+        disk: Disk | None = None,
     ) -> None:
         """Create the parts. `on_buried` is called with the bytes of new dead letters; see also `Outcomes`."""
         self.queue = DurableQueue(store)
         self.accounts = Accounts(registry)
         writer = ChangeWriter(store, quota, journal, on_buried)
-        self.intake = Intake(self.queue, quota, writer, names, registry, message_bytes_max, accounts=self.accounts)
+        self.receipts = None if disk is None else HeldReceipts(self.queue, writer, disk)
+        if self.receipts is not None:
+            self.queue.release = self.receipts.release
+        self.intake = Intake(
+            self.queue,
+            quota,
+            writer,
+            names,
+            registry,
+            message_bytes_max,
+            accounts=self.accounts,
+            receipts=self.receipts,
+        )
         self.reports = Reports(self.queue, quota, writer, names, message_bytes_max, allowed_as=allowed_as)
         self.outcomes = Outcomes(self.queue, writer, names, journal, on_report=on_report, until_room=until_room)
 

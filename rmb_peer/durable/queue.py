@@ -2,10 +2,9 @@
 
 import asyncio
 import hashlib
-import itertools
 import os
 import time
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import asynccontextmanager
 from importlib.resources import files
 from typing import NamedTuple
@@ -66,14 +65,16 @@ class DurableQueue:
     Attributes:
         store: the connection, also for scripts made by `queue_script`.
         on_added: called with each destination that may have got new messages.
+        release: `HeldReceipts.release`, if the gateway syncs the disk.
     """
 
     def __init__(self, store: RetryingStore) -> None:
         self.store = store
         self.on_added: Callable[[str], None] = lambda _: None
+        self.release: Callable[[int], Awaitable[None]] | None = None
         self._steps = queue_script(lua_source("sending.lua"), [PROBE])
         self._run = os.urandom(16)
-        self._numbers = itertools.count(1)
+        self._number = 0
         self._appending = asyncio.Lock()
         self.clock = ClockSteps(store, queue_script(lua_source("clock_steps.lua"), [PROBE]))
 
@@ -96,14 +97,31 @@ class DurableQueue:
         def new_id(uid: str, destination: int | str) -> MessageId:
             name = str(destination)
             if name not in series:
-                series[name] = int.from_bytes(hashlib.blake2b(name.encode(), key=self._run, digest_size=8).digest())
-            return MessageId(uid, name, series[name], next(self._numbers), int(time.time()))
+                series[name] = self._series(name)
+            self._number += 1
+            return MessageId(uid, name, series[name], self._number, int(time.time()))
 
         async with self._appending:
             await self.clock.prepare(is_storing=True)
             yield new_id
+            if not series:
+                self._number += 1  # rejections are released by number too
         for destination in series:
             self.on_added(destination)
+
+    def _series(self, destination: str) -> int:
+        return int.from_bytes(hashlib.blake2b(destination.encode(), key=self._run, digest_size=8).digest())
+
+    async def last_number(self) -> int:
+        """Return the number up to which the messages of this run are in Redis."""
+        async with self._appending:
+            return self._number
+
+    async def until_on_disk(self, ids: Sequence[MessageId]) -> None:
+        """Wait until a power cut cannot undo the acceptance of these messages, which would then get new numbers."""
+        if ids and self.release is not None:
+            numbers = (one.number for one in ids if one.series == self._series(one.destination))
+            await self.release(max(numbers, default=0))
 
     async def destinations(self) -> list[str]:
         """Return the destinations that have waiting messages."""
@@ -129,14 +147,18 @@ class DurableQueue:
         """
         await self.follow_clock()
         step = ("next", destination, str(after or ""), count_max, bytes_max, repr(now_s), source, " ".join(aliases))
-        return _selection(*await self.store.run(self._steps, step))
+        selection = _selection(*await self.store.run(self._steps, step))
+        await self.until_on_disk(selection.ids[-1:])
+        return selection
 
     async def select_reports(self, destination: str, count_max: int, bytes_max: int, now_s: float) -> Selection:
         """Choose a batch of the oldest reports, whatever requests wait before them, and record that it may arrive."""
         await self.follow_clock()
         while True:
             if found := await self.store.run(self._steps, ("reports", destination, count_max, bytes_max, repr(now_s))):
-                return _selection(*found)
+                selection = _selection(*found)
+                await self.until_on_disk(selection.ids[-1:])
+                return selection
 
     async def records(self, ids: Sequence[MessageId]) -> list[Record | None]:
         """Read the records of messages; `None` stands for one that is missing or damaged."""
@@ -214,6 +236,7 @@ class DurableQueue:
         The caller must report their outcomes. If it crashes first, `deadline` decides: with 0 they are reported as
         expired, with `keys.WITHDRAWN_SCORE` as cancelled, and with infinity they go on waiting.
         """
+        await self.until_on_disk(ids[:STOP_MESSAGES_MAX])  # an error must not overtake the receipt
         first = map(str, ids[:STOP_MESSAGES_MAX])
         found = await self.store.run(self._steps, ("stop", STOP_BYTES_MAX, repr(deadline), *first))
         stopped = [

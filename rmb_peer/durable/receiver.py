@@ -10,6 +10,7 @@ from weakref import WeakValueDictionary
 
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.base import NO_PUSH, LocalSide, Push
+from rmb_peer.durable.disk import Disk
 from rmb_peer.durable.queue import lua_source
 from rmb_peer.durable.signers import SIGNER_BYTES, Signers
 from rmb_peer.durable.wire import UID_CHARS_MAX as UID_CHARS_MAX
@@ -89,12 +90,14 @@ class Receiver:
         on_fetch: Callable[[int, Batch], Awaitable[bytes]] | None = None,
         message_bytes_max: int = 0,
         on_batch: Callable[[int, Batch], None] = lambda _source, _batch: None,
+        disk: Disk | None = None,
     ) -> None:
         """Create the receiver. `lists` enforces the quotas of service lists; `counts` gets the outcomes.
 
         `message_bytes_max` is announced to senders, which then do not send what would be cut off. `on_batch` sees every
-        valid request first.
+        valid request first. `disk` is synced before each acknowledgement.
         """
+        self._disk = disk
         self._on_batch = on_batch
         self._bytes_max = min(message_bytes_max, wire.ANNOUNCED_BYTES_MAX)
         self._store = store
@@ -133,6 +136,7 @@ class Receiver:
                 if batch.messages:
                     await self._store_batch(source, batch, sealed, signers, ack)
                     await self._store.call(("DEL", PROBE))  # on a full disk, Redis rejects only the next write
+            await self._sync()  # after the turn, so that a window shares syncs; a probe must not overtake it
         return ack.SerializeToString()
 
     async def take_reports(self, source: int, messages: Sequence[Message]) -> None:
@@ -141,6 +145,11 @@ class Receiver:
         if rejected := len(messages) - len(reports):
             self._counts["durable rejected"] += rejected
         await self._local.pushes(source, reports, True)  # a report takes effect here, and has nothing to push
+        await self._sync()
+
+    async def _sync(self) -> None:
+        if self._disk is not None:
+            await self._disk.sync()
 
     async def wait_for_earlier_batches(self, source: int) -> None:
         """Wait until the batches received so far from the twin `source` are stored."""

@@ -7,10 +7,12 @@ from typing import Any, Protocol
 from rmb_peer.durable import keys
 from rmb_peer.durable.audit import still_awaited
 from rmb_peer.durable.base import Outcome
+from rmb_peer.durable.disk import Disk
 from rmb_peer.durable.engine import Durable
 from rmb_peer.durable.local_programs import LocalPrograms
 from rmb_peer.durable.quota import OVERHEAD_BYTES, Quota
 from rmb_peer.durable.receiver import Rules
+from rmb_peer.embedded.valkey import STORE_FOLDER
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.gateway.access_control.known_commands import KnownCommands
 from rmb_peer.gateway.configuration.config import GatewayConfig
@@ -24,6 +26,7 @@ from rmb_peer.queues.service_lists import ServiceLists
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.tasks import TaskGroup
+from rmb_peer.store.url import is_embedded
 
 
 class Queues(Protocol):
@@ -87,6 +90,8 @@ class DurableMessages(Durable):
         queues.dead_letters.durable = DurableQuota(
             quota.bytes_max, config.durable_share, keys.TOTALS, keys.DEADLINES, OVERHEAD_BYTES
         )
+        needs_sync = is_embedded(config.redis) and config.redis_fsync == "everysec"
+        disk = Disk(queues.store, config.data / STORE_FOLDER) if needs_sync else None
         self._local = local = LocalPrograms(
             queues.store,
             quota,
@@ -98,6 +103,7 @@ class DurableMessages(Durable):
             on_report=endpoint.gate.outsiders.pardon,
             until_room=queues.until_room,
             allowed_as=lambda twin, command: endpoint.gate.policy.allowed_as(twin, command),
+            disk=disk,
         )
 
         def accepts(twin: int, command: str) -> bool:
@@ -123,6 +129,7 @@ class DurableMessages(Durable):
             accounts=local.accounts,
             readdressing=local.intake.readdressing,
             names=names,
+            disk=disk,
             is_removed=lambda twin: network is not None and twin in network.directory.removed,
         )
         local.outcomes.still_owed = partial(still_awaited, self._link)
@@ -137,6 +144,8 @@ class DurableMessages(Durable):
         async with TaskGroup() as tasks:
             for work in (super().run(), self._local.outcomes.run(), self._local.reports.run()):
                 tasks.create_task(work)
+            if self._local.receipts is not None:
+                tasks.create_task(self._local.receipts.run())
 
     async def sent_copies(self, uid: str) -> list[Outcome]:
         """Return the copies of a request that its destinations may have."""

@@ -1,0 +1,80 @@
+"""Syncs the append-only file of the embedded Redis on demand.
+
+Redis has no command for that. WAITAOF waits for the timer of `everysec`. With `appendfsync always`, each sync blocks
+all clients, and a full disk ends the server. So the gateway syncs the file itself, in a thread.
+"""
+
+import asyncio
+import logging
+from contextlib import suppress
+from pathlib import Path
+
+from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.runtime.disk_sync import sync_file
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.store.info import info_of
+
+POLL_S = 0.002
+RETRY_S = 0.5
+
+_LOG = get_logger("durable")
+
+
+class Disk:
+    """The append-only directory of a running Redis."""
+
+    def __init__(self, store: RetryingStore, directory: Path) -> None:
+        self._store = store
+        self._directory = directory
+        self._turn = asyncio.Lock()
+        self._begun = 0
+        self._finished = 0
+
+    async def sync(self) -> None:
+        """Wait until all that Redis has executed is on disk. Concurrent calls share a sync, and return in order."""
+        needed = self._begun + 1
+        async with self._turn:
+            if self._finished < needed:
+                self._begun += 1
+                await self._until_written()
+                await self._until_synced()
+                self._finished = self._begun
+
+    async def _until_written(self) -> None:
+        """Wait until Redis has written its buffer. It delays that during a sync of its own, and on a full disk."""
+        now = await self._persistence()
+        while now.get("aof_buffer_length", "0") != "0":
+            before = now
+            await asyncio.sleep(POLL_S if now["aof_last_write_status"] == "ok" else RETRY_S)
+            now = await self._persistence()
+            if has_written(before, now):  # under load, the buffer may never be seen empty
+                return
+
+    async def _persistence(self) -> dict[str, str]:
+        return info_of(await self._store.call(("INFO", "persistence")))
+
+    async def _until_synced(self) -> None:
+        is_logged = False
+        while True:
+            try:
+                return await asyncio.to_thread(self._sync_files)
+            except OSError as error:
+                if not is_logged:
+                    text = "durable messages wait, because the append-only file cannot be synced: check the disk"
+                    event(_LOG, logging.ERROR, text, reason=str(error))
+                is_logged = True
+            await asyncio.sleep(RETRY_S)
+
+    def _sync_files(self) -> None:
+        """Sync each file of commands. A rewrite adds one, and deletes the others once its result is synced."""
+        for path in self._directory.iterdir():
+            if path.name.endswith(".incr.aof"):
+                with suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
+                    sync_file(file.fileno(), data_only=True)
+
+
+def has_written(before: dict[str, str], now: dict[str, str]) -> bool:
+    """Return whether Redis has written its whole buffer between two replies to INFO. A rewrite changes sizes too."""
+    is_same_file = all(before[name] == now[name] for name in ("aof_rewrites", "aof_rewrite_in_progress"))
+    has_grown = int(now["aof_current_size"]) > int(before["aof_current_size"])
+    return is_same_file and has_grown and now["aof_last_write_status"] == "ok"

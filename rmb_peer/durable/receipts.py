@@ -1,0 +1,48 @@
+"""Holds new messages and their receipts back until they are on disk.
+
+The intake does not wait for the disk, because plain requests would wait behind it. It writes what it has to tell
+programs to `keys.RECEIPTS`, atomically with the messages.
+"""
+
+import asyncio
+
+from rmb_peer.durable import keys
+from rmb_peer.durable.changes import Change, ChangeWriter
+from rmb_peer.durable.disk import Disk
+from rmb_peer.durable.queue import DurableQueue
+
+
+class HeldReceipts:
+    """Syncs the disk, and then moves receipts to their `ret` lists."""
+
+    def __init__(self, queue: DurableQueue, writer: ChangeWriter, disk: Disk) -> None:
+        self._queue = queue
+        self._writer = writer
+        self._disk = disk
+        self._turn = asyncio.Lock()
+        self._added = asyncio.Event()
+        self._synced_number = -1
+
+    def note_added(self) -> None:
+        """Have `run` release the receipts that were just written."""
+        self._added.set()
+
+    async def run(self) -> None:
+        """Release receipts, at first those of an earlier run, until cancelled."""
+        while True:
+            self._added.clear()
+            await self.release(await self._queue.last_number())
+            await self._added.wait()
+
+    async def release(self, number: int) -> None:
+        """Wait until the messages up to `number`, and those of earlier runs, are on disk and have their receipts."""
+        if number <= self._synced_number:
+            return
+        async with self._turn:
+            if number <= self._synced_number:
+                return
+            last_number = await self._queue.last_number()
+            newest = await self._queue.store.call(("XREVRANGE", keys.RECEIPTS, "+", "-", "COUNT", 1))
+            await self._disk.sync()
+            await self._writer.apply([Change("", "release_receipts", entry) for entry, _ in newest])
+            self._synced_number = last_number
