@@ -128,6 +128,13 @@ class LargeData:
             self._forget(next(iter(self._by_author[largest])), largest[0])
         return Reference(key, len(data))
 
+    def renew(self, key: bytes, topic: TopicId) -> None:
+        """Restart the retention time of the payload with the hash `key`, if it is cached."""
+        if entry := self._kept.get(key, {}).get(topic):
+            self._kept[key][topic] = entry._replace(expires_s=time.monotonic() + KEPT_S)
+            oldest_first = self._by_author[topic, entry.author]
+            oldest_first[key] = oldest_first.pop(key)
+
     def was_served(self, key: bytes) -> bool:
         """Return whether a peer has downloaded the large topic payload with the hash `key` from this gateway."""
         return key in self._served

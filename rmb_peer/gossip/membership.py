@@ -4,7 +4,7 @@ import asyncio
 import logging
 import os
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -12,6 +12,7 @@ from functools import partial
 from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.core.events import NeighborDown, NeighborUp
 from rmb_peer.gossip.core.messages import PeerId, Stamp, TopicId
+from rmb_peer.gossip.core.publication import Publication
 from rmb_peer.gossip.core.tickets import NONCE_BYTES, TopicKeys
 from rmb_peer.gossip.incarnations import IncarnationLimiter
 from rmb_peer.gossip.search import PeerSearch
@@ -58,6 +59,7 @@ class JoinedTopic:
         counts: event counters.
         claims: limits how often we restart our message numbering because a neighbor reports later messages of ours than
             we have sent.
+        waiting: the batches of our publications that the `Outbox` has not broadcast yet, oldest first.
     """
 
     name: str
@@ -72,6 +74,7 @@ class JoinedTopic:
     positions: dict[PeerId, Position] = field(default_factory=dict)
     counts: Counter[str] = field(default_factory=Counter)
     claims: IncarnationLimiter = field(default_factory=IncarnationLimiter)
+    waiting: deque[list[Publication]] = field(default_factory=deque)
 
     @property
     def said(self) -> int:

@@ -1,19 +1,20 @@
 """The send queue for the messages that this gateway publishes in one topic.
 
 It keeps each message until a neighbor (a directly connected member of the topic) confirms receipt, and slows publishing
-while too much is unconfirmed.
+while too much is unconfirmed. While the gateway is cut off, it sends nothing and nothing expires.
 """
 
 import asyncio
 import time
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
 from rmb_peer.gossip.core.messages import Held, Stamp
 from rmb_peer.gossip.core.publication import INLINE_BYTES_MAX, Publication, batches, encode_batch
 from rmb_peer.gossip.large_data import LargeData
 from rmb_peer.gossip.membership import KEPT_S, JoinedTopic
+from rmb_peer.gossip.outage import CATCH_UP_S, OutageClock
 from rmb_peer.gossip.pacer import Pacer
 from rmb_peer.gossip.swarm import Swarm
 
@@ -34,11 +35,13 @@ It is a quarter of the size of a neighbor's message cache.
 """
 
 KEPT_BYTES_MAX = 4 * WINDOW_BYTES
-"""Maximum bytes of sent publications that are kept for resending while no other gateway confirms receipt, for example
-because none is connected yet.
+"""Maximum bytes of publications that are kept while no other gateway confirms receipt.
 
-Beyond this the oldest are dropped, because the gossip protocol's cache of recent messages has evicted them too.
+Beyond this the oldest are dropped, or become dead letters if an outage has delayed them.
 """
+
+BACKLOG_WINDOW_BYTES = 2 * WINDOW_BYTES
+"""Bytes of a backlog that are sent ahead of the confirmations, so that the caches do not evict them."""
 
 WINDOW_TIMEOUT_S = 10.0
 IMPATIENT_S = 60.0
@@ -80,7 +83,7 @@ class _Sent(NamedTuple):
     Attributes:
         stamp: the id of that message.
         large: the hashes of the payloads that are too large to include, which peers fetch separately.
-        at_s: the monotonic send time.
+        at_s: the send time, by the `OutageClock`.
     """
 
     stamp: Stamp
@@ -95,8 +98,21 @@ class Outbox:
     It combines them into batches, and keeps each batch until a directly connected gateway (neighbor) confirms receipt.
     """
 
-    def __init__(self, topic: JoinedTopic, swarm: Swarm, large: LargeData) -> None:
+    def __init__(
+        self,
+        topic: JoinedTopic,
+        swarm: Swarm,
+        large: LargeData,
+        is_cut_off: Callable[[JoinedTopic], bool] = lambda topic: False,
+    ) -> None:
         self.topic = topic
+        self._is_cut_off = is_cut_off
+        self._clock = OutageClock(time.monotonic())
+        self._was_cut_off = self._had_neighbors = False
+        self._is_from_outage = False
+        """Whether an outage has delayed the backlog, and not just a restart."""
+        self._last_number = 0
+        self._sent_bytes = 0
         self._swarm = swarm
         self._large = large
         self._pacer = Pacer(PAUSE_S_MIN, self.flush)
@@ -123,7 +139,8 @@ class Outbox:
     @property
     def unconfirmed(self) -> list[Publication]:
         """The publications that no neighbor has confirmed, in order."""
-        return [publication for sent in self._sent for publication in sent.publications] + self._unsent
+        parts = (*(sent.publications for sent in self._sent), *self.topic.waiting, self._unsent)
+        return [publication for part in parts for publication in part]
 
     def last_batch(self, more: Iterable[Publication] = ()) -> Stamp | None:
         """Predict the id of the last gossip message needed to send all queued publications, followed by those in
@@ -133,36 +150,68 @@ class Outbox:
         """
         stamp = self._swarm.node.last_stamp(self.topic.id)
         count = sum(1 for publications in (self._unsent, more) for _ in batches(publications))
-        return None if stamp is None else stamp._replace(number=stamp.number + count)
+        return None if stamp is None else stamp._replace(number=stamp.number + len(self.topic.waiting) + count)
 
-    def add(self, publication: Publication) -> None:
+    def add(self, publication: Publication, *, again: bool = False) -> None:
         """Queue a message that this gateway publishes, and schedule its broadcast together with the other queued
-        messages.
+        messages. `again` marks one from before a restart.
         """
+        self._last_number = publication.number
+        if again:
+            self._clock.delayed(publication.number)
         self._unsent.append(publication)
         self._size_bytes += _weight(publication)
         self._pacer.soon()
 
     def flush(self) -> None:
-        """Broadcast all queued publications immediately."""
+        """Broadcast the queued publications immediately, except those that wait for a connection or in a backlog."""
         self._adapt_pause()
-        unsent, self._unsent = self._unsent, []
-        for batch in batches(unsent):
+        self._retire_done()
+        self._batch_unsent()
+        while self.topic.waiting and self._may_send():
+            batch = self.topic.waiting.popleft()
             light = list(self._without_large_data(batch))
             self._swarm.broadcast(self.topic.id, self.topic.seal(encode_batch(light)))
             stamp = self._swarm.node.last_stamp(self.topic.id)
             if stamp is not None:  # None while the gateway is shutting down
                 large = [each.reference.blake3 for each in light if each.reference is not None]
-                self._sent.append(_Sent(stamp, batch, large, time.monotonic()))
+                self._sent.append(_Sent(stamp, batch, large, self._clock.now_s))
+                self._sent_bytes += sum(map(_weight, batch))
+
+    def look_after(self) -> None:
+        """Keep a backlog available to neighbors, and send more of it. Call this regularly."""
         self._retire_done()
+        if self._clock.backlog_upto or self.topic.waiting:
+            self.topic.stays_until_s = time.monotonic() + KEPT_S
+            self.flush()
+        if self._clock.take_renewal():
+            for sent in self._sent:
+                self._swarm.renew(self.topic.id, sent.stamp)
+                for key in sent.large:
+                    self._large.renew(key, self.topic.id)
+
+    def take_excess(self) -> list[Publication]:
+        """Remove the oldest publications beyond `KEPT_BYTES_MAX`, and return those that an outage has delayed."""
+        self._retire_done()
+        delayed = []
+        while self._size_bytes > KEPT_BYTES_MAX and (self._sent or self.topic.waiting or self._unsent):
+            self._batch_unsent()
+            was_offered = bool(self._sent) and self._clock.now_s - self._sent[0].at_s > CATCH_UP_S
+            batch = self._take_oldest()
+            if (self._was_cut_off or self._is_from_outage) and (self._had_neighbors or not was_offered):
+                delayed += batch
+            else:
+                self.topic.counts["unconfirmed"] += len(batch)
+                self._finish(batch)
+        return delayed
 
     def send_again(self) -> None:
         """Queue again the published messages whose receipt no other gateway has confirmed.
 
         Called after the topic was rejoined.
         """
-        self._unsent = self.unconfirmed
-        self._sent.clear()
+        self._unsent = self.withdraw()
+        self._size_bytes = sum(map(_weight, self._unsent))
         self._pacer.soon()
 
     def withdraw(self) -> list[Publication]:
@@ -170,7 +219,8 @@ class Outbox:
         withdrawn = self.unconfirmed
         self._unsent = []
         self._sent.clear()
-        self._size_bytes = 0
+        self.topic.waiting.clear()
+        self._size_bytes = self._sent_bytes = 0
         return withdrawn
 
     def confirm(self, held: Held) -> None:
@@ -207,7 +257,7 @@ class Outbox:
         began_s = time.monotonic()
         began_bytes = self._size_bytes
         while self._size_bytes > WINDOW_BYTES and (self.topic.neighbors or self.topic.search.is_looking):
-            if began_s < self._no_wait_until_s:
+            if began_s < self._no_wait_until_s or (self._is_from_outage and self._was_cut_off):
                 return
             await asyncio.sleep(PAUSE_S_MIN)
             self._retire_done()
@@ -231,18 +281,57 @@ class Outbox:
             else:
                 yield each
 
-    def _retire_done(self) -> None:
-        while self._sent and self._is_done(self._sent[0]):
-            for publication in self._sent.popleft().publications:
-                weight = _weight(publication)
-                self._size_bytes -= weight
-                self._done_bytes += weight
-                self._done.append((publication.number, weight, time.monotonic()))
+    def _batch_unsent(self) -> None:
+        if self._unsent:
+            last = self.topic.waiting.pop() if self.topic.waiting else []
+            self.topic.waiting.extend(batches(last + self._unsent))
+            self._unsent = []
 
-    def _is_done(self, sent: _Sent) -> bool:
-        age_s = time.monotonic() - sent.at_s
-        if age_s > KEPT_S or self._size_bytes > KEPT_BYTES_MAX:
-            return True
+    def _may_send(self) -> bool:
+        return not self._was_cut_off and (not self._clock.backlog_upto or self._sent_bytes < BACKLOG_WINDOW_BYTES)
+
+    def _check_connection(self) -> None:
+        is_cut_off = self._is_cut_off(self.topic)
+        self._had_neighbors |= bool(self.topic.neighbors)
+        self._clock.advance(time.monotonic(), is_cut_off=is_cut_off, has_neighbors=bool(self.topic.neighbors))
+        if is_cut_off and self._size_bytes:
+            self._clock.delayed(self._last_number)
+            self._is_from_outage |= not self.topic.search.is_looking  # a starting gateway has no relay either
+        elif not self._clock.backlog_upto:
+            self._is_from_outage = False
+        if self._was_cut_off and not is_cut_off:
+            self.topic.search.wake()
+        self._was_cut_off = is_cut_off
+
+    def _retire_done(self) -> None:
+        self._check_connection()
+        while self._sent:
+            sent = self._sent[0]
+            if self._is_confirmed(sent):
+                self._clock.confirmed(sent.publications[-1].number)
+            elif self._clock.now_s - sent.at_s > KEPT_S:
+                self.topic.counts["unconfirmed"] += len(sent.publications)
+            else:
+                return
+            self._finish(self._take_oldest())
+
+    def _take_oldest(self) -> list[Publication]:
+        if self._sent:
+            batch = self._sent.popleft().publications
+            self._sent_bytes -= sum(map(_weight, batch))
+        else:
+            batch = self.topic.waiting.popleft()
+        self._size_bytes -= sum(map(_weight, batch))
+        return batch
+
+    def _finish(self, batch: list[Publication]) -> None:
+        for publication in batch:
+            weight = _weight(publication)
+            self._done_bytes += weight
+            self._done.append((publication.number, weight, time.monotonic()))
+
+    def _is_confirmed(self, sent: _Sent) -> bool:
+        age_s = self._clock.now_s - sent.at_s
         fetched = age_s > FETCHED_WITHIN_S or all(map(self._large.was_served, sent.large))
         return sent.stamp[1:] <= self._confirmed and fetched
 

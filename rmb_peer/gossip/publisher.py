@@ -20,7 +20,7 @@ from rmb_peer.gossip.rejections import Refusals
 from rmb_peer.gossip.request_names import resolved_publication
 from rmb_peer.gossip.store import Batches, TopicStore
 from rmb_peer.gossip.swarm import Swarm
-from rmb_peer.protocol.errors import BadRequest, RmbError
+from rmb_peer.protocol.errors import RmbError
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, LocalQueues
 from rmb_peer.queues.large_json import read_in_steps
@@ -39,13 +39,20 @@ from rmb_peer.runtime.logs import event, get_logger
 TELL_MARK_S = 3600
 """Seconds for which Redis remembers that an application was sent the confirmation of its publication.
 
-This prevents a second confirmation after a crash.
+This prevents a second confirmation after a crash. Older publications get none when they are resent.
 """
 
 _TICKET_MARK = b" "
 """Ends the JSON line of a stored publication whose topic had a ticket. Releases up to 0.5.0 accept no further field."""
 
 _WITHHELD = "not sent again, because the topic no longer has a ticket; the ticket's holders may have received it"
+
+_EXCESS = (
+    "too much was published to this topic while the gateway was offline, and no other site has confirmed this message; "
+    "retry it when the gateway is connected"
+)
+
+_OFFLINE = "This gateway is connected to no relay. It keeps the message, and sends it to other sites when it reconnects"
 
 _LOG = get_logger("topics")
 
@@ -68,10 +75,13 @@ class Publisher:
         wall_clock: Callable[[], float],
         names: SiteNames | None = None,
         warning_for: Callable[[JoinedTopic], str | None] = lambda topic: None,
+        is_cut_off: Callable[[JoinedTopic], bool] = lambda topic: False,
     ) -> None:
         """Create the publisher; `give` delivers a publication to this gateway's own subscribers, `names`
-        resolves site names, and `warning_for` returns the warning for a topic's receipts.
+        resolves site names, `warning_for` returns the warning for a topic's receipts, and `is_cut_off` whether an
+        outage keeps a topic from all other sites.
         """
+        self._is_cut_off = is_cut_off
         self._warning_for = warning_for
         self._me = me
         self._names = names
@@ -162,6 +172,7 @@ class Publisher:
             for name in numbers:
                 if outbox := self._outboxes.get(self._membership.join(name, ())):
                     await outbox.room()
+                    await self._bury_excess(outbox)
 
     def confirm(self, topic: JoinedTopic, digest: Digest) -> None:
         """Mark our sent messages as confirmed if they appear in `digest`, a neighbor's summary of what it has received.
@@ -230,10 +241,12 @@ class Publisher:
     async def bury_withheld(self) -> list[str]:
         """Store the withheld publications as dead letters, and return their field names in the outbox's Redis hash."""
         withheld, self._withheld = self._withheld, []
-        for name, publication in sorted(withheld, key=lambda each: each[1].order):
-            request = NewPublication(None, name, publication.data, publication.schema, None)
-            await self._refusals.refuse(write_publication(request), BadRequest(_WITHHELD))
-        return [_entry(name, publication.number) for name, publication in withheld]
+        return await self._bury(sorted(withheld, key=lambda each: each[1].order), _WITHHELD)
+
+    def look_after(self) -> None:
+        """Keep and send the backlogs of an outage. Call this regularly, before unused topics are left."""
+        for outbox in self._outboxes.values():
+            outbox.look_after()
 
     def flush(self) -> None:
         """Send the queued publications of all topics immediately."""
@@ -249,6 +262,16 @@ class Publisher:
         done = [_entry(topic.name, number) for topic, outbox in self._outboxes.items() for number in outbox.take_done()]
         self._outboxes = {topic: outbox for topic, outbox in self._outboxes.items() if not outbox.is_empty}
         return done
+
+    async def _bury_excess(self, outbox: Outbox) -> None:
+        if excess := [(outbox.topic.name, publication) for publication in outbox.take_excess()]:
+            await self._store.left(await self._bury(excess, _EXCESS))
+
+    async def _bury(self, publications: Sequence[tuple[str, Publication]], reason: str) -> list[str]:
+        """Store publications, each with its topic, as dead letters. Return their fields in the outbox's Redis hash."""
+        if requests := [NewPublication(None, name, each.data, each.schema, None) for name, each in publications]:
+            await self._refusals.bury(map(write_publication, requests), reason)
+        return [_entry(name, publication.number) for name, publication in publications]
 
     def _overtake(self, topic: JoinedTopic, held: Held) -> bool:
         """Restart our message numbering if a neighbor reports having later messages from us than we have sent.
@@ -300,7 +323,7 @@ class Publisher:
         topic = self._membership.join(new.topic, new.via)
         topic.stays_until_s = time.monotonic() + KEPT_S
         if topic not in self._outboxes:
-            self._outboxes[topic] = Outbox(topic, self._swarm, self._large)
+            self._outboxes[topic] = Outbox(topic, self._swarm, self._large, self._is_cut_off)
         return self._outboxes[topic]
 
     def _reincarnate(self, above: int, topic: JoinedTopic | None = None) -> None:
@@ -323,16 +346,21 @@ class Publisher:
 
     async def _distribute(self, made: Sequence[tuple[NewPublication, Publication]], *, again: bool = False) -> None:
         confirmations = []
-        warning_for = cache(self._warning_for)
+        warning_for = cache(self._warning)
         for new, publication in made:
             outbox = self._outbox(new)
             outbox.topic.counts["published"] += not again
-            outbox.add(publication)
+            outbox.add(publication, again=again)
             self._give(outbox.topic, self._me, publication, replayed=again)
-            if new.reply_to is not None:
+            is_mark_expired = again and self._wall_clock() - publication.sent_at_s >= TELL_MARK_S
+            if new.reply_to is not None and not is_mark_expired:
                 confirmations.append(self._confirmation(new, publication, warning_for(outbox.topic)))
         if confirmations:
             await self._queues.conclude(confirmations, (), ())
+
+    def _warning(self, topic: JoinedTopic) -> str | None:
+        warnings = (_OFFLINE if self._is_cut_off(topic) else None, self._warning_for(topic))
+        return ". ".join(filter(None, warnings)) or None
 
     def _confirmation(self, new: NewPublication, publication: Publication, warning: str | None) -> Delivery:
         value = topic_message(

@@ -1,5 +1,7 @@
 """Rejection of invalid publications and subscriptions: dead-letters them and returns an error to the application."""
 
+from collections.abc import Iterable
+
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.queues.base import DeadLetter, Delivery, LocalQueues
 from rmb_peer.queues.topic_messages import InvalidTopicRequest, complete, topic_message
@@ -24,7 +26,12 @@ class Refusals:
         """
         if isinstance(error, InvalidTopicRequest):
             await self.tell(error.reply_to, error.topic, error.reference, error)
-        await self._queues.conclude((), (DeadLetter("received", raw, str(error), "", self._list_name),), ())
+        await self.bury((raw,), str(error))
+
+    async def bury(self, requests: Iterable[bytes], reason: str) -> None:
+        """Store requests as dead letters."""
+        letters = [DeadLetter("received", raw, reason, "", self._list_name) for raw in requests]
+        await self._queues.conclude((), letters, ())
 
     async def tell(self, reply_to: str | None, topic: str, reference: str | None, error: RmbError) -> None:
         """Push an error message about a topic to the list `reply_to`, unless that is None."""

@@ -89,7 +89,7 @@ class PeerSearch:
         self._woken = asyncio.Event()
 
     def wake(self) -> None:
-        """Search again at once if there is no neighbor, because the member list has changed."""
+        """Search again at once if there is no neighbor, because the member list has changed or an outage has ended."""
         self._woken.set()
 
     async def run(self, neighbors: Collection[PeerId], *, asked: bool) -> None:

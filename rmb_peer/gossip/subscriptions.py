@@ -302,16 +302,21 @@ class Subscriptions:
         messages.
         """
         before = {author: publication.order for author, publication in reversed(subscriber.held or ())}
+        for author, batch in self._latest_batches(topic, subscriber):
+            for publication in reversed(batch):
+                if author not in before or publication.order < before[author]:  # skip resent ones
+                    before[author] = publication.order
+                    yield author, publication
+
+    def _latest_batches(self, topic: JoinedTopic, subscriber: Subscriber) -> Iterator[tuple[PeerId, list[Publication]]]:
+        if subscriber.accepts(self._me):
+            yield from ((self._me, batch) for batch in reversed(topic.waiting))
         for message in reversed(self._swarm.node.latest(topic.id)):
             assert isinstance(message.id, Stamp)
             author = message.id.author
-            if not subscriber.accepts(author) or self._denies(author):
-                continue
-            with suppress(InvalidPayloadData):  # already counted on arrival
-                for publication in reversed(decode_batch(topic.open(message.content))):
-                    if author not in before or publication.order < before[author]:  # skip resent ones
-                        before[author] = publication.order
-                        yield author, publication
+            if subscriber.accepts(author) and not self._denies(author):
+                with suppress(InvalidPayloadData):  # already counted on arrival
+                    yield author, decode_batch(topic.open(message.content))
 
     def _end(self, subscriber: Subscriber) -> None:
         """Remove a subscriber from its topic, and mark the subscription for deletion from Redis."""

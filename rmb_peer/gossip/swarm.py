@@ -122,6 +122,10 @@ class Swarm:
         """
         self._feed(Command(topic, Broadcast(content)))
 
+    def renew(self, topic: TopicId, stamp: Stamp) -> None:
+        """Restart the retention time of a cached message."""
+        self.node.renew(topic, stamp, self._loop.time())
+
     def quit(self, topic: TopicId) -> None:
         """Leave a topic."""
         self._met.discard(topic)

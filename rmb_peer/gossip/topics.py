@@ -56,7 +56,7 @@ RATE_TICKS = 10
 COUNTED = (
     *("published", "received", "batches", "duplicates", "missed"),
     *("forged", "unreadable", "refused", "dropped", "delivered", "not delivered"),
-    *("over quota", "not found", "too old", "errors"),
+    *("over quota", "not found", "too old", "unconfirmed", "errors"),
 )
 
 OFFERS_DIRECT = b"direct/1"
@@ -138,6 +138,7 @@ class Topics:
         """
         who = endpoint.who
         me = endpoint.who.twin_id
+        self._me = me
         self._store = store
         self._excluded = registry.exclusions.current
         self._denies: Callable[[PeerId], bool] = lambda author: (
@@ -181,7 +182,7 @@ class Topics:
         parts = (me, self._membership, swarm, self._large, queues, store)
         self._lags = ClockLags(wall_clock)
         self._subscriptions = Subscriptions(*parts, wall_clock, self._denies, names, share, self._lags.lag_s)
-        self._publisher = Publisher(*parts, self._subscriptions.give, wall_clock, names, warning_for)
+        self._publisher = Publisher(*parts, self._subscriptions.give, wall_clock, names, warning_for, self._is_cut_off)
         self._has_relay = endpoint.pool.anyone_connected.is_set
         self._gaps = GapNotices(
             self._membership,
@@ -350,6 +351,12 @@ class Topics:
     def _neighbors(self) -> set[PeerId]:
         return self._membership.neighbors()
 
+    def _is_cut_off(self, topic: JoinedTopic) -> bool:
+        """Return whether a topic that may have other sites has neither a relay nor a direct link."""
+        if self._has_relay() or self._membership.closed.members_of(topic.id) == frozenset([self._me]):
+            return False
+        return self._direct is None or not any(map(self._direct.links.is_open, topic.neighbors))
+
     def _is_closed(self, topic: TopicId) -> bool:
         return self._membership.closed.is_closed(topic)
 
@@ -434,6 +441,7 @@ class Topics:
                     await part.rewrite()
             await self._publisher.report_rollbacks(self._subscriptions.report_rollback)
             await self._subscriptions.look_after()
+            self._publisher.look_after()
             self._membership.leave_unused()
             await self._membership.remember_neighbors()
             positions = self._membership.positions()

@@ -81,7 +81,7 @@ class Topic:
         twin: the local twin id, once subscribed.
         on_gap: called during iteration to report that messages were lost, without waiting for the next message; by
             default it logs a warning.
-        warning: why the last published message may reach no other site, if the gateway knows a reason.
+        warning: why the last published message may reach other sites late or never, such as an offline gateway.
     """
 
     def __init__(

@@ -228,6 +228,11 @@ class AuthorMemory(Memory):
         found = self.kept.get(key)  # type: ignore[arg-type]
         return None if found is None else found.message
 
+    def renew(self, stamp: Stamp, now_s: float) -> None:
+        """Restart the retention time of a message, if it is cached."""
+        if cached := self.kept.pop(stamp, None):
+            self.kept[stamp] = cached._replace(expires_s=now_s + self._retention_s)
+
     def sweep(self, now_s: float) -> None:
         """Remove expired payloads from the cache."""
         while self.kept:

@@ -153,6 +153,11 @@ class GossipNode:
             self._lives += 1
             self._topics[topic].reincarnate(self._lives)
 
+    def renew(self, topic: TopicId, stamp: Stamp, now_s: float) -> None:
+        """Restart the retention time of a cached message, so that neighbors can fetch it for longer."""
+        if topic in self._topics:
+            self._topics[topic].renew(stamp, now_s)
+
     def topics(self) -> list[TopicId]:
         """Return the ids of the joined topics."""
         return list(self._topics)

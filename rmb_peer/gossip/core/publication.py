@@ -14,6 +14,9 @@ from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.names import check_topic
 from rmb_peer.protocol.pb import gossip_pb2 as pb
 
+BATCH_PAYLOAD_BYTES = 256 * 1024
+"""Bytes of payloads, including large ones, at which a batch ends. A batch is confirmed or dropped as a whole."""
+
 INLINE_BYTES_MAX = 12 * 1024
 """Maximum size of published data that is included in the gossip message itself.
 
@@ -108,16 +111,18 @@ def batches(publications: Iterable[Publication]) -> Iterator[list[Publication]]:
     Data larger than `INLINE_BYTES_MAX` adds little to a batch's size, because only its hash and size are sent.
     """
     batch: list[Publication] = []
-    size_bytes = 0
+    size_bytes = payload_bytes = 0
     for each in publications:
         data_bytes = len(each.data) if len(each.data) <= INLINE_BYTES_MAX else _FIELDS_BYTES_MAX
         more_bytes = _FIELDS_BYTES_MAX + len((each.schema or "").encode()) + data_bytes
-        if batch and (size_bytes + more_bytes > BATCH_BYTES_MAX or len(batch) == BATCH_COUNT_MAX):
+        is_full = len(batch) == BATCH_COUNT_MAX or payload_bytes >= BATCH_PAYLOAD_BYTES
+        if batch and (is_full or size_bytes + more_bytes > BATCH_BYTES_MAX):
             yield batch
             batch = []
-            size_bytes = 0
+            size_bytes = payload_bytes = 0
         batch.append(each)
         size_bytes += more_bytes
+        payload_bytes += len(each.data)
     if batch:
         yield batch
 

@@ -210,6 +210,11 @@ class Topic:
         self._incarnation = incarnation
         self._numbers = dict.fromkeys(Scope, 0)
 
+    def renew(self, stamp: Stamp, now_s: float) -> None:
+        """Restart the retention time of a cached message."""
+        if self._authors is not None:
+            self._authors.renew(stamp, now_s)
+
     def last_stamp(self) -> Stamp:
         """Return the id of our latest broadcast to all members of the topic."""
         return Stamp(self._me, self._incarnation, self._numbers[Scope.SWARM])

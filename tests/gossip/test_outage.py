@@ -1,0 +1,117 @@
+"""Unconfirmed publications while their author is cut off, and afterwards."""
+
+import random
+from types import SimpleNamespace
+
+import pytest
+
+from rmb_peer.gossip import large_data, outbox
+from rmb_peer.gossip.core.config import Profile
+from rmb_peer.gossip.core.messages import Held
+from rmb_peer.gossip.core.node import GossipNode
+from rmb_peer.gossip.core.publication import Publication, decode_batch
+from rmb_peer.gossip.membership import JoinedTopic
+from rmb_peer.gossip.swarm import Swarm
+
+
+class Shop:
+    """An outbox with the real caches, and a clock that the test moves."""
+
+    def __init__(self):
+        self.now_s, self.is_cut_off, self.number, self.searches = 0.0, False, 0, []
+        self.deleted, self.dead, self.received, self.batch = [], [], [], 0
+
+    def start(self):
+        self.topic = JoinedTopic("news", bytes(32))
+        self.topic.search = SimpleNamespace(is_looking=False, wake=lambda: self.searches.append(self.now_s))
+        self.node = GossipNode(7, Profile.gateways(), random.Random(1), sign=lambda _: bytes(65))
+        swarm = Swarm(self.node, None, None)
+        swarm._loop = SimpleNamespace(time=lambda: self.now_s, call_at=lambda *_: None, call_later=lambda *_: None)
+        swarm.join(self.topic.id, ())
+        self.memory = self.node._topics[self.topic.id].memory
+        self.large = large_data.LargeData(SimpleNamespace(on_request=lambda *_: None), None)
+        self.outbox = outbox.Outbox(self.topic, swarm, self.large, lambda _: self.is_cut_off)
+
+    def say(self, *sizes):
+        for size in sizes:
+            self.number += 1
+            publication = Publication(1, self.number, 1, None, self.number.to_bytes(size))
+            self.reserved = self.outbox.last_batch([publication])
+            self.outbox.add(publication)
+            self.outbox.flush()
+            self.dead += [each.number for each in self.outbox.take_excess()]
+
+    def wait(self, minutes):
+        for _ in range(2 * minutes):
+            self.now_s += 30
+            self.memory.sweep(self.now_s)
+            self.large.sweep()
+            self.outbox.look_after()
+            self.deleted += self.outbox.take_done()
+
+    async def fetch_batch(self):
+        """Act as a neighbor, which needs every batch number."""
+        self.topic.neighbors[8] = None
+        last = self.node.last_stamp(self.topic.id)
+        assert last <= self.reserved
+        if self.batch < last.number:
+            self.batch += 1
+            for each in decode_batch(self.memory.held(last._replace(number=self.batch)).content):
+                self.received.append(int.from_bytes(each.data or await self.large.serve(each.reference.blake3)))
+            self.outbox.confirm(Held(7, last.incarnation, 1, self.batch))
+
+
+@pytest.fixture
+async def shop(monkeypatch):
+    shop = Shop()
+    for module in (outbox, large_data):
+        monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: shop.now_s))
+    monkeypatch.setattr(outbox, "KEPT_BYTES_MAX", 400_000)
+    monkeypatch.setattr(outbox, "BACKLOG_WINDOW_BYTES", 200_000)
+    shop.start()
+    return shop
+
+
+@pytest.mark.parametrize("seed", range(10))
+async def test_hours_offline_and_a_thin_link_lose_nothing(shop, seed):
+    """Including what was sent before the outage was noticed."""
+    rng = random.Random(seed)
+    for _ in range(3):
+        shop.say(10, 20_000)
+        shop.is_cut_off = True
+        for _ in range(rng.randrange(1, 35)):
+            shop.say(rng.choice((10, 10_000, 10_000, 40_000)))
+            shop.wait(rng.randrange(1, 30))
+        shop.is_cut_off = False
+        while shop.outbox.unconfirmed:
+            assert shop.topic.stays_until_s > shop.now_s
+            await shop.fetch_batch()
+            shop.wait(1)
+    shop.wait(2)
+    assert shop.received == shop.deleted == list(range(1, shop.number + 1))
+    assert (shop.dead, len(shop.searches)) == ([], 3)
+
+
+@pytest.mark.parametrize(("size", "kept"), [(10_000, 39), (300_000, 5)])
+async def test_only_the_excess_becomes_dead_letters(shop, size, kept):
+    """Also just after the outage, when no neighbor is back yet."""
+    shop.is_cut_off = True
+    shop.say(*[size] * (kept + 2))
+    shop.is_cut_off = False
+    shop.say(size)
+    assert shop.dead == [1, 2, 3]
+    assert len(shop.outbox.unconfirmed) == kept
+
+
+async def test_nothing_piles_up_without_subscribers_despite_short_outages(shop):
+    shop.say(*[10_000] * 50)
+    for _ in range(4):
+        shop.wait(3)
+        shop.is_cut_off = True
+        shop.say(10_000)
+        shop.wait(1)
+        shop.is_cut_off = False
+    assert len(shop.outbox.unconfirmed) == 4
+    shop.wait(12)
+    assert shop.outbox.is_empty
+    assert (shop.dead, shop.topic.counts["unconfirmed"]) == ([], 54)
