@@ -152,16 +152,19 @@ class Outbox:
         count = sum(1 for publications in (self._unsent, more) for _ in batches(publications))
         return None if stamp is None else stamp._replace(number=stamp.number + len(self.topic.waiting) + count)
 
-    def add(self, publication: Publication, *, again: bool = False) -> None:
+    def add(self, publication: Publication) -> None:
         """Queue a message that this gateway publishes, and schedule its broadcast together with the other queued
-        messages. `again` marks one from before a restart.
+        messages.
         """
         self._last_number = publication.number
-        if again:
-            self._clock.delayed(publication.number)
         self._unsent.append(publication)
         self._size_bytes += _weight(publication)
         self._pacer.soon()
+
+    def resume(self, age_s: float) -> None:
+        """Make the publication that was just added part of the backlog, because it dates from before a restart."""
+        self._clock.delayed(self._last_number)
+        self._is_from_outage |= age_s > KEPT_S + LINGER_S  # a running, connected gateway would have deleted it
 
     def flush(self) -> None:
         """Broadcast the queued publications immediately, except those that wait for a connection or in a backlog."""

@@ -350,10 +350,13 @@ class Publisher:
         for new, publication in made:
             outbox = self._outbox(new)
             outbox.topic.counts["published"] += not again
-            outbox.add(publication, again=again)
+            outbox.add(publication)
+            age_s = 0.0
+            if again:
+                age_s = self._wall_clock() - publication.sent_at_s
+                outbox.resume(age_s)
             self._give(outbox.topic, self._me, publication, replayed=again)
-            is_mark_expired = again and self._wall_clock() - publication.sent_at_s >= TELL_MARK_S
-            if new.reply_to is not None and not is_mark_expired:
+            if new.reply_to is not None and age_s < TELL_MARK_S:
                 confirmations.append(self._confirmation(new, publication, warning_for(outbox.topic)))
         if confirmations:
             await self._queues.conclude(confirmations, (), ())

@@ -103,6 +103,14 @@ async def test_only_the_excess_becomes_dead_letters(shop, size, kept):
     assert len(shop.outbox.unconfirmed) == kept
 
 
+@pytest.mark.parametrize(("age_s", "dead"), [(300, []), (86_400, [1])])
+async def test_an_outage_is_recognized_after_a_restart(shop, age_s, dead):
+    shop.say(*[10_000] * 39)
+    shop.outbox.resume(age_s)
+    shop.say(10_000)
+    assert shop.dead == dead
+
+
 async def test_nothing_piles_up_without_subscribers_despite_short_outages(shop):
     shop.say(*[10_000] * 50)
     for _ in range(4):
