@@ -52,6 +52,7 @@ class Outcome(NamedTuple):
         duplicate: the receiver knew the message's key, and did not push it again.
         uncertain: the message failed, but may have been delivered. The error text says so too.
         payload_differs: it is a duplicate, and the first message with its key had another payload.
+        is_last_copy: it is a report with `has_copy`, and the other gateway lacks that request.
     """
 
     id: MessageId
@@ -61,6 +62,7 @@ class Outcome(NamedTuple):
     duplicate: bool = False
     uncertain: bool = False
     payload_differs: bool = False
+    is_last_copy: bool = False
 
 
 class Push(NamedTuple):
@@ -72,6 +74,7 @@ class Push(NamedTuple):
         then: Redis commands that run after the push.
         is_stray: it is a report that nothing awaits. Any twin can send one, so it must not create a position.
         stays: the list must have no expiry.
+        waits: its batch must wait, as if the list were full.
     """
 
     list_name: str
@@ -80,6 +83,7 @@ class Push(NamedTuple):
     then: Sequence[Sequence[bytes | str | int]] = ()
     is_stray: bool = False
     stays: bool = False
+    waits: bool = False
 
 
 NO_PUSH = Push("", b"")

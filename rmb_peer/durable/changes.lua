@@ -67,6 +67,21 @@ function actions.bury(...)
   redis.call("XADD", DEAD, "*", unpack(fields))
 end
 
+-- Adds the size of a failed message's copy to the state of its report's queue, or subtracts it.
+function actions.count_failed(key, queue, sign)
+  local state, size = DURABLE .. "state:" .. queue, redis.pcall("STRLEN", key) -- applications can write the key
+  if type(size) ~= "number" or size == 0 or redis.call("EXISTS", state) == 0 then return end
+  redis.call("HINCRBY", state, "failed", sign * size)
+end
+
+function actions.bury_failed(key, reason, uid)
+  local entry = redis.pcall("GETDEL", key)
+  local is_request, command = pcall(function() return cjson.decode(entry:match(',"cmd":(".-"),"exp":')) end)
+  if not is_request then return end
+  actions.bury("kind", "unfinished", "reason", reason, "raw", entry, "uid", uid, "list", "msgbus." .. command,
+    "group", RESPONSES)
+end
+
 function actions.tell(list, value, uid, ttl_s)
   local length = redis.pcall("LPUSH", list, value)
   if type(length) == "number" then

@@ -16,6 +16,7 @@ from rmb_peer.durable.accounts import another_account_text, is_for_another
 from rmb_peer.durable.audit import unknown_requests
 from rmb_peer.durable.base import Outcome
 from rmb_peer.durable.departures import Departures
+from rmb_peer.durable.failed_copies import lacking
 from rmb_peer.durable.lanes import report_queue
 from rmb_peer.durable.sender import RETRIES_PER_S
 from rmb_peer.durable.transfer import Shared, batch_of, read_intact
@@ -75,7 +76,7 @@ async def _next_reports(shared: Shared, twin: int, fetch: Batch) -> Batch:
         if not (records := await read_intact(shared, twin, selection.ids)):
             continue
         ended = [
-            Outcome(one, record, twin)
+            Outcome(one, record, twin, is_last_copy=one.uid in fetch.lacking)
             for one, record in zip(selection.ids, records, strict=True)
             if one.series == after.series and one.number <= after.number
         ]
@@ -105,6 +106,7 @@ class _Debtor:
         active_s: the monotonic time of the last delivery or fetched report.
         paused_until_s: the monotonic time before which nothing is fetched.
         after: the last fetched report, until the twin has responded to its acknowledgement.
+        lacking: goes with `after`; see `Batch.lacking`.
         awaited: the member of `keys.AWAITED_DEADLINES` that was last found for it, which spares a search.
         delivered: set when it has stored a request.
         restarted: set when an audit is due, as after a new run, or when it may have left.
@@ -115,6 +117,7 @@ class _Debtor:
     active_s: float = field(default_factory=time.monotonic)
     paused_until_s: float = 0.0
     after: Position | None = None
+    lacking: Sequence[str] = ()
     awaited: bytes = b""
     delivered: asyncio.Event = field(default_factory=asyncio.Event)
     restarted: asyncio.Event = field(default_factory=asyncio.Event)
@@ -299,13 +302,17 @@ class Fetcher:
 
     async def _fetch(self, debtor: _Debtor) -> bool:
         """Acknowledge the previous reports and ask for the next; return whether there were any."""
-        batch = await self._request(debtor, Batch(after=debtor.after, bytes_max=self._bytes_max))
+        batch = await self._request(
+            debtor, Batch(after=debtor.after, lacking=debtor.lacking, bytes_max=self._bytes_max)
+        )
         if batch is None:
             return False
         debtor.after = None
+        debtor.lacking = ()
         self._note_run(debtor, batch.run)
         if batch.messages:
             await self._take(debtor.twin, batch.messages)
+            debtor.lacking = await lacking(self._shared.queue.store, debtor.twin, batch.messages)
             debtor.after = Position(series=batch.series, number=batch.messages[-1].number)
         return debtor.after is not None
 

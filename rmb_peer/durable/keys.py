@@ -21,6 +21,7 @@ STATE_PREFIX = PREFIX + "state:"
 certainly not arrived. Those with a score up to `requests` are no reports. `key` and `shared` are the fields of a
 `lanes.Lane`. `account`, in hex, stands for `Record.account` in the records of format 1. In the queue of a name, `twin`
 is the twin to which `sent` refers. `source` is the twin id that this gateway had when it last sent a batch.
+In a queue of reports, `failed` is the size of their copies (`FAILED_PREFIX`).
 """
 
 LANES_PREFIX = PREFIX + "lanes:"
@@ -97,6 +98,15 @@ with an idempotency key, for its repeats.
 SPARES = PREFIX + "spares"
 """Sorted set. The names of the spare values, scored by the Unix time of their expiry."""
 
+LACKING_PREFIX = PREFIX + "lacking:"
+"""Prefix of the sender's expiring strings, by `<twin> <uid>`, that mark a dead letter without content."""
+
+FAILED_PREFIX = "rmb:tries:failed:"
+"""Prefix of the receiver's expiring strings, by `<twin> <uid>`: the list entry of a failed one-way message.
+
+Workers write them too, so they are among the keys that the logins of every release may write.
+"""
+
 OWED_PREFIX = PREFIX + "owed:"
 """Prefix of the receiver's hashes, by `<twin> <uid>`, of the requests whose senders are owed a report.
 
@@ -105,6 +115,7 @@ OWED_PREFIX = PREFIX + "owed:"
 hash of its idempotency key, which `queues/cancel_search.lua` frees when it removes the waiting request. `stays` is
 set if its list was given no expiry. `account` is that of its sender. `unfinished` replaces `untaken` if a worker had
 the request before. `respond_by` is the Unix time until which a response may come, if that is after the expiry.
+`copy_s` is set if the request must be kept when it fails, and is the time to live of that copy.
 """
 
 OWED_DEADLINES = PREFIX + "owed-deadlines"

@@ -82,8 +82,9 @@ class LocalPrograms:
         if len(reports) < len(messages):
             account = (await self.accounts.of([source]))[source]
             await self.reports.evictions.refresh()
+        waits = any(message.wants_copy for message in messages) and await self.reports.keeps_too_much(source)
         return [
-            self.reports.push_of(source, message, sealed, account)
+            self.reports.push_of(source, message, sealed, account, waits=waits)
             if message.kind == Message.REQUEST
             else (NO_PUSH if message.uid in expected else STRAY)
             for message in messages

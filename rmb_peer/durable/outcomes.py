@@ -18,6 +18,7 @@ from google.protobuf.message import DecodeError
 from rmb_peer.durable import keys
 from rmb_peer.durable.base import IDLE_SWEEP_S, MessageId, Outcome
 from rmb_peer.durable.changes import Change, ChangeWriter
+from rmb_peer.durable.failed_copies import settle_copy
 from rmb_peer.durable.local_messages import (
     entry_bytes_max,
     failure_report,
@@ -229,6 +230,8 @@ class Outcomes:
         is_request = message.kind == Message.REQUEST
         keeps_copy = is_request and message.one_way and outcome.error is None
         change = Change(message.uid, "dequeue", str(outcome.id), *(("hold",) if keeps_copy else ()))
+        if message.has_copy:
+            settle_copy(change, outcome)
         if outcome.error is not None:
             code, text = outcome.error
             change.note("not-sent", twin=twin or outcome.id.site, code=code, why=text)
@@ -369,9 +372,9 @@ class Outcomes:
                 reason = f"failed at twin {twin} with error {report.error_code}: {report.error_text[:1000]}"
                 reason += _REPEAT_ADVICE if record.duplicate else ""
                 if (copy := await self._spare(name)) is None:
-                    change.do("call", "HINCRBY", DEAD_TOTALS, "dropped:copies", 1)
-                # If the receiver still knows the key, it would drop a retry that has it.
-                change.bury(_letter(copy, reason, with_key=report.untaken or not received))
+                    _bury_without_content(change, name, reason, self._site(record, twin), report)
+                else:  # if the receiver still knows the key, it would drop a retry that has it
+                    change.bury(_letter(copy, reason, with_key=report.untaken or not received))
             return change
         if not message.one_way:
             value = await with_large_json(entry(response=report), report.payload, self._store.accepts_value)
@@ -428,6 +431,17 @@ def _has_letter(failure: Message) -> bool:
 
 def _key_name(twin: int, request: Message) -> str:
     return f"key {twin} {key_digest(request.key).hex()}"
+
+
+def _bury_without_content(change: Change, name: str, reason: str, site: str, report: Message) -> None:
+    """Add a dead letter that says where its content is. The mark also serves a report that is late or repeated."""
+    change.do("call", "SET", keys.LACKING_PREFIX + name, 1, "EX", KEEP_S_MAX)
+    if report.has_copy:
+        place = f"its content is a dead letter at {site}: run `rmb-peer dead retry` there"
+    else:
+        place = f"the message's content is no longer stored here; see `rmb-peer dead list` at {site}"
+        change.do("call", "HINCRBY", DEAD_TOTALS, "dropped:copies", 1)
+    change.bury(DeadLetter("record", b"", f"{reason} ({place})"))
 
 
 def _letter(record: Record | None, reason: str, *, with_key: bool) -> DeadLetter:

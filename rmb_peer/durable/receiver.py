@@ -11,6 +11,7 @@ from weakref import WeakValueDictionary
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.base import NO_PUSH, LocalSide, Push
 from rmb_peer.durable.disk import Disk
+from rmb_peer.durable.failed_copies import lacking
 from rmb_peer.durable.queue import lua_source
 from rmb_peer.durable.signers import SIGNER_BYTES, Signers
 from rmb_peer.durable.wire import UID_CHARS_MAX as UID_CHARS_MAX
@@ -161,6 +162,7 @@ class Receiver:
         rejections = await self._rejections(source, messages)
         accepted = [message for message, code in zip(messages, rejections, strict=True) if not code]
         planned = iter(await self._local.pushes(source, accepted, sealed) if accepted else ())
+        ack.lacking.extend(await lacking(self._store, source, accepted))
         pushes = [NO_PUSH if code else next(planned) for code in rejections]
         for index, push in enumerate(pushes):
             if not await self._store.accepts_value(len(push.value)):
@@ -172,7 +174,8 @@ class Receiver:
         deliveries = [
             Delivery(p.list_name, p.value, (), p.life_s, None, source if p.life_s else 0, p.stays) for p in pushes
         ]
-        lives_s = [] if self.is_held(source) else await self._lists.admit_in_order(deliveries, self._store)
+        waits = self.is_held(source) or any(push.waits for push in pushes)
+        lives_s = [] if waits else await self._lists.admit_in_order(deliveries, self._store)
         arguments = _arguments(source, batch, rejections, pushes, lives_s, signers, self.is_cancelling(source))
         large = any(len(push.value) >= LARGE_BYTES for push in pushes)
         ack.stop, evicted, *reply = await self._store.run(self._script, arguments, large)

@@ -9,6 +9,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from itertools import compress
 from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
@@ -17,6 +18,7 @@ from rmb_peer.durable import keys
 from rmb_peer.durable.base import IDLE_SWEEP_S, Outcome, Push
 from rmb_peer.durable.changes import Change, ChangeWriter, Word
 from rmb_peer.durable.evictions import Evictions
+from rmb_peer.durable.failed_copies import UNTOLD, bury_copy
 from rmb_peer.durable.intake import QUEUE_FULL, check_size
 from rmb_peer.durable.lanes import report_queue
 from rmb_peer.durable.local_messages import failure_report, life_s, may_be_durable, optional, report_of
@@ -53,6 +55,9 @@ SMALL_STRETCH = 1.25
 
 CATCH_UP_S_MAX = 30
 """Seconds after a start for which timeouts wait for the responses that services pushed while the gateway was down."""
+
+COPY_S = 3 * KEEP_S_MAX
+"""Seconds after which the copy of a failed message expires if no gateway has settled it, as after a downgrade."""
 
 SWEEP_S = 1.0
 SWEEP_COUNT = 256
@@ -108,12 +113,14 @@ class Reports:
         self._writer = writer
         self._names = names
         self._message_bytes_max = message_bytes_max
-        self._untaken = Script(lua_source("untaken.lua"), (), (keys.OWED_PREFIX,))
+        self._untaken = Script(lua_source("untaken.lua"), (), (keys.OWED_PREFIX, keys.FAILED_PREFIX))
         self._one_way_senders: set[int] = set()
         self._held: set[str] = set()
         self._has_news = asyncio.Event()
 
-    def push_of(self, source: int, message: Message, sealed: bool, account: bytes = b"") -> Push:
+    def push_of(
+        self, source: int, message: Message, sealed: bool, account: bytes = b"", *, waits: bool = False
+    ) -> Push:
         """Return the entry for a request's service, with the commands that record that it is owed a report."""
         now_s = int(time.time())
         response_s = life_s(message, message.keep_s)
@@ -143,8 +150,10 @@ class Reports:
             key=message.key,
             report_keep_s=min(message.report_keep_s, KEEP_S_MAX),
         )
+        copy = ("copy_s", COPY_S) if message.one_way and message.wants_copy else ()
+        fields = "request", request.SerializeToString(), "account", account, "stays", 1, *copy
         then: list[Sequence[Word]] = [
-            ("HSET", keys.OWED_PREFIX + name, "request", request.SerializeToString(), "account", account, "stays", 1),
+            ("HSET", keys.OWED_PREFIX + name, *fields),
             ("ZADD", keys.OWED_DEADLINES, now_s + lives_s + GRACE_S, name),
         ]
         if lives_s < response_s:
@@ -155,7 +164,12 @@ class Reports:
             then.append(("ZADD", f"{keys.OWED_ONE_WAY_PREFIX}{source}", now_s, name))
             self._one_way_senders.add(source)
         self._has_news.set()
-        return Push(command_list(message.command), value, lives_s + LIST_SPARE_S, then=then, stays=True)
+        return Push(command_list(message.command), value, lives_s + LIST_SPARE_S, then=then, stays=True, waits=waits)
+
+    async def keeps_too_much(self, twin: int) -> bool:
+        """Return whether a twin must take its reports before it sends more, because their copies fill the quota."""
+        kept_bytes = int(await self._queue.state(report_queue(twin), "failed") or 0)
+        return kept_bytes > await self._quota.spare_bytes_max()
 
     async def take(self, replies: Sequence[Reply]) -> list[Reply]:
         """Replace the outbox entries of responses by reports. Return the responses that no durable request is owed."""
@@ -312,12 +326,14 @@ class Reports:
         """Queue reports, each with the outbox entry that it replaces. A response that does not fit becomes an error."""
         if not reports:
             return
+        copies = await self._copies([owed for owed, report, _ in reports if report.HasField("error_code")])
         async with self._queue.appending() as new_id:
             allowance = await self._quota.report_allowance({owed.twin for owed, _, _ in reports})
             changes = []
             for owed, report, taken in reports:
                 request = owed.request
                 queue = report_queue(owed.twin)
+                copy = _copy_key(owed)
                 changes.append(change := _settled(f"{owed.twin} {request.uid}"))
                 self._held.discard(f"{owed.twin} {request.uid}")
                 if taken is not None:
@@ -343,6 +359,7 @@ class Reports:
                     if taken is not None and not request.one_way:
                         change.bury(DeadLetter("record", taken.raw, problem[1]))
                     if allowance.take(queue, 0, SMALL_STRETCH):
+                        bury_copy(change, copy, report, UNTOLD)
                         continue  # the sender's own timeout reports it
                 keep_s = request.report_keep_s
                 record = Record(
@@ -351,9 +368,22 @@ class Reports:
                     account=owed.account,
                     reference=key_digest(request.key).hex() if request.key and not report.untaken else None,
                 )
+                record.message.has_copy = copy in copies
                 change.do("hold", record.SerializeToString())
                 change.do("add", str(new_id(request.uid, queue)), b"", int(time.time()) + 1 + keep_s)
+                if copy in copies:
+                    change.do("count_failed", copy, queue, 1)
             await self._writer.apply(changes)
+
+    async def _copies(self, failed: Sequence[_Owed]) -> set[str]:
+        """Return the keys of the copies that exist of these requests."""
+        names = [_copy_key(owed) for owed in failed if owed.request.one_way]
+        found = await self._store.call_many([("EXISTS", name) for name in names]) if names else ()
+        return set(compress(names, found))
+
+
+def _copy_key(owed: _Owed) -> str:
+    return f"{keys.FAILED_PREFIX}{owed.twin} {owed.request.uid}"
 
 
 def _settled(name: str) -> Change:

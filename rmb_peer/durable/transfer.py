@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Callable, Container, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from itertools import repeat
 from typing import Any, NamedTuple
 
 from rmb_peer.durable import wire
@@ -150,6 +151,7 @@ def batch_of(selection: Selection, records: Sequence[Record], after: MessageId |
         message = batch.messages.add()
         message.CopyFrom(record.message)
         message.number = one.number
+        message.wants_copy = message.one_way
         keep_s_max = record.keep_s + 1 if record.keep_s else wire.KEEP_S_MAX  # the clock may have been set back
         message.keep_s = min(max(1, math.ceil(deadline_s - now_s)), keep_s_max, wire.KEEP_S_MAX)
     return batch
@@ -333,7 +335,8 @@ class Transfer:
             return Interruption("the destination sent an invalid acknowledgement")
         else:
             self._size.acknowledged(sent.in_flight_bytes, time.monotonic() - sent.at_s)
-            await self._conclude(list(map(self._outcome, sent.selection.ids, sent.records, ack.results)))
+            outcomes = map(self._outcome, sent.selection.ids, sent.records, ack.results, repeat(set(ack.lacking)))
+            await self._conclude(list(outcomes))
             if ack.stop == Ack.GAP:
                 return Interruption("an earlier batch has not arrived")
             if ack.stop != Ack.NONE:
@@ -383,7 +386,9 @@ class Transfer:
             for probe in probes:
                 probe.cancel()
 
-    def _outcome(self, one: MessageId, record: Record, result: int) -> Outcome:
+    def _outcome(self, one: MessageId, record: Record, result: int, lacking: set[str]) -> Outcome:
+        if one.uid in lacking and record.message.has_copy:
+            return Outcome(one, record, self._twin, is_last_copy=True)
         differs = result == wire.KNOWN_KEY_OTHER_PAYLOAD
         if differs or result in (wire.STORED, wire.KNOWN_KEY):
             return Outcome(one, record, self._twin, duplicate=result != wire.STORED, payload_differs=differs)

@@ -95,7 +95,7 @@ def parse_batch(payload: bytes) -> Batch:
         raise InvalidPayloadData("not a batch of durable messages") from None
     if batch.version != VERSION:
         raise InvalidPayloadData(f"durable messages of version {batch.version}; this gateway has version {VERSION}")
-    if max(len(batch.messages), len(batch.check), len(batch.unknown)) > BATCH_MESSAGES_MAX:
+    if max(len(batch.messages), len(batch.check), len(batch.unknown), len(batch.lacking)) > BATCH_MESSAGES_MAX:
         raise InvalidPayloadData(f"a batch holds at most {BATCH_MESSAGES_MAX} messages")
     if any(len(uid) > UID_CHARS_MAX for uid in batch.check):
         raise InvalidPayloadData(f"a uid has at most {UID_CHARS_MAX} characters")

@@ -9,7 +9,8 @@ local function read(entry, from)
   at = entry:find(',"tag":', at, true) -- a JSON string cannot contain this
   one.tags = tostring(cjson.decode(entry:sub(at + 7, entry:find(',"ret":', at, true) - 1)))
   local sent, rest = entry:match('^,"now":(%d+),"sealed":%l+()', (entry:find(',"now":', at, true)))
-  local is_one_way = entry:find('^,"one_way"', entry:match('^,"src_name":"[^"]*"()', rest) or rest)
+  local after_name = entry:match('^,"src_name":"[^"]*"()', rest) or rest
+  local is_one_way = entry:find('^,"one_way"', entry:match('^,"allowed_as":%b[]()', after_name) or after_name)
   one.list, one.name = "msgbus." .. one.command, one.source .. " " .. one.uid
   one.is_durable = redis.call("EXISTS", OWED .. one.name) == 1
   one.began = tonumber(entry:match('^,"received":(%d+)', rest) or sent)

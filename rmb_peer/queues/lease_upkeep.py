@@ -49,7 +49,7 @@ return 1
 """
 _HELD = script_source("held.lua")
 _LOG = get_logger("leases")
-_SOURCE = (FILE_STATE + with_constants("expiry.lua", "requeued.lua", "worker.lua")).encode()
+_SOURCE = (FILE_STATE + with_constants("expiry.lua", "requeued.lua", "keep_failed.lua", "worker.lua")).encode()
 _SCRIPT = f'local VERSION = "{hashlib.sha256(_SOURCE).hexdigest()[:16]}"'.encode() + _SOURCE
 
 

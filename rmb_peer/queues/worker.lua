@@ -42,6 +42,7 @@ end
 local function respond(request, response, tries)
   redis.call("LPUSH", REPLIES, response)
   fail_if_unaddressed(request, response)
+  pcall(keep_failed, request, response, queue)
   redis.call("DEL", tries)
 end
 

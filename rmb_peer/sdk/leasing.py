@@ -61,7 +61,7 @@ If the deletion fails, the key expires by itself.
 RESPOND_S_MAX = 20.0
 """Seconds for which a stopping worker waits for Redis to take a response. Kubernetes kills a process after 30."""
 
-_FINISH = KeyedScript(with_constants("requeued.lua", "finish.lua"))
+_FINISH = KeyedScript(with_constants("requeued.lua", "keep_failed.lua", "finish.lua"))
 _FINISH_BY_DIGEST = KeyedScript(f"""
 -- ARGV[1] is the SHA-1 of the entry. Returns nil, and changes nothing, if the lease list lacks that entry.
 local held = redis.pcall("LINDEX", KEYS[1], -1)

@@ -15,6 +15,7 @@ from rmb_peer.durable import keys, reports, wire
 from rmb_peer.durable.audit import unknown_requests
 from rmb_peer.durable.backlog import read_backlog
 from rmb_peer.durable.base import NO_PUSH, STRAY, MessageId, Outcome
+from rmb_peer.durable.disk import Disk
 from rmb_peer.durable.intake import Offer
 from rmb_peer.durable.local_messages import durable_uid
 from rmb_peer.durable.local_programs import LocalPrograms
@@ -86,12 +87,12 @@ class Site:
         self.redis, self.client, self.waits_for_room = redis, client, 0
         self.start({})
 
-    def start(self, names: dict[str, int]) -> None:
+    def start(self, names: dict[str, int], disk: Disk | None = None) -> None:
         store, registry = Twice(self.client), OfflineRegistry()
         quota = Quota(store, lambda *words: self.client.call(words), BYTES_MAX, 50)
         self.journal = Journal()
         parts = Names(registry, names), registry, self.journal, lambda: 30_000, lambda _: None
-        self.local = LocalPrograms(store, quota, *parts, until_room=self.until_room)
+        self.local = LocalPrograms(store, quota, *parts, until_room=self.until_room, disk=disk)
 
     async def until_room(self) -> None:
         self.waits_for_room += 1
@@ -565,7 +566,13 @@ async def test_a_crashed_worker_may_have_run_its_request(
 ) -> None:
     await site.receive("u", one_way=one_way)
     lease, passed_s = lease_list("w", "1", "x"), int(days * DAY_S)
-    take = (FILE_STATE + with_constants("expiry.lua", "requeued.lua", "worker.lua"), 1, lease, "take", 60)
+    take = (
+        FILE_STATE + with_constants("expiry.lua", "requeued.lua", "keep_failed.lua", "worker.lua"),
+        1,
+        lease,
+        "take",
+        60,
+    )
     assert await site.redis.eval(*take)
     if restarts:
         await site.redis.set(EXPIRY_CLOCK, passed_s)

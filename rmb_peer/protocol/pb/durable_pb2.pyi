@@ -8,7 +8,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Message(_message.Message):
-    __slots__ = ("kind", "uid", "command", "payload", "schema", "tags", "traceparent", "expiration_s", "key", "one_way", "wants_finished", "error_code", "error_text", "number", "keep_s", "report_keep_s", "no_response", "untaken")
+    __slots__ = ("kind", "uid", "command", "payload", "schema", "tags", "traceparent", "expiration_s", "key", "one_way", "wants_finished", "error_code", "error_text", "number", "keep_s", "report_keep_s", "no_response", "untaken", "wants_copy", "has_copy")
     class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         REQUEST: _ClassVar[Message.Kind]
@@ -35,6 +35,8 @@ class Message(_message.Message):
     REPORT_KEEP_S_FIELD_NUMBER: _ClassVar[int]
     NO_RESPONSE_FIELD_NUMBER: _ClassVar[int]
     UNTAKEN_FIELD_NUMBER: _ClassVar[int]
+    WANTS_COPY_FIELD_NUMBER: _ClassVar[int]
+    HAS_COPY_FIELD_NUMBER: _ClassVar[int]
     kind: Message.Kind
     uid: str
     command: str
@@ -53,7 +55,9 @@ class Message(_message.Message):
     report_keep_s: int
     no_response: bool
     untaken: bool
-    def __init__(self, kind: _Optional[_Union[Message.Kind, str]] = ..., uid: _Optional[str] = ..., command: _Optional[str] = ..., payload: _Optional[bytes] = ..., schema: _Optional[str] = ..., tags: _Optional[str] = ..., traceparent: _Optional[str] = ..., expiration_s: _Optional[int] = ..., key: _Optional[bytes] = ..., one_way: _Optional[bool] = ..., wants_finished: _Optional[bool] = ..., error_code: _Optional[int] = ..., error_text: _Optional[str] = ..., number: _Optional[int] = ..., keep_s: _Optional[int] = ..., report_keep_s: _Optional[int] = ..., no_response: _Optional[bool] = ..., untaken: _Optional[bool] = ...) -> None: ...
+    wants_copy: bool
+    has_copy: bool
+    def __init__(self, kind: _Optional[_Union[Message.Kind, str]] = ..., uid: _Optional[str] = ..., command: _Optional[str] = ..., payload: _Optional[bytes] = ..., schema: _Optional[str] = ..., tags: _Optional[str] = ..., traceparent: _Optional[str] = ..., expiration_s: _Optional[int] = ..., key: _Optional[bytes] = ..., one_way: _Optional[bool] = ..., wants_finished: _Optional[bool] = ..., error_code: _Optional[int] = ..., error_text: _Optional[str] = ..., number: _Optional[int] = ..., keep_s: _Optional[int] = ..., report_keep_s: _Optional[int] = ..., no_response: _Optional[bool] = ..., untaken: _Optional[bool] = ..., wants_copy: _Optional[bool] = ..., has_copy: _Optional[bool] = ...) -> None: ...
 
 class Position(_message.Message):
     __slots__ = ("series", "number")
@@ -64,7 +68,7 @@ class Position(_message.Message):
     def __init__(self, series: _Optional[int] = ..., number: _Optional[int] = ...) -> None: ...
 
 class Batch(_message.Message):
-    __slots__ = ("version", "series", "after", "messages", "in_order", "fetch", "run", "check", "unknown", "bytes_max", "knows_result_2")
+    __slots__ = ("version", "series", "after", "messages", "in_order", "fetch", "run", "check", "unknown", "bytes_max", "knows_result_2", "lacking")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     SERIES_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
@@ -76,6 +80,7 @@ class Batch(_message.Message):
     UNKNOWN_FIELD_NUMBER: _ClassVar[int]
     BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     KNOWS_RESULT_2_FIELD_NUMBER: _ClassVar[int]
+    LACKING_FIELD_NUMBER: _ClassVar[int]
     version: int
     series: int
     after: Position
@@ -87,10 +92,11 @@ class Batch(_message.Message):
     unknown: _containers.RepeatedScalarFieldContainer[str]
     bytes_max: int
     knows_result_2: bool
-    def __init__(self, version: _Optional[int] = ..., series: _Optional[int] = ..., after: _Optional[_Union[Position, _Mapping]] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ..., in_order: _Optional[bool] = ..., fetch: _Optional[bool] = ..., run: _Optional[int] = ..., check: _Optional[_Iterable[str]] = ..., unknown: _Optional[_Iterable[str]] = ..., bytes_max: _Optional[int] = ..., knows_result_2: _Optional[bool] = ...) -> None: ...
+    lacking: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, version: _Optional[int] = ..., series: _Optional[int] = ..., after: _Optional[_Union[Position, _Mapping]] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ..., in_order: _Optional[bool] = ..., fetch: _Optional[bool] = ..., run: _Optional[int] = ..., check: _Optional[_Iterable[str]] = ..., unknown: _Optional[_Iterable[str]] = ..., bytes_max: _Optional[int] = ..., knows_result_2: _Optional[bool] = ..., lacking: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Ack(_message.Message):
-    __slots__ = ("magic", "results", "stop", "bytes_max")
+    __slots__ = ("magic", "results", "stop", "bytes_max", "lacking")
     class Stop(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         NONE: _ClassVar[Ack.Stop]
@@ -103,11 +109,13 @@ class Ack(_message.Message):
     RESULTS_FIELD_NUMBER: _ClassVar[int]
     STOP_FIELD_NUMBER: _ClassVar[int]
     BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    LACKING_FIELD_NUMBER: _ClassVar[int]
     magic: int
     results: _containers.RepeatedScalarFieldContainer[int]
     stop: Ack.Stop
     bytes_max: int
-    def __init__(self, magic: _Optional[int] = ..., results: _Optional[_Iterable[int]] = ..., stop: _Optional[_Union[Ack.Stop, str]] = ..., bytes_max: _Optional[int] = ...) -> None: ...
+    lacking: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, magic: _Optional[int] = ..., results: _Optional[_Iterable[int]] = ..., stop: _Optional[_Union[Ack.Stop, str]] = ..., bytes_max: _Optional[int] = ..., lacking: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Record(_message.Message):
     __slots__ = ("message", "compress", "reply_to", "reference", "receipt", "wants_json", "keep_s", "destination", "duplicate", "ordering_key", "payload_differs", "account", "group", "member", "expected")

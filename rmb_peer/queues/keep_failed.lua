@@ -1,0 +1,19 @@
+-- Keeps a durable one-way message whose worker responds with an error, since its sender may have no copy.
+-- This precedes `worker.lua` and `finish.lua`. See `durable/failed_copies.py`, and `durable/keys.py` for the keys.
+local function keep_failed(request, response, queue)
+  local uid, twin = request:match('^{"ver":1,"ref":"(%x+%-%x+%-8[%x-]+)","src":"(%d+)"')
+  local fields_at = uid and request:find(',"sealed":', 1, true)
+  local one_way_at = fields_at and request:find(',"one_way":true', fields_at, true)
+  if not one_way_at or request:sub(fields_at, one_way_at):find(',"json":', 1, true) then return end
+  local failure, name = cjson.decode(response).err, twin .. " " .. uid
+  if type(failure) ~= "table" then return end
+  local is_owed, copy_s = unpack(redis.call("HMGET", "rmb:durable:owed:" .. name, "request", "copy_s"))
+  if copy_s then
+    redis.call("SET", "rmb:tries:failed:" .. name, request, "EX", copy_s)
+  elseif not is_owed then -- such as a retried dead letter
+    local reason = "the worker failed, and the sender awaits no report: " .. tostring(failure.message):sub(1, 1000)
+    redis.call("XADD", "rmb:dead", "*", "kind", "unfinished", "reason", reason, "raw", request, "uid", uid,
+      "list", queue, "group", "durable-response")
+  end
+end
+

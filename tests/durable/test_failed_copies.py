@@ -1,0 +1,98 @@
+"""The receiver's copy of a failed one-way message, on a real Redis."""
+
+import json
+import time
+from typing import Any
+
+import pytest
+
+from rmb_peer.durable import keys
+from rmb_peer.durable.base import Outcome
+from rmb_peer.durable.failed_copies import lacking
+from rmb_peer.durable.fetching import waiting_reports
+from rmb_peer.durable.lanes import report_queue
+from rmb_peer.durable.transfer import Shared, Timing
+from rmb_peer.protocol.pb.durable_pb2 import Batch, Message, Position
+from rmb_peer.queues.keys import EXPIRY_CLOCK, lease_list
+from rmb_peer.queues.lease_upkeep import _SOURCE as WORKER_SCRIPT
+from tests.durable.test_local_programs import DAY_S, Site
+from tests.durable.test_local_programs import site as site
+
+pytestmark = pytest.mark.asyncio(loop_scope="session")
+
+UID = "00000000-0000-8000-8000-000000000000"
+
+
+async def expire(site: Site, **fields: Any) -> None:
+    await site.receive(UID, **{"one_way": True, "wants_copy": True, "payload": b"17"} | fields)
+    await site.local.reports.sweep(time.time() + DAY_S + 60)
+
+
+async def take_report(site: Site, *lacks: str) -> Message:
+    shared = Shared(site.local.queue, site.local, None, Timing())
+    batch = Batch.FromString(await waiting_reports(shared, 7, Batch()))
+    (report,) = batch.messages
+    await waiting_reports(shared, 7, Batch(after=Position(series=batch.series, number=report.number), lacking=lacks))
+    assert not await site.redis.keys(keys.FAILED_PREFIX + "*")
+    return report
+
+
+async def work(site: Site, *words: Any) -> Any:
+    return await site.redis.eval(WORKER_SCRIPT, 1, lease_list("w", "1", "x"), *words)
+
+
+@pytest.mark.parametrize(("wants", "lacks", "kept"), [(True, [UID], [17]), (True, [], []), (False, [UID], [])])
+async def test_an_expired_message_becomes_a_dead_letter_if_its_sender_lacks_it(site: Site, wants, lacks, kept) -> None:
+    await expire(site, wants_copy=wants)
+    assert not await site.letters()
+    assert (await take_report(site, *lacks)).has_copy == wants
+    assert [letter["json"] for letter in await site.letters()] == kept
+
+
+async def test_it_is_also_kept_if_the_report_fails(site: Site) -> None:
+    await expire(site)
+    ids = await site.local.queue.first(report_queue(7))
+    await site.local.conclude([Outcome(*ids, *await site.local.queue.records(ids), 7, (102, "expired"))])
+    assert [letter["json"] for letter in await site.letters()] == [17]
+
+
+async def test_a_sender_waits_while_its_failed_messages_fill_their_room(site: Site) -> None:
+    another = [Message(uid="next", command="x", one_way=True, wants_copy=True)]
+    await expire(site, payload=bytes(15_000))
+    assert (await site.local.pushes(7, another, True))[0].waits
+    assert not (await site.local.pushes(8, another, True))[0].waits
+    await take_report(site)
+    assert not (await site.local.pushes(7, another, True))[0].waits
+
+
+@pytest.mark.parametrize("error", [None, {"code": 7, "message": "no stock"}])
+@pytest.mark.parametrize("one_way", [False, True])
+async def test_the_worker_script_keeps_only_a_failed_one_way_message(site: Site, one_way: bool, error: Any) -> None:
+    await site.receive(UID, one_way=one_way, wants_copy=True, payload=b'{"n":1,"one_way":true}')
+    entry = await work(site, "take", 60)
+    await work(site, "finish", entry, json.dumps({"ref": UID, "dst": "7", "err": error}))
+    assert await site.redis.get(f"{keys.FAILED_PREFIX}7 {UID}") == (entry if one_way and error else None)
+    assert not await site.letters()
+
+
+@pytest.mark.parametrize("allowed_as", [(), ("@shops",)])
+async def test_a_retried_message_does_not_expire_again(site: Site, allowed_as: Any) -> None:
+    site.local.reports.allowed_as = lambda *_: allowed_as
+    push = site.local.reports.push_of(7, Message(uid=UID, command="x", one_way=True, keep_s=60), True)
+    await site.redis.lpush(push.list_name, push.value)
+    await site.redis.set(EXPIRY_CLOCK, DAY_S)
+    assert await work(site, "take", 60) == push.value
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+async def test_a_sender_remembers_what_it_lacks(site: Site, is_late: bool) -> None:
+    uids = []
+    for number in range(4):
+        uids.append(await site.send(one_way=True, json="x" * 15_000, keep=DAY_S + number * 60))
+        await site.conclude()
+    if is_late:
+        await site.local.outcomes.sweep(time.time() + 3 * DAY_S)
+    reports = [Message(kind=Message.FINISHED, uid=uid, error_code=7, has_copy=True) for uid in uids]
+    await site.local.pushes(7, reports, True)
+    site.start({})
+    assert await lacking(site.local.queue.store, 7, reports) == uids[:1]

@@ -1,0 +1,57 @@
+"""One-way messages fail after their sender has dropped some copies for its quota. Each can be retried at one site."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from rmb_peer.commands import dead
+from rmb_peer.durable import keys
+from rmb_peer.queues.keys import DEAD
+from rmb_peer.sdk import Client, Request, Service, ServiceError
+from tests.support.processes import run_here
+from tests.support.programs import Site, network
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+COUNT = 8
+
+
+async def retry(site: Site, kind: str) -> None:
+    assert (await run_here(dead.main, "retry", "--all", "--kind", kind, "--redis", site.store.url)).code == 0
+
+
+async def test_a_failed_message_has_one_dead_letter_with_its_content(tmp_path: Path) -> None:
+    flags = ("--durable-bytes-max", "1MiB"), ("--name", "lisbon")
+    async with network(tmp_path, *flags) as net, Client(net.sites[0].store.url) as client:
+        a, b = net.sites
+        service, done, is_broken = Service(b.store.url), [], True
+
+        @service.command("order")
+        async def order(request: Request) -> None:
+            if is_broken:
+                raise ServiceError(7, "no stock")
+            done.append(request.json()[0])
+
+        for number in range(COUNT):
+            await client.send("lisbon", "order", [number, "x" * 200_000], wait="delivered")
+        dropped = COUNT - await a.redis.zcard(keys.SPARES)
+        assert 0 < dropped < COUNT
+        serving = asyncio.create_task(service.serve())
+        try:
+            await until(lambda: a.redis.xlen(DEAD), equals=COUNT)
+            await until(lambda: b.redis.keys(keys.FAILED_PREFIX + "*"), equals=[])
+            empty = [fields[b"reason"] for _, fields in await a.redis.xrange(DEAD) if not fields[b"raw"]]
+            assert [b"is a dead letter at lisbon" in reason for reason in empty] == [True] * dropped
+            assert await b.redis.xlen(DEAD) == dropped
+            await retry(b, "unfinished")
+            await until(lambda: b.redis.xlen(DEAD), equals=dropped)  # they have failed again
+            is_broken = False
+            await retry(b, "unfinished")
+            await retry(a, "request")
+            await until(lambda: sorted(done), equals=list(range(COUNT)))
+            assert (await a.redis.xlen(DEAD), await b.redis.xlen(DEAD)) == (dropped, 0)
+        finally:
+            service.stop()
+            await serving
