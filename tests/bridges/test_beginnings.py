@@ -40,6 +40,20 @@ async def test_after_the_loss_of_its_positions_it_continues_at_the_oldest_copy(s
         assert await copied_through(sites, follower, 1) == ["a3", "a4", "b0"]
 
 
+async def test_the_oldest_job_in_a_queue_does_not_prove_that_earlier_ones_were_copied(sites):
+    await sites.here.connection.api("STREAM.DELETE.T")
+    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue")
+    await sites.say("a1", "a2")
+    async with sites.following("s.a") as follower:
+        await until(lambda: follower.copies["S"].confirmed >= 2)
+    await sites.here.connection.api("STREAM.PURGE.T", {"keep": 1})
+    sites.saved.clear()
+    await sites.say("a3")
+    async with sites.following("s.a") as follower:
+        await until(lambda: follower.copies["S"].confirmed >= 3)
+        assert sites.published() == 2
+
+
 async def test_each_copy_by_rhio_stands_for_one_earlier_message(sites):
     await sites.say("a0", "a1", "a0", "a2")
     await copy_as_rhio(sites, "a2", "a0", "a9")

@@ -4,10 +4,12 @@ import asyncio
 import base64
 import os
 from functools import partial
+from unittest.mock import Mock
 
 import pytest
 
 from rmb_peer.endpoint.sealing import negotiation, own_prekeys
+from rmb_peer.endpoint.sealing.offline_receivers import OfflineReceivers
 from rmb_peer.endpoint.workers.pool import open_workers
 from rmb_peer.protocol.envelope import Envelope, relay_error
 from rmb_peer.registry.memory import MemoryRegistry
@@ -114,6 +116,15 @@ async def test_requests_wait_for_the_prekey_of_an_offline_site(node, relay, monk
         async with node(identity=gone.identity) as b:
             a.request(b.twin.id, tag="2")
             assert [(await b.popped(ECHO))["tag"] for _ in range(3)] == ["0", "1", "2"]
+
+
+def test_a_request_waits_for_a_prekey_only_until_it_expires():
+    offline = OfflineReceivers(retry=None, tasks=None)
+    contact = Mock()
+    offline.paused[contact.address] = []
+    for age_s, is_held in ((0, True), (600, False)):
+        message = Mock(kind="request", tags=None, timestamp=now_s() - age_s, expiration=600)
+        assert offline.hold(Mock(message=message, payload_bytes=1), contact) is is_held
 
 
 async def test_a_question_without_answer_ends_with_an_error(node, relay, monkeypatch):
