@@ -9,7 +9,10 @@ from redis.exceptions import ResponseError
 from rmb_peer.queues import keys
 from rmb_peer.queues.dead_totals import INDEX_KEYS, indexed_source
 
-NO_TARGET = "it is from another gateway or has no content, so only the program that sent it can send it again"
+NO_TARGET = (
+    "it is from another gateway or has no content, so only the program that sent it can send it again, "
+    "unless its reason in `dead show` names a site that has the content"
+)
 
 _PAGE = """
 local rows, bytes, first = {}, 0, ARGV[1]
