@@ -15,7 +15,9 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Literal, Self
 
-from rmb_peer.embedded.append_only_file import RESERVE_BYTES_MAX, Reserve, is_oversized
+from rmb_peer.embedded.disk_keeper import DiskKeeper
+from rmb_peer.embedded.disk_reserve import SizedReserve
+from rmb_peer.embedded.disk_space import DiskState
 from rmb_peer.embedded.folder import EmbeddedServerFailed as EmbeddedServerFailed
 from rmb_peer.embedded.folder import free_port, make_folder
 from rmb_peer.embedded.repair import close_gap, damaged_files, describe_loss, trim_zeros
@@ -59,6 +61,9 @@ COMPACT_EVERY_S = 60.0
 TIGHT_EVERY_S = 1.0
 """The same on a disk that the file could fill before Valkey rewrites it."""
 
+BUSY_EVERY_S = 0.1
+"""The same while the file on such a disk grows fast."""
+
 _ANSWER_BYTES_MAX = 64 * 1024
 _LOADED_PERCENT = re.compile(rb"loading_loaded_perc:([\d.]+)")
 _USED_BYTES = re.compile(rb"used_memory:(\d+)")
@@ -95,7 +100,12 @@ class EmbeddedValkey(EmbeddedServer):
         self._fsync = fsync
         self._memory_bytes_max = default_bytes_max(memory_bytes()) if memory_bytes_max is None else memory_bytes_max
         self._socket = socket_path(folder)
-        self._reserve = Reserve(folder)
+        self._reserve = SizedReserve(folder)
+        self._disk = DiskKeeper(folder, self._reserve, self._ask)
+
+    def disk_state(self) -> DiskState:
+        """Return whether the disk has room for more messages, as far as `keep_running` has seen."""
+        return self._disk.state
 
     @property
     def url(self) -> str:
@@ -141,21 +151,11 @@ class EmbeddedValkey(EmbeddedServer):
             self._reserve.release()
 
     async def _keep_compact(self) -> None:
-        self._reserve.take()
-        while True:
+        while not self._stopping:
             try:
-                is_tight = self._reserve.room_bytes() < 2 * REWRITE_BYTES_MIN
-                await asyncio.sleep(TIGHT_EVERY_S if is_tight else COMPACT_EVERY_S)
-                info = await self._ask(b"INFO") or b""
-                if self._stopping or b"aof_rewrite_in_progress:0" not in info:
-                    continue
-                if is_oversized(info, room_bytes := self._reserve.room_bytes()):
-                    if room_bytes < 2 * RESERVE_BYTES_MAX:
-                        await self._ask(b"CLIENT PAUSE 1000 WRITE")  # new writes would take the room
-                    self._reserve.release()
-                    await self._ask(b"BGREWRITEAOF")
-                else:
-                    self._reserve.take()
+                await self._disk.check()
+                tight_s = BUSY_EVERY_S if self._disk.is_busy else TIGHT_EVERY_S
+                await asyncio.sleep(tight_s if self._disk.is_tight else COMPACT_EVERY_S)
             except (EmbeddedServerFailed, OSError) as error:
                 self._report("the append-only file cannot be compacted", logging.WARNING, reason=str(error))
                 await asyncio.sleep(COMPACT_EVERY_S)

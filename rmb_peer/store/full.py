@@ -15,6 +15,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store import exceptions
 from rmb_peer.store.address import Command
 from rmb_peer.store.client import StoreClient
+from rmb_peer.store.disk_alarm import memory_limit
 from rmb_peer.store.info import info_of
 
 DESPITE_FULL = "redis.call(redis.call('EXISTS', KEYS[1]) == 1 and 'RENAMENX' or 'DEL', KEYS[1], KEYS[1]) "
@@ -114,6 +115,7 @@ async def read_memory(call: Call, *, or_machine: bool = False) -> tuple[int, int
         int(fields.get(name, 0))
         for name in ("maxmemory", "used_memory", "mem_clients_normal", "mem_not_counted_for_evict")
     )
+    limit = memory_limit(limit)
     if or_machine and not limit:
         limit = int(fields.get("total_system_memory", 0))
     return limit, used - sum(buffers)

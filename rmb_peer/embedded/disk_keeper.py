@@ -1,0 +1,128 @@
+"""Applies `disk_space.py` to a running server: compacts its file, reserves space, and rejects new messages."""
+
+import logging
+import re
+import shutil
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+from rmb_peer.durable.keys import TOTALS
+from rmb_peer.embedded.append_only_file import RESERVE_BYTES_MAX, is_oversized
+from rmb_peer.embedded.disk_reserve import SizedReserve
+from rmb_peer.embedded.disk_space import DiskSpace, DiskState, disk_problems
+from rmb_peer.queues.keys import LOCAL_REQUESTS
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.store.disk_alarm import alarm_maxmemory, is_alarm, memory_limit
+from rmb_peer.store.info import info_of
+
+TIGHT_BYTES = 512 * 1024 * 1024
+"""A disk is tight if a compaction would leave less room: the file could fill it before Valkey rewrites it."""
+
+BUSY_BYTES = 64 * 1024
+"""Growth of the file between two checks at which a server is busy."""
+
+LAST_BYTES_MAX = 4 * 1024 * 1024
+"""The part of the reserve that only a compaction or a stop gets, for the writes that found the disk full."""
+
+_PAUSE = b"CLIENT PAUSE 1000 WRITE"  # never ended early, which would also end a backup's pause
+_NUMBER = re.compile(rb"(?m)^:?(\d+)\r?$")
+_LOG = get_logger("embedded")
+
+
+class DiskKeeper:
+    """Keeps room on the disk of one server. Call `check` regularly.
+
+    Attributes:
+        state: the result of the last check.
+        is_tight: whether the disk needs frequent checks.
+        is_busy: whether the file is growing fast, or is being compacted.
+    """
+
+    def __init__(self, folder: Path, reserve: SizedReserve, ask: Callable[[bytes], Awaitable[bytes | None]]) -> None:
+        """Create the keeper. `ask` sends a command to the server, and returns the raw reply."""
+        self._folder = folder
+        self._reserve = reserve
+        self._ask = ask
+        self._limit_bytes: int | None = None
+        self._file_bytes = self._last_bytes = 0
+        self._compacted: DiskSpace | None = None
+        self.state = DiskState.HEALTHY
+        self.is_tight = True
+        self.is_busy = False
+
+    async def check(self) -> None:
+        """Measure the store and its disk once, and act on the result."""
+        info = await self._ask(b"INFO") or b""
+        fields = info_of(info)
+        if fields.get("loading") != "0" or "aof_current_size" not in fields:
+            return
+        space = await self._measure(fields)
+        self.is_busy = abs(space.file_bytes - self._file_bytes) > BUSY_BYTES
+        self._file_bytes = space.file_bytes
+        if fields["aof_rewrite_in_progress"] != "0":
+            await self._protect_compaction(space)
+            return
+        was_tight = self.is_tight
+        self.is_tight = space.slack_bytes < TIGHT_BYTES + space.data_bytes
+        if self.is_tight or was_tight:
+            # Valkey's own compaction would start without the reserve, and also when it cannot fit.
+            await self._ask(b"CONFIG SET auto-aof-rewrite-percentage %d" % (0 if self.is_tight else 100))
+        was_compacted = self._compacted is not None
+        self._compacted = None
+        compacts = not was_compacted and (space.needs_compaction or is_oversized(info, self._reserve.room_bytes()))
+        is_full = space.is_full and (space.was_full or not compacts)
+        if is_full != space.was_full:
+            await self._switch_alarm(int(fields["maxmemory"]))
+        self._note(DiskState.FULL if is_full else DiskState.LOW if space.is_low else DiskState.HEALTHY)
+        if compacts:
+            await self._compact(space)
+        else:
+            self._last_bytes = max(self._last_bytes, min(LAST_BYTES_MAX, space.room_bytes // 32))
+            self._reserve.resize(max(self._last_bytes, space.reserve_bytes) if self.is_tight else RESERVE_BYTES_MAX)
+
+    async def _measure(self, fields: dict[str, str]) -> DiskSpace:
+        room_bytes = self._reserve.room_bytes()
+        unwritten_bytes = int(fields["aof_buffer_length"])
+        file_bytes = int(fields["aof_current_size"]) + unwritten_bytes
+        durable_bytes = await self._sum(f"HMGET {TOTALS} bytes spare")
+        return DiskSpace(
+            disk_bytes=shutil.disk_usage(self._folder).total,
+            room_bytes=room_bytes - unwritten_bytes,
+            file_bytes=file_bytes,
+            appended_bytes=file_bytes - int(fields["aof_base_size"]),
+            data_bytes=int(fields["used_memory"]) - int(fields["mem_aof_buffer"]) - int(fields["used_memory_startup"]),
+            outgoing_bytes=durable_bytes + await self._sum(f"MEMORY USAGE {LOCAL_REQUESTS}"),
+            keys=await self._sum("DBSIZE"),
+            was_full=is_alarm(int(fields["maxmemory"])),
+        )
+
+    async def _sum(self, command: str) -> int:
+        return sum(map(int, _NUMBER.findall(await self._ask(command.encode()) or b"")))
+
+    async def _switch_alarm(self, maxmemory: int) -> None:
+        if is_alarm(maxmemory):
+            await self._ask(b"CONFIG SET maxmemory %d" % (self._limit_bytes or memory_limit(maxmemory)))
+        else:
+            self._limit_bytes = maxmemory
+            await self._ask(b"CONFIG SET maxmemory %d" % alarm_maxmemory(maxmemory))
+
+    async def _compact(self, space: DiskSpace) -> None:
+        if space.slack_bytes < 2 * RESERVE_BYTES_MAX:
+            await self._ask(_PAUSE)  # new writes would take the room
+        self._reserve.release()
+        await self._ask(b"BGREWRITEAOF")
+        self._compacted = space
+        self.is_busy = True
+
+    async def _protect_compaction(self, space: DiskSpace) -> None:
+        self.is_busy = True
+        if (start := self._compacted) and space.file_bytes - start.file_bytes > start.slack_bytes // 3:
+            await self._ask(_PAUSE)
+
+    def _note(self, state: DiskState) -> None:
+        if state > self.state:
+            for problem in disk_problems(state):
+                event(_LOG, logging.WARNING, problem.cause, folder=str(self._folder), remedy=problem.remedy)
+        elif state < self.state == DiskState.FULL:
+            event(_LOG, logging.INFO, "the disk has room for new messages again", folder=str(self._folder))
+        self.state = state
