@@ -247,6 +247,7 @@ class RelayApp:
             self._listen(stack).close()  # a taken port is reported before anything starts
         tasks = await stack.enter_async_context(TaskGroup())
         url = next(iter(config.redis_cluster), config.redis_url) or await self._redis.start_embedded(stack, tasks)
+        self.metrics.disk_state = self._redis.disk_state
         await self._redis.check(url)
         self.mailboxes = await self._open_mailboxes(stack, tasks, url)
         client = self._redis.connect(stack, url)

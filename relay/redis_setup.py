@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import time
+from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import Any
@@ -51,6 +52,8 @@ class RedisSetup:
         self._config = config
         self._can_fail_over = False
         self._reported = ""
+        self.disk_state: Callable[[], int] = int
+        """Returns the `DiskState` of the embedded server."""
         self.cluster = False
         self.topology: Topology | None = None
         """A cluster's servers and slots. All clients share those of the oldest open client."""
@@ -70,6 +73,7 @@ class RedisSetup:
             raise StartFailed(f"cannot start the embedded Redis: {error}") from None
         stack.push_async_callback(valkey.stop)
         tasks.create_task(valkey.keep_running())
+        self.disk_state = valkey.disk_state
         return valkey.url
 
     async def check(self, url: str) -> None:

@@ -138,6 +138,7 @@ async def _run_worker(config: RelayConfig, words: Sequence[str], worker: WorkerI
         control = await Control.open(worker, relay.metrics.text, stop.set)
         control.reload = reload
         relay.metrics.processes_down = lambda: control.processes_down
+        relay.metrics.disk_state = lambda: control.disk_state
         relay.scrape_with(control.scrape)
         control.ready(relay.address)
         collect_seldom()

@@ -59,6 +59,7 @@ class Metrics:
         dropped: envelopes dropped after being stored, by reason; see `expiring`.
         stored: the total storage usage, a few seconds old.
         store_may_evict: whether Redis may evict mailboxes when its memory is full.
+        disk_state: returns the `DiskState` of the embedded Redis.
         untrusted_proxies: the reverse proxies that `--trusted-proxy` does not list.
         shards_unavailable: returns the number of unavailable shards of a Redis cluster.
         repeats: duplicate posts from other relays.
@@ -144,6 +145,7 @@ class Metrics:
     untrusted_proxies: UntrustedProxies = field(default_factory=UntrustedProxies, init=False, compare=False)
     registry_member: Callable[[], int] = field(default=int, kw_only=True)
     processes_down: Callable[[], int] = field(default=_none, kw_only=True)
+    disk_state: Callable[[], int] = field(default=_none, kw_only=True)
     tls_key_replaced: Callable[[], bool] = field(default=bool, kw_only=True)
     chain_unavailable: Callable[[], bool] = field(default=bool, kw_only=True)
     directory_forged: int | None = field(default=None, kw_only=True)
@@ -189,6 +191,8 @@ class Metrics:
         yield _gauge("relay_stored_bytes", "Bytes in all mailboxes.", self.stored.bytes)
         evicts = "1 if Redis may evict mailboxes when its memory is full."
         yield _gauge("relay_store_may_evict", evicts, int(self.store_may_evict))
+        disk = "1 if the disk of the embedded Redis has little room, 2 if it is full."
+        yield _gauge("relay_store_disk_state", disk, int(self.disk_state()))
         yield _gauge("relay_store_shards_unavailable", "Unavailable shards of a cluster.", self.shards_unavailable())
         yield _gauge("relay_processes_down", "Processes that died and do not serve yet.", self.processes_down())
         yield _gauge("relay_tls_key_replaced", "1 if another host has replaced the TLS key.", self.tls_key_replaced())

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from relay.monitoring.registry_copy import copy_status
 from relay.monitoring.untrusted_proxies import ProxyState
+from rmb_peer.embedded.disk_space import disk_problems
 from rmb_peer.runtime.problems import Problem, Severity
 
 PROBLEMS_MAX = 5
@@ -98,6 +99,8 @@ def _metric_notices(total: Total) -> Iterator[Notice]:
     if total("relay_store_may_evict"):
         cause = "Redis may evict messages when its memory is full"
         yield notice("store_may_evict", cause, "set its maxmemory-policy to noeviction", joint=": ")
+    for problem in disk_problems(total("relay_store_disk_state") or 0):
+        yield Notice(problem, f"{problem.cause}: {problem.remedy}")
     if total("relay_processes_down"):
         yield notice("process_down", "A process of the relay has died and is not back", "The log has the reason")
     if total("relay_tls_key_replaced"):

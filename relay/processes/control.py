@@ -10,7 +10,7 @@
 | To the worker | Meaning |
 |---|---|
 | `settings` | the first line: the configuration file at the relay's start, and as each setting was last applied |
-| `sample` | requests the worker's metrics, and says how many workers are down |
+| `sample` | requests the worker's metrics, and says how many workers are down and how full the disk is |
 | `scraped` | the metrics of all workers, in response to `scrape` |
 | `reload` | makes the worker read its settings again |
 
@@ -117,6 +117,7 @@ class Control:
     Attributes:
         reload: reloads the worker's settings.
         processes_down: the number of workers that have died and do not serve yet.
+        disk_state: the `DiskState` of the embedded Redis.
     """
 
     def __init__(
@@ -128,6 +129,7 @@ class Control:
     ) -> None:
         self.reload: Callable[[], ReloadResult] = ReloadResult
         self.processes_down = 0
+        self.disk_state = 0
         self._reader = reader
         self._writer = writer
         self._own_metrics = own_metrics
@@ -157,6 +159,7 @@ class Control:
         while (message := await read_line(self._reader)) is not None:
             if message.get("say") == "sample":
                 self.processes_down = message.get("down", 0)
+                self.disk_state = message.get("disk", 0)
                 write_line(self._writer, {"say": "sample", "text": self._own_metrics().decode()})
             elif message.get("say") == "reload":
                 write_line(self._writer, {"say": "reloaded", **asdict(self.reload())})

@@ -20,7 +20,7 @@ _LARGEST = (
     *("_registry_copy_state", "_registry_copy_twins", "_registry_member_state", "_untrusted_proxy"),
     *("_network_primary", "_network_sites", "_network_relays", "_network_relays_silent", "_network_problems"),
     *("_partner_up", "_partner_exported", "_partner_imported", "_partner_waiting", "_partner_problems"),
-    *("_partner_throttled", "_processes_down", "_tls_key_replaced", "rmb_problems"),
+    *("_partner_throttled", "_processes_down", "_tls_key_replaced", "_disk_state", "rmb_problems"),
 )
 """Name suffixes of gauges that describe shared state, such as Redis usage; aggregated by maximum instead of sum."""
 

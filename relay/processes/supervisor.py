@@ -98,9 +98,10 @@ class _Child:
             with suppress(ProcessLookupError):
                 self.process.send_signal(number)
 
-    def ask(self, children: Sequence["_Child"]) -> None:
+    def ask(self, children: Sequence["_Child"], disk_state: int) -> None:
         if self.writer is not None:
-            write_line(self.writer, {"say": "sample", "down": sum(child.is_down for child in children)})
+            down = sum(child.is_down for child in children)
+            write_line(self.writer, {"say": "sample", "down": down, "disk": disk_state})
 
     def reload(self) -> asyncio.Future[ReloadResult]:
         assert self.writer is not None
@@ -132,6 +133,7 @@ class Supervisor:
         self._argv = list(argv)  # a worker ignores --processes
         self._children = [_Child(number) for number in range(config.processes)]
         self._sum = MetricsSum()
+        self._disk_state: Callable[[], int] = int
         self._requests: TaskSet[asyncio.Task[object]] = TaskSet()
         self._stopping = asyncio.Event()
         self._port = self._admin_port = 0
@@ -218,6 +220,7 @@ class Supervisor:
         running = asyncio.create_task(valkey.keep_running())
         stack.push_async_callback(end_tasks, [running])
         self._argv += ["--redis", valkey.url]
+        self._disk_state = valkey.disk_state
         return valkey.url
 
     async def _started(self) -> None:
@@ -357,13 +360,13 @@ class Supervisor:
                     event(_LOG, logging.ERROR, "process hangs, killing it", number=child.number)
                     child.send_signal(signal.SIGKILL)
                 else:
-                    child.ask(self._children)
+                    child.ask(self._children, self._disk_state())
 
     async def _scrape(self, requester: _Child) -> None:
         living = [child for child in self._children if child.writer and child.ready.is_set() and not child.is_down]
         for child in living:
             child.sampled.clear()
-            child.ask(self._children)
+            child.ask(self._children, self._disk_state())
         with suppress(TimeoutError):
             async with asyncio.timeout(SAMPLE_S_MAX):
                 for child in living:

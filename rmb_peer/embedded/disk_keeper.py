@@ -67,7 +67,7 @@ class DiskKeeper:
         if self.is_tight or was_tight:
             # Valkey's own compaction would start without the reserve, and also when it cannot fit.
             await self._ask(b"CONFIG SET auto-aof-rewrite-percentage %d" % (0 if self.is_tight else 100))
-        was_compacted = self._compacted is not None
+        was_compacted = self.is_tight and self._compacted is not None  # else a fast writer would never be rejected
         self._compacted = None
         compacts = not was_compacted and (space.needs_compaction or is_oversized(info, self._reserve.room_bytes()))
         is_full = space.is_full and (space.was_full or not compacts)

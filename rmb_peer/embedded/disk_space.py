@@ -9,6 +9,7 @@ from enum import IntEnum
 
 from rmb_peer.embedded.append_only_file import RESERVE_BYTES_MAX
 from rmb_peer.runtime.problems import Problem, Severity
+from rmb_peer.store.disk_alarm import DISK_ADVICE
 
 KEY_WRITES_BYTES = 4096
 KEY_GROWTH_BYTES = 512
@@ -33,13 +34,12 @@ class DiskState(IntEnum):
 
 def disk_problems(state: float) -> list[Problem]:
     """Return the problem of a `DiskState`, if it has one."""
-    remedy = "free space on that disk, enlarge it, or let the waiting messages drain"
     if state == DiskState.FULL:
-        cause = "The disk of the data directory is full: new messages are rejected, so that waiting ones can drain"
-        return [Problem("disk_exhausted", Severity.WARNING, cause, remedy)]
+        cause = "The disk of the data directory is full, so new messages are rejected as if Redis had no memory"
+        return [Problem("disk_exhausted", Severity.WARNING, cause, DISK_ADVICE)]
     if state == DiskState.LOW:
         cause = "The disk of the data directory has little room for more messages"
-        return [Problem("disk_low", Severity.WARNING, cause, remedy)]
+        return [Problem("disk_low", Severity.WARNING, cause, DISK_ADVICE)]
     return []
 
 

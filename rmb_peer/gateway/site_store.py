@@ -13,6 +13,7 @@ from redis.exceptions import RedisError
 
 from rmb_peer.apps.entrance import Entrance
 from rmb_peer.connections.listener import expire_former_advert
+from rmb_peer.embedded.disk_space import disk_problems
 from rmb_peer.embedded.left_behind import left_behind
 from rmb_peer.embedded.valkey import FSYNC_NOT_APPLIED, EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.gateway.configuration.config import GatewayConfig
@@ -71,7 +72,7 @@ class SiteStore:
         stranded: what the janitor knows of the requests that live workers hold.
         searching: the task, if any, that removes expired requests until the gateway runs.
         is_embedded: whether the gateway has started this server.
-        problems: reports embedded data that the gateway has left behind.
+        problems: reports embedded data that the gateway has left behind, and a disk that is getting full.
     """
 
     url: str
@@ -192,7 +193,7 @@ async def open_store(
         Stopped: `stop` was set first.
     """
     name = gateway_client_name(os.urandom(8)) if fence is None else fence.client_name
-    async with AsyncExitStack() as after_redis, _server(config, stop) as (url, entrance):
+    async with AsyncExitStack() as after_redis, _server(config, stop) as (url, entrance, disk):
         redis = await unless_stopped(connect_site(url, name, fence), stop)
         guard = InstanceGuard(redis, name, fenced=fence is not None)
         queues = RedisQueues(
@@ -251,7 +252,7 @@ async def open_store(
                 instance,
                 app_problems=problems,
                 searching=searching,
-                problems=unused,
+                problems=lambda: (*unused(), *disk()),
                 is_embedded=is_embedded(config.redis),
             )
             await end_tasks(searching)
@@ -280,12 +281,14 @@ async def _remove_expired(search: OverdueSearch) -> None:
 
 
 @asynccontextmanager
-async def _server(config: GatewayConfig, stop: asyncio.Event) -> AsyncIterator[tuple[str, Entrance | None]]:
-    """Yield the URL of the gateway's Redis and, for an embedded server, which runs meanwhile, its unopened entrance."""
+async def _server(
+    config: GatewayConfig, stop: asyncio.Event
+) -> AsyncIterator[tuple[str, Entrance | None, ProblemSource]]:
+    """Yield the URL of the gateway's Redis. An embedded one runs meanwhile, and has an entrance and disk problems."""
     if not is_embedded(config.redis):
         if config.redis_fsync == "always":
             event(_LOG, logging.WARNING, FSYNC_NOT_APPLIED)
-        yield config.redis, None
+        yield config.redis, None, tuple
         return
     try:
         starting = EmbeddedValkey.start(
@@ -296,7 +299,7 @@ async def _server(config: GatewayConfig, stop: asyncio.Event) -> AsyncIterator[t
         raise OtherError(str(error)) from None
     keeper = asyncio.create_task(embedded.keep_running())
     try:
-        yield embedded.url, Entrance(embedded.folder)
+        yield embedded.url, Entrance(embedded.folder), lambda: disk_problems(embedded.disk_state())
     finally:
         await embedded.stop()
         await keeper

@@ -24,6 +24,7 @@ from rmb_peer.queues.dead_totals import DeadTotals, read_totals
 from rmb_peer.runtime.durations import span_text as span_text
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.advice import eviction_problem
+from rmb_peer.store.disk_alarm import DISK_FULL, is_alarm
 from rmb_peer.store.lease_members import Member, members_key, members_of
 from rmb_peer.store.replica_setting import REPLICAS_FIELD
 
@@ -467,12 +468,15 @@ class StoreReader:
         try:
             self._redis.setrange(keys.PROBE, 0, "")
         except ResponseError as error:
-            return f"refuses writes: {error}"
+            is_disk_full = is_alarm(int(self._memory_info().get("maxmemory", 0)))
+            return f"refuses writes: {DISK_FULL if is_disk_full else error}"
+        return eviction_problem(self._memory_info())
+
+    def _memory_info(self) -> dict[str, Any]:
         try:
-            info = self._redis.info("memory")
+            return dict(self._redis.info("memory"))
         except ResponseError:
-            return None
-        return eviction_problem(info)
+            return {}
 
     def unconfirmed(self, replicas: int) -> str | None:
         """Wait for `replicas` replicas, or as many as the gateway requires; return why that fails, or `None`."""

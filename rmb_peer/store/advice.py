@@ -3,12 +3,16 @@
 from collections.abc import Mapping
 from typing import Any
 
+from rmb_peer.store.disk_alarm import DISK_ADVICE, DISK_FULL
+
 NOT_PERSISTENT = "has no append-only file, so durable messages are not durable: a crash of Redis can lose them"
 PERSISTENCE_ADVICE = "redis-cli CONFIG SET appendonly yes, and the same in its configuration file"
 
 
 def advice_if_full(reason: str) -> str | None:
     """Return the remedy if the error text `reason` says that Redis lacks memory or cannot write to disk."""
+    if DISK_FULL in reason:
+        return DISK_ADVICE
     if "MISCONF" in reason:
         return "free space on its disk, and check its log"
     if "used memory > 'maxmemory'" in reason:

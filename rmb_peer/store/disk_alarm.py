@@ -9,6 +9,7 @@ _VALUES = range(200_001, 500_000)
 """The values of `maxmemory` during an alarm, by the real limit in MiB."""
 
 DISK_FULL = "its disk is full"
+DISK_ADVICE = "free space on that disk, enlarge it, or let the waiting messages drain"
 
 
 def alarm_maxmemory(limit_bytes: int) -> int:

@@ -2,7 +2,6 @@
 
 import asyncio
 import shutil
-import subprocess
 import sys
 from contextlib import suppress
 from pathlib import Path
@@ -10,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from rmb_peer.embedded import valkey as embedded
-from tests.support import own_network
 from tests.support.services import valkey
+from tests.support.small_disk import run_on_small_disk
 from tests.support.waiting import until
 
 MIB = 2**20
@@ -43,11 +42,7 @@ async def fill_and_restart(folder: Path, filler: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("filler", ["another program", "its own file"])
 def test_a_stop_on_a_full_disk_loses_no_confirmed_write(tmp_path, filler):
-    if not own_network.is_possible():
-        pytest.skip("needs a user namespace")
-    mounting = ("unshare", "--mount", "sh", "-c", 'mount -t tmpfs -o size=64m,mode=700 none "$0" && exec "$@"')
-    program = (sys.executable, "-m", "tests.embedded.test_full_disk", str(tmp_path), filler)
-    subprocess.run(own_network.command(*mounting, str(tmp_path), *program), check=True, timeout=120)
+    run_on_small_disk(tmp_path, 64, "tests.embedded.test_full_disk", filler)
 
 
 if __name__ == "__main__":

@@ -19,6 +19,7 @@ from rmb_peer.commands.diagnostics.store import examine_store
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.connections.listener import Listener
 from rmb_peer.durable import keys as durable_keys
+from rmb_peer.embedded.disk_space import DiskState, disk_problems
 from rmb_peer.endpoint.sealing.prekey_store import PrekeyStore
 from rmb_peer.gateway.access_control.access import Access
 from rmb_peer.gateway.app import Gateway
@@ -215,6 +216,10 @@ def key_expires(in_s):
     return cause
 
 
+def disk(state):
+    return sets("collector.problem_sources", [lambda: disk_problems(state)])
+
+
 def topic(rule, keys=None, neighbors=(), **subscribers):
     def cause(site):
         joined = JoinedTopic("news", bytes(32), keys, neighbors=dict.fromkeys(neighbors), subscribers=subscribers)
@@ -238,6 +243,8 @@ CAUSES = {
     "deny_group_unknown": returns("collector.access", {"unknown_denied": ["@typo"]}),
     "directory_key_replaced": network(replacing_key=True),
     "directory_overdue": network(overdue=True),
+    "disk_exhausted": disk(DiskState.FULL),
+    "disk_low": disk(DiskState.LOW),
     "disk_not_persistent": not_persistent,
     "durable_stuck": old_durable_message,
     "gateway_starting": sets("collector.state", "starting"),

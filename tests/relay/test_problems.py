@@ -115,6 +115,8 @@ CAUSES = {
     "not_ready": state("readiness", "is_displaced", lambda: True),
     "shard_unavailable": state("readiness", "_shard_facts", lambda: {"reason": "0-9", "unavailable_shards": ["0-9"]}),
     "store_may_evict": state("metrics", "store_may_evict", True),
+    "disk_low": state("metrics", "disk_state", lambda: 1),
+    "disk_exhausted": state("metrics", "disk_state", lambda: 2),
     "process_down": state("metrics", "processes_down", lambda: 1),
     "tls_key_replaced": state("metrics", "tls_key_replaced", lambda: True),
     "proxy_untrusted": proxy(ProxyState.SEEN),
@@ -193,7 +195,7 @@ async def assert_everywhere(relay, code, tmp_path, capsys):
 
 async def test_each_code_has_a_cause_and_a_row_in_the_docs():
     source = "".join(path.read_text() for path in ROOT.glob("relay/**/*.py"))
-    codes = set(re.findall(r'\bnotice\(\s*"(\w+)"', source))
+    codes = set(re.findall(r'\bnotice\(\s*"(\w+)"', source)) | {"disk_low", "disk_exhausted"}
     assert codes == CAUSES.keys() == documented().keys() - {"network_problem", "embedded_data_unused"}
     of_network = "".join(path.read_text() for path in ROOT.glob("relay/network/**/*.py"))
     assert not re.findall(r'\bnotice\(\s*"(?!network_|partner_)\w+', of_network), "strangers would see this code"

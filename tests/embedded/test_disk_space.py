@@ -1,0 +1,31 @@
+"""When an embedded Redis warns of its disk, and which limit its users see while that is full."""
+
+import pytest
+
+from rmb_peer.embedded.disk_space import DiskSpace
+from rmb_peer.store.disk_alarm import alarm_maxmemory, is_alarm, memory_limit
+
+MIB = 2**20
+
+
+@pytest.mark.parametrize(
+    ("disk", "room", "file", "data", "is_low", "is_full"),
+    [
+        pytest.param(1_000_000, 10_000, 3000, 1000, False, False, id="a large disk at 99 %"),
+        pytest.param(1_000_000, 300, 1, 1, True, False, id="other files fill it"),
+        pytest.param(16, 15, 1, 1, False, False, id="a tiny disk"),
+        pytest.param(96, 36, 60, 2, False, False, id="a file that compaction shrinks"),
+        pytest.param(96, 60, 36, 35, True, False, id="a backlog"),
+        pytest.param(96, 49, 47, 47, True, True, id="a backlog that can only just be compacted"),
+    ],
+)
+def test_the_warning_comes_before_the_rejections(disk, room, file, data, is_low, is_full):
+    sizes = {"disk": disk, "room": room, "file": file, "appended": 0, "data": data, "outgoing": data}
+    space = DiskSpace(**{f"{name}_bytes": size * MIB for name, size in sizes.items()}, keys=100, was_full=False)
+    assert (space.is_low, space.is_full) == (is_low, is_full)
+
+
+@pytest.mark.parametrize("limit", [0, MIB, 384 * MIB, 256 * 1024 * MIB])
+def test_an_alarm_keeps_the_memory_limit(limit):
+    assert not is_alarm(limit)
+    assert memory_limit(alarm_maxmemory(limit)) == memory_limit(limit) == limit
