@@ -50,8 +50,8 @@ LAYERS = {
         direct
         endpoint
         inspection transport registry monitoring bao.files
-        durable.backlog bao embedded
-        queues durable.base durable.keys
+        durable.backlog bao
+        queues embedded durable.base durable.keys
         durable.lanes
         store bao.core
         runtime

@@ -6,11 +6,9 @@ import shutil
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from rmb_peer.durable.keys import TOTALS
 from rmb_peer.embedded.append_only_file import RESERVE_BYTES_MAX, is_oversized
 from rmb_peer.embedded.disk_reserve import SizedReserve
 from rmb_peer.embedded.disk_space import DiskSpace, DiskState, disk_problems
-from rmb_peer.queues.keys import LOCAL_REQUESTS
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.disk_alarm import alarm_maxmemory, is_alarm, memory_limit
 from rmb_peer.store.info import info_of
@@ -33,6 +31,7 @@ class DiskKeeper:
     """Keeps room on the disk of one server. Call `check` regularly.
 
     Attributes:
+        outgoing_queries: commands whose replies add up to `DiskSpace.outgoing_bytes`.
         state: the result of the last check.
         is_tight: whether the disk needs frequent checks.
         is_busy: whether the file is growing fast, or is being compacted.
@@ -46,6 +45,7 @@ class DiskKeeper:
         self._limit_bytes: int | None = None
         self._file_bytes = self._last_bytes = 0
         self._compacted: DiskSpace | None = None
+        self.outgoing_queries: tuple[str, ...] = ()
         self.state = DiskState.HEALTHY
         self.is_tight = True
         self.is_busy = False
@@ -84,20 +84,17 @@ class DiskKeeper:
         room_bytes = self._reserve.room_bytes()
         unwritten_bytes = int(fields["aof_buffer_length"])
         file_bytes = int(fields["aof_current_size"]) + unwritten_bytes
-        durable_bytes = await self._sum(f"HMGET {TOTALS} bytes spare")
+        sizes = [await self._ask(query.encode()) or b"" for query in self.outgoing_queries]
         return DiskSpace(
             disk_bytes=shutil.disk_usage(self._folder).total,
             room_bytes=room_bytes - unwritten_bytes,
             file_bytes=file_bytes,
             appended_bytes=file_bytes - int(fields["aof_base_size"]),
             data_bytes=int(fields["used_memory"]) - int(fields["mem_aof_buffer"]) - int(fields["used_memory_startup"]),
-            outgoing_bytes=durable_bytes + await self._sum(f"MEMORY USAGE {LOCAL_REQUESTS}"),
-            keys=await self._sum("DBSIZE"),
+            outgoing_bytes=sum(int(number) for reply in sizes for number in _NUMBER.findall(reply)),
+            keys=int(fields.get("db0", "0").removeprefix("keys=").partition(",")[0]),
             was_full=is_alarm(int(fields["maxmemory"])),
         )
-
-    async def _sum(self, command: str) -> int:
-        return sum(map(int, _NUMBER.findall(await self._ask(command.encode()) or b"")))
 
     async def _switch_alarm(self, maxmemory: int) -> None:
         if is_alarm(maxmemory):

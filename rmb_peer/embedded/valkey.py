@@ -88,6 +88,7 @@ class EmbeddedValkey(EmbeddedServer):
 
     Attributes:
         port: the server's loopback port, or `None` if it has only a Unix socket.
+        disk: keeps room on its disk, while `keep_running` runs.
     """
 
     name = "valkey"
@@ -101,11 +102,11 @@ class EmbeddedValkey(EmbeddedServer):
         self._memory_bytes_max = default_bytes_max(memory_bytes()) if memory_bytes_max is None else memory_bytes_max
         self._socket = socket_path(folder)
         self._reserve = SizedReserve(folder)
-        self._disk = DiskKeeper(folder, self._reserve, self._ask)
+        self.disk = DiskKeeper(folder, self._reserve, self._ask)
 
     def disk_state(self) -> DiskState:
         """Return whether the disk has room for more messages, as far as `keep_running` has seen."""
-        return self._disk.state
+        return self.disk.state
 
     @property
     def url(self) -> str:
@@ -153,9 +154,9 @@ class EmbeddedValkey(EmbeddedServer):
     async def _keep_compact(self) -> None:
         while not self._stopping:
             try:
-                await self._disk.check()
-                tight_s = BUSY_EVERY_S if self._disk.is_busy else TIGHT_EVERY_S
-                await asyncio.sleep(tight_s if self._disk.is_tight else COMPACT_EVERY_S)
+                await self.disk.check()
+                tight_s = BUSY_EVERY_S if self.disk.is_busy else TIGHT_EVERY_S
+                await asyncio.sleep(tight_s if self.disk.is_tight else COMPACT_EVERY_S)
             except (EmbeddedServerFailed, OSError) as error:
                 self._report("the append-only file cannot be compacted", logging.WARNING, reason=str(error))
                 await asyncio.sleep(COMPACT_EVERY_S)

@@ -13,6 +13,7 @@ from redis.exceptions import RedisError
 
 from rmb_peer.apps.entrance import Entrance
 from rmb_peer.connections.listener import expire_former_advert
+from rmb_peer.durable.keys import TOTALS
 from rmb_peer.embedded.disk_space import disk_problems
 from rmb_peer.embedded.left_behind import left_behind
 from rmb_peer.embedded.valkey import FSYNC_NOT_APPLIED, EmbeddedServerFailed, EmbeddedValkey
@@ -25,7 +26,7 @@ from rmb_peer.queues.connection import connect
 from rmb_peer.queues.instance_guard import TIMEOUT_S, AnotherGateway, InstanceGuard, describe, gateway_client_name
 from rmb_peer.queues.instance_key import InstanceKey
 from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.keys import FORMAT, OWN_RECORD
+from rmb_peer.queues.keys import FORMAT, LOCAL_REQUESTS, OWN_RECORD
 from rmb_peer.queues.lease_events import LeaseEvent, listen
 from rmb_peer.queues.lease_upkeep import GatewayJanitor, await_workers, let_workers_finish
 from rmb_peer.queues.overdue_search import OverdueSearch
@@ -51,6 +52,9 @@ FIRST_SEARCH_S_MAX = 3.0
 """Seconds for which applications wait at startup while expired requests are removed."""
 
 _FLUSH_S_MAX = 1.0
+OUTGOING_QUERIES = (f"HMGET {TOTALS} bytes spare", f"MEMORY USAGE {LOCAL_REQUESTS}")
+"""Measure the payloads that may be written to disk again before they leave the site."""
+
 _LOG = get_logger("gateway")
 
 
@@ -297,6 +301,7 @@ async def _server(
         embedded = await unless_stopped(starting, stop)
     except (EmbeddedServerFailed, OSError) as error:
         raise OtherError(str(error)) from None
+    embedded.disk.outgoing_queries = OUTGOING_QUERIES
     keeper = asyncio.create_task(embedded.keep_running())
     try:
         yield embedded.url, Entrance(embedded.folder), lambda: disk_problems(embedded.disk_state())

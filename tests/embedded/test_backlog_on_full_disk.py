@@ -11,6 +11,7 @@ from redis.exceptions import OutOfMemoryError
 
 from rmb_peer.durable.keys import TOTALS
 from rmb_peer.embedded.disk_space import DiskState
+from rmb_peer.gateway.site_store import OUTGOING_QUERIES
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.store.full import read_memory, run_despite_full
 from rmb_peer.store.library import open_synchronous_redis
@@ -19,16 +20,16 @@ from tests.support.small_disk import run_on_small_disk
 from tests.support.waiting import until
 
 DISK_MIB = 32
-BATCH_BYTES = 100_000
 
 
 async def checked(server, client) -> DiskState:
     """Run the server's check of its disk, and any compaction that it starts."""
 
     async def has_settled():
-        await server._disk.check()
-        return server._disk._compacted is None
+        await server.disk.check()
+        return server.disk._compacted is None
 
+    server.disk.outgoing_queries = OUTGOING_QUERIES
     await until(has_settled)
     await client.client_unpause()
     assert (await client.info("persistence"))["aof_last_write_status"] == "ok"
@@ -37,10 +38,11 @@ async def checked(server, client) -> DiskState:
 
 async def fill_and_drain(folder: Path, role: str, size: int) -> None:
     """A gateway writes each payload several times, also while it drains. A relay writes it once."""
-    rewrite = [("SET", "moving", bytes(2 * BATCH_BYTES)), ("DEL", "moving")] if role == "gateway" else []
+    batch_bytes = max(size, 100_000)
+    rewrite = [("SET", "moving", bytes(2 * batch_bytes)), ("DEL", "moving")] if role == "gateway" else []
 
     def names(batch):
-        return [f"{batch} {number}" for number in range(BATCH_BYTES // size)]
+        return [f"{batch} {number}" for number in range(batch_bytes // size)]
 
     async with valkey(folder) as (server, client):
         await client.config_set("maxmemory", 2**30)
@@ -49,10 +51,10 @@ async def fill_and_drain(folder: Path, role: str, size: int) -> None:
             await client.mset({name: os.urandom(size) for name in names(len(states))})
             states.append(state)
             if rewrite:
-                await run_despite_full(client.execute_command, [*rewrite, ("HINCRBY", TOTALS, "bytes", BATCH_BYTES)])
+                await run_despite_full(client.execute_command, [*rewrite, ("HINCRBY", TOTALS, "bytes", batch_bytes)])
         assert [state for state, _ in itertools.groupby(states)][-2:] == [DiskState.HEALTHY, DiskState.LOW]
         assert 0.5 < states.index(DiskState.LOW) / len(states) < 0.8
-        assert len(states) * BATCH_BYTES / (DISK_MIB * 2**20) > (0.3 if rewrite else 0.72)
+        assert len(states) * batch_bytes / (DISK_MIB * 2**20) > (0.3 if rewrite else 0.72)
         with pytest.raises(OutOfMemoryError):
             await client.set("new", "message")
         assert (await read_memory(client.execute_command))[0] == 2**30
@@ -69,7 +71,7 @@ async def fill_and_drain(folder: Path, role: str, size: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("role", "size"), [("gateway", 100_000), ("gateway", 1000), ("relay", 100_000)])
+@pytest.mark.parametrize(("role", "size"), [("gateway", 100_000), ("gateway", 1000), ("relay", 400_000)])
 def test_a_backlog_that_has_filled_its_disk_drains(tmp_path, role, size):
     run_on_small_disk(tmp_path, DISK_MIB, "tests.embedded.test_backlog_on_full_disk", role, str(size))
 
