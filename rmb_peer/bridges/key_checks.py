@@ -24,6 +24,7 @@ from rmb_peer.bridges.core.stores import (
 from rmb_peer.bridges.core.subjects import covers, intersection
 from rmb_peer.bridges.key_repair import KeyRepair
 from rmb_peer.bridges.nats.keys import bucket_with
+from rmb_peer.bridges.nats.stamps import message_at
 from rmb_peer.bridges.nats.target import Target
 from rmb_peer.bridges.object_repair import ObjectRepair
 from rmb_peer.bridges.restarts import short
@@ -50,6 +51,7 @@ class KeyChecks:
 
     Attributes:
         ask: sends a request to the publisher.
+        earlier_keys: returns the publisher's recorded earlier keys.
         error: why the copy may hold a wrong value that the bridge wrote.
     """
 
@@ -59,6 +61,7 @@ class KeyChecks:
     target: Target
     ask: Callable[[bytes], Awaitable[bytes]]
     counts: Counter[str]
+    earlier_keys: Callable[[], Awaitable[Collection[bytes]]]
     error: str = ""
 
     def __post_init__(self) -> None:
@@ -69,7 +72,9 @@ class KeyChecks:
         self._was_interrupted = True
         self._was_behind = False
         self._next_s = 0.0
-        self._orphans: set[str] = set()
+        self._orphans: dict[str, int] = {}
+        self._bucket = ""
+        self._next_review_s = 0.0
         self._difference = ""
         self._uploads: deque[str] = deque(maxlen=UPLOADS_MAX)
         self._renames: deque[tuple[str, int]] = deque(maxlen=UPLOADS_MAX)
@@ -80,7 +85,7 @@ class KeyChecks:
     @property
     def warning(self) -> str:
         """The differences that the bridge does not repair, or why the keys cannot be compared."""
-        kept = _about(self._orphans, "are kept although the source lacks them: put them there, or delete them here")
+        kept = _about(self._orphans, "are kept although the source lacks them or has older values")
         return "; ".join(filter(None, (self._difference, kept)))
 
     def cannot_compare(self, reason: str) -> None:
@@ -111,9 +116,6 @@ class KeyChecks:
             if self.counts["corrupt at the source"].bit_count() == 1:  # an author must not flood the log
                 text = "an object is corrupt at the source: put it there again"
                 event(_LOG, logging.WARNING, text, stream=self.stream, subject=short(info.subject))
-        if self._orphans:
-            subjects = filter(self.subscription.takes, (record.subject for record in made.records))
-            self._orphans.difference_update(map(self.subscription.target_of, subjects))
         self._position = made.end
         self._was_behind = bool(pending)
 
@@ -142,6 +144,9 @@ class KeyChecks:
         if progress.coverage.reread_through:
             return
         began_s = time.monotonic()
+        if began_s >= self._next_review_s and not self._was_interrupted:
+            self._next_review_s = began_s + PAUSE_S_MIN
+            await self._forget_resolved()
         if not (self._is_due or self._was_interrupted) or began_s < self._next_s + (
             BEHIND_S_MAX if self._was_behind else 0
         ):
@@ -159,6 +164,14 @@ class KeyChecks:
         self._is_due = bool(self._unsettled - unsettled)
         self._was_interrupted = False
 
+    async def _forget_resolved(self) -> None:
+        """Stop reporting the kept values that were replaced or deleted since, up to the first that is still there."""
+        for key in sorted(self._orphans):
+            message = await message_at(self.target.connection, self._bucket, key)
+            if message and message.sequence == self._orphans[key]:
+                return
+            del self._orphans[key]
+
     async def _compare(self, progress: Progress, *, needs_room: bool = False) -> None:
         subscription = self.subscription
         page, _ = await self._ask_keys((subscription.subject,), self._position.sequence, False)
@@ -171,7 +184,8 @@ class KeyChecks:
             self.target.connection, [*map(subscription.target_of, shared)], of_objects=of_objects
         )
         filters = (f"{store_prefix(self.stream)}.M.>",) if of_objects else page.filters
-        arguments = (subscription, self.stream, filters, progress, self.target, bucket or "", self._ask_keys)
+        authors = {key.hex().encode() for key in (subscription.author, *await self.earlier_keys())}
+        arguments = (subscription, self.stream, filters, progress, self.target, bucket or "", self._ask_keys, authors)
         named = dict(self._renames)
         repair = (
             ObjectRepair(*arguments, needs_room=needs_room, last_named=named) if of_objects else KeyRepair(*arguments)
@@ -187,7 +201,8 @@ class KeyChecks:
         self._compared_through = page.last
         self._unsettled = repair.unsettled
         self._renames.clear()
-        self._orphans = set(repair.orphans)
+        self._orphans = repair.orphans
+        self._bucket = repair.bucket
         self._difference = _about(repair.differing, "were changed or removed here, or cannot be stored")
         self.error = ""
 
@@ -197,7 +212,7 @@ class KeyChecks:
         question = MessagesRequest(
             self.network,
             self.subscription.author,
-            filters if is_object_stream(self.stream) else (self.subscription.subject,),
+            filters if is_object_stream(self.stream) or len(filters) == 1 else (self.subscription.subject,),
             self.stream,
             after=after,
             bytes_max=1,  # an older publisher responds with records

@@ -1,6 +1,6 @@
 """One comparison of a KV bucket's copy with its source, and the repair of what the bridge wrote (spec bridge 5.4)."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, field
 
 from rmb_peer.bridges.core.errors import BadRecord
@@ -30,9 +30,10 @@ class KeyRepair:
     """Compares the keys within `filters` of the source `stream` with the local stream `bucket`, while copying pauses.
 
     Attributes:
+        authors: the publisher's current and earlier keys, in hex.
         repaired: the number of keys that were deleted or written again.
         differing: keys that were changed or removed at the target, or whose value it cannot store.
-        orphans: keys that the source lacks, without evidence of a deletion. The copy keeps them.
+        orphans: the local sequence of each value that is kept although the source lacks it, by key.
         unsettled: chunk ids with several names, as in the middle of a rename.
     """
 
@@ -43,9 +44,10 @@ class KeyRepair:
     target: Target
     bucket: str
     ask: AskKeys
+    authors: Collection[bytes]
     repaired: int = 0
     differing: list[str] = field(default_factory=list)
-    orphans: list[str] = field(default_factory=list)
+    orphans: dict[str, int] = field(default_factory=dict)
     unsettled: set[str] = field(default_factory=set)
 
     async def run(self) -> None:
@@ -56,15 +58,16 @@ class KeyRepair:
         connection = self.target.connection
         position = self.progress.position
         copy = await self._read_copy()
-        source, first, gap = await self._list(copy)
+        source, end, gap = await self._list(copy)
         # NATS can move the creation time of a bucket that keeps its messages.
         is_older = any(0 < revision.time_ns < position.incarnation_ns for revision in source.values())
         created_ns = 0 if is_older else position.incarnation_ns
         for key, difference in differences(source, copy, position.sequence, self.progress.floor_ns).items():
-            if difference == "absent" and (
-                (copy[key].time_ns or 0) < created_ns or not self._was_removed(key, copy[key], first, gap)
+            if difference == "newer" or (
+                difference == "absent"
+                and ((copy[key].time_ns or 0) < created_ns or not await self._was_removed(key, copy[key], end, gap))
             ):
-                self.orphans.append(key)
+                self.orphans[key] = copy[key].sequence
             elif difference == "changed here" or not await is_intact(connection, self.bucket, key, copy[key]):
                 self.differing.append(key)
             elif difference == "absent":
@@ -80,8 +83,14 @@ class KeyRepair:
     async def _read_copy(self) -> dict[str, Held]:
         return await latest_in(self.target.connection, self.bucket, self.subscription.target_filter, self._held)
 
-    def _was_removed(self, key: str, held: Held, first: int, gap: int) -> bool:
-        return was_deleted(held, first, gap)
+    async def _was_removed(self, key: str, held: Held, end: KeyPage, gap: int) -> bool:
+        """Return whether the source's leader lacks a key, and neither a restore nor a limit explains that."""
+        if (held.time_ns or 0) <= self.progress.kept_ns or not was_deleted(held, end.first, gap):
+            return False
+        if end.is_confirmed:
+            return True
+        page = await self._page((held.subject,), 0)
+        return page.is_confirmed and not page.revisions
 
     async def _delete(self, key: str, held: Held) -> None:
         await delete_key(self.target.connection, self.bucket, key, held.sequence, self.subscription.author)
@@ -93,18 +102,17 @@ class KeyRepair:
 
     def _held(self, message: StreamMessage) -> Held:
         is_deleted = is_marker(message.headers)
-        is_own = value_of(message.headers, PUBLIC_KEY) == self.subscription.author.hex().encode()
+        is_own = value_of(message.headers, PUBLIC_KEY) in self.authors
         if (found := from_stored(message.subject, message.headers, b"")) is None:
             is_own = is_own and (is_deleted or is_object_stream(self.stream))  # a repair's marker, or rhio's copy
             return Held(message.sequence, 0 if is_own else None, is_deleted)
         record = found[0]
-        is_own = is_own or record.incarnation_ns == self.progress.position.incarnation_ns  # under a former key
         is_own = is_own and record.stream == self.stream and self._key_of(record.subject) == message.subject
         revision = record.sequence if value_of(record.headers, TTL) in (None, b"never") else 0
-        return Held(message.sequence, record.timestamp_ns if is_own else None, is_deleted, revision)
+        return Held(message.sequence, record.timestamp_ns if is_own else None, is_deleted, revision, record.subject)
 
-    async def _list(self, copy: dict[str, Held]) -> tuple[dict[str, Revision], int, int]:
-        """Return the latest revision of each key, and `first` and `gap` for `was_deleted`.
+    async def _list(self, copy: dict[str, Held]) -> tuple[dict[str, Revision], KeyPage, int]:
+        """Return the latest revision of each key, the last page, and `gap` for `was_deleted`.
 
         A key that changes meanwhile moves to the end, and is still seen.
         """
@@ -120,7 +128,7 @@ class KeyRepair:
                 if key and (key in copy or key in source or len(source) < len(copy) + ABSENT_MAX):
                     source[key] = revision
             if not page.more:
-                return source, page.first, max(self.progress.gap, page.last if position + unread < page.last else 0)
+                return source, page, max(self.progress.gap, page.last if position + unread < page.last else 0)
             after = page.revisions[-1].sequence
 
     async def _page(self, filters: tuple[str, ...], after: int) -> KeyPage:

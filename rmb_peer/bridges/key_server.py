@@ -6,7 +6,8 @@ from rmb_peer.bridges.core.key_lists import KeyPage, Revision, is_marker
 from rmb_peer.bridges.core.records import came_from_elsewhere
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.nats.connection import NatsConnection
-from rmb_peer.bridges.nats.cursor import Cursor
+from rmb_peer.bridges.nats.cursor import Cursor, StreamMessage
+from rmb_peer.bridges.nats.stamps import message_at
 from rmb_peer.bridges.nats.stream import stream_facts
 from rmb_peer.bridges.sources import OwnStream
 
@@ -31,13 +32,27 @@ async def answer_keys(
         more = bool(cursor.pending)
     finally:
         await cursor.close()
+    after = messages[-1].sequence if messages else question.after
+    missed = None if more else await _next_at_leader(connection, facts.name, filters, after)
+    if missed and (not messages or missed.sequence <= facts.last):  # the list of a busy bucket must end too
+        messages = messages or [missed]
+        more = True
     revisions = [
         Revision(subject, sequence, 0 if came_from_elsewhere(headers) else time_ns, is_marker(headers))
         for sequence, time_ns, subject, headers, *_ in messages
     ]
     records = OwnStream(question.network, key, facts).records(messages) if question.key_value else []
-    page = KeyPage(filters, revisions, facts.last, more, 0 if more else await _first_kept(connection, facts.name))
+    first = 0 if more else await _first_kept(connection, facts.name)
+    page = KeyPage(filters, revisions, facts.last, more, first, is_confirmed=not more and missed is None)
     return Reply(facts.name, facts.incarnation_ns, first=page.first, records=records, keys=page)
+
+
+async def _next_at_leader(
+    connection: NatsConnection, bucket: str, filters: tuple[str, ...], after: int
+) -> StreamMessage | None:
+    """Return the next matching message that the leader has. NATS may put a consumer on a replica that lags."""
+    found = [await message_at(connection, bucket, filter_, after=after) for filter_ in filters]
+    return min(filter(None, found), key=lambda message: message.sequence, default=None)
 
 
 async def _first_kept(connection: NatsConnection, bucket: str) -> int:

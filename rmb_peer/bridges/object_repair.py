@@ -9,7 +9,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from rmb_peer.bridges.core.key_lists import Held, Revision
+from rmb_peer.bridges.core.key_lists import Held, KeyPage, Revision
 from rmb_peer.bridges.core.stores import chunk_count, object_info, store_prefix
 from rmb_peer.bridges.key_repair import KeyRepair
 from rmb_peer.bridges.nats.cursor import StreamMessage
@@ -91,7 +91,7 @@ class ObjectRepair(KeyRepair):
                 self._objects[message.subject] = _Object(info.nuid, chunk_count(message.payload), held)
         return held._replace(is_deleted=message.subject not in self._objects)
 
-    def _was_removed(self, key: str, held: Held, first: int, gap: int) -> bool:
+    async def _was_removed(self, key: str, held: Held, end: KeyPage, gap: int) -> bool:
         """Accept only a rename as evidence: after a restore of the source, this may be the object's last copy."""
         return self.last_named[self._objects[key].nuid] != held.time_ns
 

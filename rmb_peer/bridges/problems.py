@@ -53,12 +53,20 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
             cause = f"{count} objects have outgrown `largest`, so {entry['local_bucket']} keeps older versions"
             remedy = "raise `largest`, or delete those copies and restart the bridge"
             yield Problem("copy_outdated", Severity.WARNING, cause, remedy)
+        if count := entry.get("kept"):
+            cause = f"{entry['local_bucket']} keeps {count} objects that the source lacks, as after a restore"
+            remedy = "upload those that you need at the source; `rmb-peer bridge confirm` deletes the others"
+            yield Problem("objects_kept", Severity.WARNING, cause, remedy)
         if subjects := entry.get("only_mirrored"):
             cause = f"mirrors offer {short(' '.join(subjects))}, but only the publisher's share is copied"
             remedy = "ask the publisher to share all of it with this site, or none; or narrow the subscription"
             yield Problem("share_partial", Severity.WARNING, cause, remedy)
         for cause in entry.get("key_warnings", ()):
-            remedy = "upgrade an older publisher; `bridge rewind --to all` copies the source's values again"
+            remedy = (
+                "put the right value at the source (`nats kv put`, `nats object put`), or delete here what it lacks "
+                "(`nats kv del`, `nats object del`); `bridge rewind --to all` copies the source's values again; "
+                "upgrade an older publisher"
+            )
             yield Problem("keys_unequal", Severity.WARNING, cause, remedy)
 
 

@@ -381,6 +381,8 @@ class StreamCopy:
         """Move the position past the messages that the source had dropped before the publisher's response `made`."""
         progress = self.progress
         has_begun = progress.position != Position() or bool(progress.coverage.marks)
+        if not has_begun:  # without a position, a restore of the source goes unnoticed
+            progress.keep_copies()
         progress.enter(made.start.incarnation_ns)
         if is_kv_stream(self._stream) or is_whole_object_store(self._stream, progress.coverage.share):
             sequences = (record.sequence for record in made.records)

@@ -25,6 +25,7 @@ from rmb_peer.bridges.core.requests import FILTERS_MAX, MESSAGES, WAIT_S_MAX, Me
 from rmb_peer.bridges.core.start import ALL, NEW
 from rmb_peer.bridges.core.stores import is_kv_stream, is_object_stream
 from rmb_peer.bridges.core.subjects import is_stream_name, uncovered
+from rmb_peer.bridges.earlier_keys import earlier_keys
 from rmb_peer.bridges.errors import NotReadable
 from rmb_peer.bridges.key_checks import KeyChecks
 from rmb_peer.bridges.mirror_reader import MirrorReader, error_of_all
@@ -392,8 +393,9 @@ class Follower:
                 copy = StreamCopy(self.subscription, name, self._target, self._positions, self.counts, self._wall_clock)
                 self.copies.setdefault(name, copy)
                 if is_kv_stream(name) or is_object_stream(name):
+                    earlier = partial(earlier_keys, self._positions, self.subscription.twins[0])
                     self.key_checks[name] = KeyChecks(
-                        self._network, self.subscription, name, self._target, self._ask_author, self.counts
+                        self._network, self.subscription, name, self._target, self._ask_author, self.counts, earlier
                     )
                 self._errors = {name: "not asked yet"} | self._errors
                 self._tasks[name] = asyncio.create_task(self._follow(name, outage))

@@ -59,7 +59,7 @@ _COMMANDS = {
         ("", "--bucket reports --repair", "--json | jq '.[].differences'"),
     ),
     "confirm": (
-        "release the deletions that `max-delete` holds, with or without a running bridge",
+        "release the deletions held by `max-delete` or after a restore, with or without a running bridge",
         ("", "--bucket reports"),
     ),
     "rewind": (

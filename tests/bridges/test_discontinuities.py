@@ -264,7 +264,7 @@ async def test_a_key_that_vanished_in_an_outage_is_deleted_and_local_changes_sta
         assert "such as $KV.b.b, were changed" in follower.key_checks["KV_b"].warning
 
 
-async def test_keys_follow_a_restored_source_but_outlive_a_lost_one(buckets):
+async def test_values_outlive_a_restored_source_and_a_lost_one(buckets):
     source, target = buckets
     back_up(source)
     await put(source, c=2, d=2)
@@ -273,14 +273,14 @@ async def test_keys_follow_a_restored_source_but_outlive_a_lost_one(buckets):
     assert await values(target) == {"a": 1, "c": 2, "d": 2}
     await restore(source)
     await copy_through(source, target, 3, KEYS, "KV_b")
-    assert await values(target) == {"a": 1, "b": 1, "c": 1}
+    assert await values(target) == {"a": 1, "b": 1, "c": 2, "d": 2}
     await source.connection.api("STREAM.DELETE.KV_b")
     await make_stream(source.connection, "KV_b", KEYS)
     async with target.following(source, KEYS) as follower:
         await until(lambda: not follower.last_error)
-        assert "3 keys" in follower.key_checks["KV_b"].warning
-        assert await values(target) == {"a": 1, "b": 1, "c": 1}
-        await put(source, a=3, b=3, c=3)
+        assert "4 keys" in follower.key_checks["KV_b"].warning
+        assert await values(target) == {"a": 1, "b": 1, "c": 2, "d": 2}
+        await put(source, a=3, b=3, c=3, d=3)
         await until(lambda: not follower.key_checks["KV_b"].warning)
 
 

@@ -138,13 +138,12 @@ async def test_former_names_and_unfinished_uploads_go(stores):
     await ends_equal(source, target)
 
 
-async def test_objects_follow_a_restored_source_and_an_interrupted_repair_resumes(stores, monkeypatch):
+async def test_deleted_objects_return_with_a_restored_source_and_an_interrupted_repair_resumes(stores, monkeypatch):
     source, target = stores
     back_up(source)
     await delete(source, "b", "B")
     await ends_equal(source, target)
     await delete(source, "a", "A")
-    await put(source, "a", "C")
     await ends_equal(source, target)
     await restore(source)
     answer = source.server.answer
@@ -186,6 +185,28 @@ async def test_an_object_that_a_restore_took_from_the_source_is_kept_and_reporte
     follower = await catch_up(source, target)
     assert await contents(target) == before
     assert "are kept" in follower.key_checks["OBJ_b"].warning
+
+
+@pytest.mark.parametrize("remedy", ["put", "rewind"])
+async def test_a_version_that_a_restore_undid_stays_until_the_operator_decides(stores, remedy):
+    source, target = stores
+    back_up(source)
+    await put(source, "a", "C")
+    await purge(source, "$O.b.C.A")
+    await ends_equal(source, target)
+    before = await contents(target)
+    await restore(source)
+    async with target.following(source, SUBJECTS) as follower:
+        await until(lambda: not follower.last_error)
+        assert await contents(target) == before
+        assert "are kept" in follower.key_checks["OBJ_b"].warning
+        if remedy == "rewind":
+            await rewind(follower, "OBJ_b", ALL)
+        else:
+            await put(source, "a", "D")
+            await purge(source, "$O.b.C.A")
+        await until(lambda: contents(target), equals=await contents(source))
+        await until(lambda: not follower.key_checks["OBJ_b"].warning)
 
 
 async def test_no_chunk_overtakes_a_rejected_one(stores, monkeypatch):

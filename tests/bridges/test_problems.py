@@ -77,7 +77,15 @@ def queue_unlimited(bridge, patch):
 
 
 def copy_outdated(bridge, patch):
-    entry = of_unknown(BucketSubscription("out", "into", twin=7), "") | {"outdated": 1}
+    bucket_with(bridge, patch, outdated=1)
+
+
+def objects_kept(bridge, patch):
+    bucket_with(bridge, patch, kept=1)
+
+
+def bucket_with(bridge, patch, **fields):
+    entry = of_unknown(BucketSubscription("out", "into", twin=7), "") | fields
     patch.setattr(bridge, "_buckets", SimpleNamespace(status=lambda path_to: {"published": [], "subscribed": [entry]}))
 
 
@@ -148,6 +156,7 @@ SEVERITIES = {
     reader_absent: "warning",
     consumer_unused: "warning",
     copy_outdated: "warning",
+    objects_kept: "warning",
     queue_unlimited: "warning",
 }
 

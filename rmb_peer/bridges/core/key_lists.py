@@ -8,7 +8,7 @@ from rmb_peer.bridges.core.stores import MARKER
 
 OPERATION = b"KV-Operation"
 
-Difference = Literal["absent", "outdated", "changed here"]
+Difference = Literal["absent", "outdated", "newer", "changed here"]
 
 
 class Revision(NamedTuple):
@@ -28,6 +28,7 @@ class KeyPage(NamedTuple):
         last: the bucket's last sequence, whatever its subject.
         more: further revisions follow.
         first: a sequence from which on neither limits nor a purge of the stream have removed anything; 0 if unknown.
+        is_confirmed: the stream's leader has no further revision. Publishers before 0.7.0 do not ask it.
     """
 
     filters: tuple[str, ...]
@@ -35,6 +36,7 @@ class KeyPage(NamedTuple):
     last: int
     more: bool
     first: int = 0
+    is_confirmed: bool = False
 
 
 class Held(NamedTuple):
@@ -44,12 +46,14 @@ class Held(NamedTuple):
         sequence: its sequence in the copy.
         time_ns: its timestamp at the source; 0 for a repair's marker or rhio's object; `None` if another writer's.
         revision: its sequence at the source; 0 if it has none there, or can expire by its own TTL.
+        subject: its subject at the source, if it has a revision.
     """
 
     sequence: int
     time_ns: int | None
     is_deleted: bool
     revision: int = 0
+    subject: str = ""
 
 
 def is_marker(headers: Headers) -> bool:
@@ -90,5 +94,8 @@ def differences(
             and revision.sequence <= position
             and revision.time_ns > (floor_ns if held.time_ns is None else 0)
         ):
-            found[key] = "changed here" if held.time_ns is None else "outdated"
+            if held.time_ns is None:
+                found[key] = "changed here"
+            else:
+                found[key] = "newer" if held.time_ns > revision.time_ns and not held.is_deleted else "outdated"
     return found

@@ -151,7 +151,8 @@ class Progress:
         rejected: sequence and timestamp of the latest records that were skipped because the target rejected them.
         is_restored: this state comes from a backup, and has not been compared with the target yet.
         repeats: when and why a restore last made the bridge copy messages again.
-        gap: in a KV bucket or object store, the highest sequence that was missed or undone since the last comparison.
+        gap: in a KV bucket or object store, the highest sequence that was missed since the last comparison.
+        kept_ns: no comparison deletes a value up to this timestamp, because a restore may explain its absence.
         overflowed: `ahead` was too full for some stored records; reload the state before reading from another peer.
         coverage: the subjects that the position holds for, and how far others were copied.
         latest: the place of the record with the newest timestamp that this subscription has seen.
@@ -198,6 +199,7 @@ class Progress:
     chunks_checked: int = 0
     run: Run = field(default_factory=Run)
     narrowest: Mark | None = None
+    kept_ns: int = 0
 
     def to_text(self) -> str:
         """Serialize, as JSON, how far the subscription has copied the source stream.
@@ -222,6 +224,7 @@ class Progress:
             "keeps_floor": self.keeps_floor,
             "repeats": self.repeats,
             "gap": self.gap,
+            "kept_ns": self.kept_ns,
             "follows_rhio": self.follows_rhio,
             "rejected": self.rejected,
             "lost": self.lost,
@@ -270,6 +273,7 @@ class Progress:
             is_restored=saved.get("restored", False),
             repeats=saved.get("repeats", ""),
             gap=saved.get("gap", 0),
+            kept_ns=saved.get("kept_ns", 0),
             follows_rhio=saved.get("follows_rhio", False),
             rejected=[(sequence, time_ns) for sequence, time_ns in saved.get("rejected", ())],
             written_ns=saved.get("written_ns", {}),
@@ -427,12 +431,16 @@ class Progress:
         """
         if position.sequence < self.position.sequence:
             self.generation += 1
-            self.gap = max(self.gap, self.position.sequence + 1)
+            self.keep_copies()
         if self.start != ALL:
             self.start = ALL
             if not self.coverage.marks:
                 self.floor_ns = min(self.floor_ns, position.time_ns) if self.keeps_floor else position.time_ns
         self.position = position
+
+    def keep_copies(self) -> None:
+        """Protect the values copied so far from deletion by a comparison: the source may have lost them."""
+        self.kept_ns = max(self.kept_ns, self.position.time_ns, self.latest.time_ns, self.stored_ns)
 
     def restart(self, start: Start, *, is_repeat: bool) -> None:
         """Forget which messages are stored, so that copying begins again at `start`.
@@ -491,6 +499,7 @@ class Progress:
         self.ahead.remove_from(newest.sequence + 1)
         self.latest = _place(newest)
         self.stored_ns = newest.timestamp_ns
+        self.keep_copies()
         self.bookmarks = {}
         return True
 

@@ -315,7 +315,9 @@ class Reply:
 
 def _key_list(page: KeyPage) -> KeyList:
     revisions = [revision._asdict() for revision in page.revisions]
-    return KeyList(filters=page.filters, revisions=revisions, last=page.last, more=page.more)
+    return KeyList(
+        filters=page.filters, revisions=revisions, last=page.last, more=page.more, is_confirmed=page.is_confirmed
+    )
 
 
 def _key_page(keys: KeyList, first: int) -> KeyPage:
@@ -327,4 +329,4 @@ def _key_page(keys: KeyList, first: int) -> KeyPage:
         Revision(entry.subject[: SUBJECT_BYTES_MAX + 1], entry.sequence, entry.time_ns, entry.is_deleted)
         for entry in keys.revisions
     ]
-    return KeyPage(filters, revisions, keys.last, keys.more, first)
+    return KeyPage(filters, revisions, keys.last, keys.more, first, keys.is_confirmed)

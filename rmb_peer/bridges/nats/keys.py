@@ -1,6 +1,6 @@
 """Reading and deleting the keys in the local copy of a KV bucket or an object store."""
 
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import Callable
 from contextlib import aclosing
 
 import orjson
@@ -10,12 +10,11 @@ from rmb_peer.bridges.core.records import PUBLIC_KEY, from_stored, is_unchanged
 from rmb_peer.bridges.core.signatures import Verifier
 from rmb_peer.bridges.core.stores import ROLLUP, allows_rollup, is_kv_stream, keeps_subjects
 from rmb_peer.bridges.nats.connection import ANSWER_S_MAX, NatsConnection
-from rmb_peer.bridges.nats.cursor import Cursor, StreamMessage
+from rmb_peer.bridges.nats.cursor import StreamMessage
+from rmb_peer.bridges.nats.scan import scan
 from rmb_peer.bridges.nats.stamps import message_at
 from rmb_peer.bridges.nats.stream import streams_with
 from rmb_peer.bridges.nats.target import NotStored
-
-_SCAN_BYTES = 1024 * 1024
 
 
 async def bucket_with(connection: NatsConnection, filters: list[str], *, of_objects: bool = False) -> str | None:
@@ -36,7 +35,7 @@ async def latest_in(
     headers_only: bool = True,
 ) -> dict[str, Held]:
     """Return what `describe` makes of the latest message of each key."""
-    async with aclosing(_scan(connection, bucket, filter_, 0, headers_only=headers_only)) as messages:
+    async with aclosing(scan(connection, bucket, filter_, 0, headers_only=headers_only)) as messages:
         return {message.subject: describe(message) async for message in messages}
 
 
@@ -45,7 +44,7 @@ async def out_of_order(connection: NatsConnection, bucket: str, filter_: str, af
     first: dict[str, int] = {}
     latest: dict[str, int] = {}
     found = {}
-    async with aclosing(_scan(connection, bucket, filter_, after, headers_only=True)) as messages:
+    async with aclosing(scan(connection, bucket, filter_, after, headers_only=True)) as messages:
         async for message in messages:
             subject = message.subject
             if copied := from_stored(subject, message.headers, b""):
@@ -54,19 +53,6 @@ async def out_of_order(connection: NatsConnection, bucket: str, filter_: str, af
                     found[subject] = first[subject]
                 latest[subject] = copied[0].sequence
     return found
-
-
-async def _scan(
-    connection: NatsConnection, bucket: str, filter_: str, after: int, *, headers_only: bool
-) -> AsyncGenerator[StreamMessage, None]:
-    cursor = Cursor(connection, bucket, (filter_,), after, headers_only=headers_only)
-    await cursor.open()
-    try:
-        while cursor.pending:
-            for message in await cursor.read(_SCAN_BYTES, 0):
-                yield message
-    finally:
-        await cursor.close()
 
 
 async def is_intact(connection: NatsConnection, bucket: str, key: str, held: Held) -> bool:

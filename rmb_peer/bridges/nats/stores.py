@@ -3,18 +3,17 @@
 At the publishing site a NATS client purges them, and a purge is not a message, so it is not replicated.
 """
 
-import base64
 from collections.abc import Collection, Mapping
+from contextlib import aclosing
 from typing import Any
 
-from rmb_peer.bridges.core.headers import parse_stored, value_of
+from rmb_peer.bridges.core.headers import value_of
 from rmb_peer.bridges.core.records import PUBLIC_KEY, Record, from_stored
 from rmb_peer.bridges.core.stores import allows_rollup, bucket_prefix, object_info
 from rmb_peer.bridges.core.subjects import matches
-from rmb_peer.bridges.nats.connection import NO_MESSAGE, JetStreamRefused, NatsConnection
-from rmb_peer.bridges.nats.cursor import Cursor
-
-_SCAN_BYTES = 1024 * 1024
+from rmb_peer.bridges.nats.connection import NatsConnection
+from rmb_peer.bridges.nats.scan import scan
+from rmb_peer.bridges.nats.stamps import message_at
 
 
 async def free_replaced(
@@ -40,24 +39,18 @@ async def free_replaced(
     new = object_info(record.payload)
     if new is None or not allows_rollup(config) or config.get("deny_purge"):
         return
-    try:
-        message = (await connection.api(f"STREAM.MSG.GET.{stream}", {"last_by_subj": subject}))["message"]
-    except JetStreamRefused as error:
-        if error.code == NO_MESSAGE:
-            return
-        raise
-    payload = base64.b64decode(message.get("data", ""))
-    old = object_info(payload)
-    headers = parse_stored(base64.b64decode(message.get("hdrs", "")))
-    is_own = value_of(headers, PUBLIC_KEY) in [key.hex().encode() for key in (record.author, *earlier_keys)]
+    if (message := await message_at(connection, stream, subject)) is None:
+        return
+    old = object_info(message.payload)
+    is_own = value_of(message.headers, PUBLIC_KEY) in [key.hex().encode() for key in (record.author, *earlier_keys)]
     if old is None or not is_own or (old.nuid == new.nuid and not new.is_deleted):
         return
-    stored = from_stored(subject, headers, payload)  # rhio's copies name only their author
+    stored = from_stored(subject, message.headers, message.payload)  # rhio's copies name only their author
     if stored is not None and _is_duplicate(record, stored[0]):
         return
     prefix = bucket_prefix(subject)
     chunks = f"{prefix}.C.{old.nuid}"
-    if matches(filter_, chunks) and not await _is_renamed(connection, stream, prefix, old.nuid, message["seq"]):
+    if matches(filter_, chunks) and not await _is_renamed(connection, stream, prefix, old.nuid, message.sequence):
         await connection.api(f"STREAM.PURGE.{stream}", {"filter": chunks})
 
 
@@ -71,13 +64,9 @@ async def _is_renamed(connection: NatsConnection, stream: str, prefix: str, nuid
     Look for a metadata message after the sequence `after` that refers to the same chunk id, `nuid`. `prefix` is the
     object store's subject prefix.
     """
-    cursor = Cursor(connection, stream, (f"{prefix}.M.>",), after)
     needle = nuid.encode()
-    try:
-        await cursor.open()
-        while messages := await cursor.read(_SCAN_BYTES, 0):
-            if any(needle in one.payload and object_info(one.payload) == (nuid, False) for one in messages):
+    async with aclosing(scan(connection, stream, f"{prefix}.M.>", after, headers_only=False)) as messages:
+        async for message in messages:
+            if needle in message.payload and object_info(message.payload) == (nuid, False):
                 return True
-    finally:
-        await cursor.close()
     return False

@@ -10,7 +10,7 @@ import sqlite3
 from rmb_peer.bridges.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core.changes import GONE
 from rmb_peer.bridges.objects.database import Database
-from rmb_peer.bridges.objects.subscriber_db import HELD, PENDING, WANTED
+from rmb_peer.bridges.objects.subscriber_db import HELD, IS_KEPT, PENDING, WANTED
 
 WINDOW_MINUTES = 60
 
@@ -85,10 +85,14 @@ class Deletions:
             self._hold(rows, 0)
 
     def confirm(self) -> int:
-        """Allow the deletions that were waiting for the operator's confirmation to run, and return their number."""
+        """Allow the deletions that were waiting for the operator's confirmation to run, and return their number.
+
+        Copies that are kept after a restore need a confirmation of their own, once no other deletion is held.
+        """
         with self._database.change() as rows:
             if not self.held:
-                return 0
+                query = f"UPDATE objects SET state = ?, reason = '' WHERE subscription = ? AND {IS_KEPT}"  # noqa: S608
+                return rows.execute(query, (WANTED, self._id)).rowcount
             released = self._pending(rows)
             self._move(rows, PENDING, WANTED)
             rows.execute("DELETE FROM recent_deletions WHERE subscription = ?", (self._id,))

@@ -19,7 +19,7 @@ from rmb_peer.bridges.core.sidecars import META_BYTES_MAX, META_TYPE, PREFIX, Me
 from rmb_peer.bridges.objects.audit import KEYS_MAX, KeyFilter
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.objects.local import LocalObjects
-from rmb_peer.bridges.objects.subscriber_db import HELD, WANTED, PendingObject, SubscribedBucket
+from rmb_peer.bridges.objects.subscriber_db import HELD, IS_KEPT, WANTED, PendingObject, SubscribedBucket
 from rmb_peer.bridges.s3.headers import has_headers
 from rmb_peer.bridges.s3.store import (
     AccessDenied,
@@ -54,8 +54,9 @@ _SET_MISSING = (
     " WHERE subscription = :id AND key = :key"
 )
 _SET_COPY = (
-    "UPDATE objects SET held_root = :root, held_etag = :etag, held_size = :size, needs_sidecar = :needs_sidecar,"
-    " state = iif(root = :root AND headers = :headers, :held, iif(state = :held, :wanted, state)), reason = ''"
+    "UPDATE objects SET held_root = :root, held_etag = :etag, held_size = :size, needs_sidecar = :needs_sidecar,"  # noqa: S608
+    " state = iif(root = :root AND headers = :headers, :held, iif(state = :held, :wanted, state)),"
+    f" reason = iif({IS_KEPT}, reason, '')"
     " WHERE subscription = :id AND key = :key"
 )
 _ADD = (

@@ -107,6 +107,7 @@ def of_follower(source: str, follower: BucketFollower) -> Status:
         "source_unreadable": listing.unreadable,
         "source_archived": listing.archived,
         "outdated": follower.notes.outdated(),
+        "kept": follower.notes.kept(),
         "held_deletions": follower.deletions.held,
         "replaced": follower.audit.latest.counts[REPLACED],
         "repair": follower.notes.repairs,
@@ -166,7 +167,7 @@ def of_unknown(wanted: BucketSubscription, why: str) -> Status:
         "repair": wanted.repair,
         "repair_origin": None if wanted.repair is None else "setting",
         **dict.fromkeys(("listed_objects", "hashed_bytes", "outdated", "held_deletions", "replaced"), 0),
-        **dict.fromkeys(("reused_bytes", "saved_bytes"), 0),
+        **dict.fromkeys(("reused_bytes", "saved_bytes", "kept"), 0),
         **dict.fromkeys(("source_hashing", "source_unreadable", "source_archived"), 0),
         "problems": [],
     }

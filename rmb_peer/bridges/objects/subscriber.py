@@ -154,7 +154,7 @@ class BucketFollower:
             may_write=single_run is None or single_run.planned is None, has_standbys=has_standbys,
         )  # fmt: skip
         self.feed.before_recording = self._adopt_changes
-        self.comparison.on_returned = self._delete_again
+        self.comparison.on_returned = self._keep_returned
         self.comparison.on_occupied = None if wanted.overwrite else self._fill_freed_keys
         self._is_current = False  # whether the database has caught up with what happened before this start
         self._has_asked = asyncio.Event()
@@ -314,14 +314,12 @@ class BucketFollower:
             if self._is_current:
                 self.audit.soon()
 
-    async def _delete_again(self, keys: Sequence[str]) -> None:
-        """Queue the deletion of the own objects at `keys`, which a restore of the local bucket has brought back."""
+    async def _keep_returned(self, keys: Sequence[str]) -> None:
+        """Report the own objects at `keys`, which a restore of the local bucket has brought back."""
         may_be_outdated = not self.feed.has_reached_end or self.notes.is_comparing
         if self.subscription.deletes and not may_be_outdated and (copies := await self._ownership.own_among(keys)):
             event(_LOG, logging.WARNING, "deleted objects are back", bucket=self.subscription.local, count=len(copies))
-            await asyncio.to_thread(self.notes.delete_again, copies)
-            await asyncio.to_thread(self.deletions.review, time.time())
-            self._wake()
+            await asyncio.to_thread(self.notes.keep, copies)
 
     async def _fill_freed_keys(self, occupied: Container[int]) -> None:
         """Queue the skipped objects whose key another writer has freed. Those in the rows `occupied` stay skipped."""

@@ -40,6 +40,13 @@ OUTDATED = "; the local bucket keeps an older version"
 
 _IS_OUTDATED = f"state = {LEFT} AND reason LIKE '%{OUTDATED}'"
 
+_KEPT = "the source lacks it, and this may be its last copy"
+IS_KEPT = f"state = {LEFT} AND reason = '{_KEPT}'"
+"""SQL condition for the copies that only `bridge confirm` deletes, because either side may have been restored."""
+
+_AFTER_RESTORE = 2
+"""Value of `compares` while a log is read again that no longer has the subscriber's position."""
+
 _VERSION_1 = """
 CREATE TABLE subscriptions (
     id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE, incarnation_ns INTEGER NOT NULL DEFAULT 0,
@@ -181,6 +188,7 @@ class SubscribedBucket:
         self._database = database
         self._author = author
         self._bucket = wanted.remote
+        self._deletes = wanted.deletes
         self._deleted_state = WANTED if wanted.delete_limit is None else PENDING
         name = author.hex() + name_after_author(wanted)
         with database.change() as rows:
@@ -190,6 +198,7 @@ class SubscribedBucket:
             ).fetchone()
             rows.execute("CREATE TABLE IF NOT EXISTS runs (subscription INTEGER PRIMARY KEY, run INTEGER)")
             rows.execute(f"CREATE INDEX IF NOT EXISTS outdated ON objects (subscription) WHERE {_IS_OUTDATED}")
+            rows.execute(f"CREATE INDEX IF NOT EXISTS kept ON objects (subscription) WHERE {IS_KEPT}")
             stored = rows.execute("SELECT run FROM runs WHERE subscription = ?", (self.id,)).fetchone()
             self.run: int = stored[0] if stored else 0
             self.repairs, self.repair_origin = repair_of(rows, name_after_author(wanted), wanted.repair)
@@ -197,8 +206,9 @@ class SubscribedBucket:
                 rows.execute("INSERT OR IGNORE INTO totals VALUES (?, ?, 0, 0)", (self.id, state))
             if reconsider:
                 rows.execute(
-                    "UPDATE objects SET state = iif(root = ?, ?, ?) WHERE subscription = ? AND state = ?",
-                    (GONE, self._deleted_state, WANTED, self.id, LEFT),
+                    "UPDATE objects SET state = iif(root = ?, ?, ?) WHERE subscription = ? AND state = ?"  # noqa: S608
+                    f" AND NOT (? AND {IS_KEPT})",
+                    (GONE, self._deleted_state, WANTED, self.id, LEFT, wanted.deletes),
                 )
         self.tombstones = Tombstones(database, self.id)
 
@@ -215,15 +225,15 @@ class SubscribedBucket:
         beginning.
 
         `incarnation_ns` is when the publisher created that log. Known objects that the log no longer lists count as
-        deleted.
+        deleted. If it is the same log as before, it may have been restored, and they are kept.
         """
         with self._database.change() as rows:
             self._start_resync(rows, incarnation_ns)
 
     def _start_resync(self, rows: sqlite3.Connection, incarnation_ns: int) -> None:
+        self._compares = max(self._compares, _AFTER_RESTORE if incarnation_ns == self.incarnation_ns else 1)
         self.incarnation_ns = incarnation_ns
         self._round = self._round + 1
-        self._compares = 1
         rows.execute("DELETE FROM changes WHERE subscription = ?", (self.id,))
         self._move(rows, 0)
 
@@ -249,11 +259,13 @@ class SubscribedBucket:
             for change, signature in changes:
                 self._record_change(rows, change, signature, self._round)
             if is_all and self._compares:
-                rows.execute(
-                    "UPDATE objects SET root = ?, size = 0, state = ?, reason = ''"
-                    " WHERE subscription = ? AND round != ?",
-                    (GONE, self._deleted_state, self.id, self._round),
+                unlisted = (
+                    "UPDATE objects SET root = ?, size = 0, state = ?, reason = ?"  # noqa: S608
+                    f" WHERE subscription = ? AND round != ? AND NOT ({IS_KEPT})"
                 )
+                if self._compares == _AFTER_RESTORE and self._deletes:
+                    rows.execute(f"{unlisted} AND held_etag NOTNULL", (GONE, LEFT, _KEPT, self.id, self._round))
+                rows.execute(unlisted, (GONE, self._deleted_state, "", self.id, self._round))
                 rows.execute(
                     "DELETE FROM changes WHERE subscription = :id AND gone_s IS NULL"
                     " AND key IN (SELECT key FROM objects WHERE subscription = :id AND round != :round)",
@@ -290,12 +302,12 @@ class SubscribedBucket:
 
     def _record_change(self, rows: sqlite3.Connection, change: Change, signature: bytes, round_: int) -> None:
         rows.execute(
-            "INSERT INTO objects (subscription, key, number, round, size, root, headers, signature, state)"
+            "INSERT INTO objects (subscription, key, number, round, size, root, headers, signature, state)"  # noqa: S608
             " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
             " ON CONFLICT (subscription, key) DO UPDATE SET number = excluded.number, round = excluded.round,"
             " size = excluded.size, signature = excluded.signature, reason = '',"
             " state = iif(state = 1 AND root = excluded.root AND headers = excluded.headers, 1, excluded.state),"
-            " root = excluded.root, headers = excluded.headers",
+            f" root = excluded.root, headers = excluded.headers WHERE NOT ({IS_KEPT} AND root = excluded.root)",
             (self.id, change.key, change.number, round_, change.size, change.root,
              json.dumps(change.headers), signature, self._deleted_state if change.is_gone else WANTED),
         )  # fmt: skip
@@ -441,15 +453,21 @@ class SubscribedBucket:
             rows.execute("DELETE FROM objects WHERE id = ? AND root = ?", (one.id, GONE))
             rows.execute("UPDATE objects SET held_root = NULL, held_etag = NULL, held_size = 0 WHERE id = ?", (one.id,))
 
-    def delete_again(self, copies: Sequence[tuple[str, str | None]]) -> None:
-        """Queue the deletion of `copies`, each a key and an ETag, except at keys that have been announced since."""
+    def keep(self, copies: Sequence[tuple[str, str | None]]) -> None:
+        """Record `copies`, each a key and an ETag, as kept, except at keys that have been announced since."""
         with self._database.change() as rows:
             rows.executemany(
                 "INSERT OR IGNORE INTO objects"
-                " (subscription, key, held_etag, root, state, number, round, size, headers, signature)"
-                " VALUES (?, ?, ?, ?, ?, (SELECT coalesce(max(id), 0) + 1 FROM objects), 0, 0, '[]', x'')",
-                [(self.id, key, etag, GONE, self._deleted_state) for key, etag in copies],
+                " (subscription, key, held_etag, root, state, reason, number, round, size, headers, signature)"
+                " VALUES (?, ?, ?, ?, ?, ?, (SELECT coalesce(max(id), 0) + 1 FROM objects), 0, 0, '[]', x'')",
+                [(self.id, key, etag, GONE, LEFT, _KEPT) for key, etag in copies],
             )
+
+    def kept(self) -> int:
+        """Count the copies that are kept after a restore, although the source lacks them."""
+        query = f"SELECT count(*) FROM objects INDEXED BY kept WHERE subscription = ? AND {IS_KEPT}"  # noqa: S608
+        with self._database.look() as rows:
+            return int(rows.execute(query, (self.id,)).fetchone()[0])
 
     def left(self, one: PendingObject, reason: str) -> None:
         """Record that this version of the S3 object `one` is deliberately not replicated, and the `reason`."""

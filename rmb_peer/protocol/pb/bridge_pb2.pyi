@@ -112,7 +112,7 @@ class MessagesAnswer(_message.Message):
     def __init__(self, stream: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., records: _Optional[_Iterable[_Union[SignedRecord, _Mapping]]] = ..., through: _Optional[int] = ..., first: _Optional[int] = ..., pending: _Optional[int] = ..., streams: _Optional[_Iterable[str]] = ..., through_time_ns: _Optional[int] = ..., moved: _Optional[bool] = ..., removed: _Optional[int] = ..., packed: _Optional[_Union[PackedRecords, _Mapping]] = ..., turn: _Optional[int] = ..., held_us: _Optional[int] = ..., share: _Optional[_Iterable[str]] = ..., bookmark: _Optional[bytes] = ..., earlier_author: _Optional[bytes] = ..., hops: _Optional[int] = ..., keys: _Optional[_Union[KeyList, _Mapping]] = ...) -> None: ...
 
 class KeyList(_message.Message):
-    __slots__ = ("filters", "revisions", "last", "more")
+    __slots__ = ("filters", "revisions", "last", "more", "is_confirmed")
     class Revision(_message.Message):
         __slots__ = ("subject", "sequence", "time_ns", "is_deleted")
         SUBJECT_FIELD_NUMBER: _ClassVar[int]
@@ -128,11 +128,13 @@ class KeyList(_message.Message):
     REVISIONS_FIELD_NUMBER: _ClassVar[int]
     LAST_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
+    IS_CONFIRMED_FIELD_NUMBER: _ClassVar[int]
     filters: _containers.RepeatedScalarFieldContainer[str]
     revisions: _containers.RepeatedCompositeFieldContainer[KeyList.Revision]
     last: int
     more: bool
-    def __init__(self, filters: _Optional[_Iterable[str]] = ..., revisions: _Optional[_Iterable[_Union[KeyList.Revision, _Mapping]]] = ..., last: _Optional[int] = ..., more: _Optional[bool] = ...) -> None: ...
+    is_confirmed: bool
+    def __init__(self, filters: _Optional[_Iterable[str]] = ..., revisions: _Optional[_Iterable[_Union[KeyList.Revision, _Mapping]]] = ..., last: _Optional[int] = ..., more: _Optional[bool] = ..., is_confirmed: _Optional[bool] = ...) -> None: ...
 
 class PackedRecords(_message.Message):
     __slots__ = ("count", "signing", "body", "plain_bytes")

@@ -311,7 +311,11 @@ async def test_a_publisher_restored_from_a_snapshot_hides_no_change(pair):
     await author.store.put(out, "new", b"3")
     async with author.publishing(out) as publisher:
         await until(lambda: publisher.bucket.last == 2)
-        async with reader.following(author, out, into):
+        async with reader.following(author, out, into) as follower:
+            await until(lambda: follower.notes.kept() and follower.is_complete)
+            await becomes(reader.store, into, {"old": b"1", "deleted later": b"2", "new": b"3"})
+            assert follower.deletions.confirm() == 1
+            follower.refresh()
             await becomes(reader.store, into, {"old": b"1", "new": b"3"})
 
 

@@ -33,6 +33,18 @@ def notes(tmp_path):
         yield SubscribedBucket(database, AUTHOR, WANTED)
 
 
+def test_a_kept_copy_outlives_restarts_and_replays_until_the_source_has_it_again(tmp_path):
+    with closing(open_subscribed(tmp_path)) as database:
+        SubscribedBucket(database, AUTHOR, WANTED).keep([("a", "etag"), ("b", "etag")])
+        notes = SubscribedBucket(database, AUTHOR, WANTED)
+        notes.begin_anew(7)
+        notes.note([change(1, "a", GONE)], 1, is_all=True)
+        assert (notes.kept(), wanted(notes)) == (2, [])
+        notes.note([change(2, "a", NEW)], 2, is_all=True)
+        assert (notes.kept(), len(wanted(notes))) == (1, 1)
+        assert not SubscribedBucket(database, AUTHOR, BucketSubscription("out", "in", deletes=False)).kept()
+
+
 def test_a_holder_cannot_turn_time_back(notes):
     """No older version, no deleted object, no other incarnation; and the position stays the author's."""
     notes.begin_anew(7)

@@ -338,8 +338,8 @@ async def settled_status(follower):
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-async def test_deleted_copies_that_a_restore_brings_back_are_deleted_again(pair, restarts):
-    """Within `max-delete`. An object without its sidecar stays, and so does a copy kept under `deletes = false`."""
+async def test_deleted_copies_that_a_restore_brings_back_stay_until_confirmed(pair, restarts):
+    """Even then, an object without its sidecar stays, and so does a copy kept under `deletes = false`."""
     a, b = pair
     limit = DeleteLimit.parse("2") if restarts else None
     async with a.publishing("out"), AsyncExitStack() as stack:
@@ -358,10 +358,11 @@ async def test_deleted_copies_that_a_restore_brings_back_are_deleted_again(pair,
             await b.store.put("into", key, content)
         if restarts:
             follower = await stack.enter_async_context(b.following(a, "out", "into", max_delete=limit))
-            await until(lambda: follower.is_settled)
-            assert follower.deletions.confirm() == 1
-            follower.refresh()
-        await settled_status(follower)
+        assert (await settled_status(follower))["kept"] == 1
+        assert "a" in await contents(b.store, "into")
+        assert follower.deletions.confirm() == 1
+        follower.refresh()
+        assert not (await settled_status(follower))["kept"]
         assert (await contents(b.store, "into")).keys() == {"b", "dir/c", "empty"}
 
 

@@ -117,9 +117,18 @@ class Bridge:
         latest = tuple((one["sequence"], one["reason"]) for one in skipped.get("latest", ()))
         return Status(error, latest, skipped.get("total", 0))
 
+    def keeps_values(self, stream: str) -> bool:
+        """Whether the status reports values of this KV bucket that its source lacks."""
+        return any(
+            "are kept" in text for text in _entry(self._saved_status(), "stream", stream).get("key_warnings", ())
+        )
+
     def bucket_status(self, bucket: str) -> Status:
         error = self._error("stores", "remote_bucket", bucket)
-        problems = _entry(self._saved_status().get("buckets", {}), "bucket", bucket).get("problems", ())
+        entry = _entry(self._saved_status().get("buckets", {}), "bucket", bucket)
+        if entry.get("kept"):
+            error = error or "kept objects wait for `bridge confirm`"
+        problems = entry.get("problems", ())
         left_out = tuple((one["key"], one["reason"]) for one in problems if one["state"] == "left out")
         return Status(error, left_out, len(left_out))
 

@@ -31,6 +31,9 @@ class ValueFlow(StreamFlow):
         with self.writing, suppress(Unavailable):
             if not self.written:
                 self.put("oldest")  # without an older key, a compaction looks like a purge, which removes nothing
+            if self.target.keeps_values(self.name):  # do what the warning advises
+                for subject, _ in self._values(self.target).items() - self._values(self.origin).items():
+                    self.put(subject.removeprefix(self.prefix))
             key = f"key{self._random.randrange(8)}"
             if self._random.random() < 0.2:
                 self.remove(key, self._random.choice((_DELETE, _PURGE)))
@@ -55,7 +58,8 @@ class ValueFlow(StreamFlow):
         return side.nats.latest(self.name)
 
     def _check(self, now_s: float, status: Status) -> None:
-        self.checker.sample(now_s, Status(status.error), self._values(self.origin), self._values(self.target))
+        error = status.error or ("values are kept" if self.target.keeps_values(self.name) else "")
+        self.checker.sample(now_s, Status(error), self._values(self.origin), self._values(self.target))
 
     def _values(self, side: Bridge) -> dict[str, str]:
         live = (one for one in self.contents[side] if b"KV-Operation" not in one.header_block)

@@ -1,0 +1,114 @@
+"""A comparison of KV buckets deletes only the publisher's own keys, on its leader's word, and not after a restore."""
+
+from dataclasses import replace
+
+import pytest
+from nacl.signing import SigningKey
+
+from rmb_peer.bridges import key_server
+from rmb_peer.bridges.core.requests import Reply
+from rmb_peer.bridges.core.start import ALL
+from rmb_peer.bridges.earlier_keys import add_earlier_key
+from rmb_peer.bridges.message_server import Publication
+from rmb_peer.bridges.nats import scan
+from rmb_peer.bridges.nats.cursor import Cursor
+from rmb_peer.bridges.positions import FilePositions
+from rmb_peer.bridges.stream_commands import rewind
+from tests.bridges.test_discontinuities import KEYS, buckets, compact, copy_through, put, values
+from tests.bridges.test_replication import back_up, pair, restore, short_pauses
+from tests.support.waiting import until
+
+__all__ = ["buckets", "pair", "short_pauses"]
+
+pytestmark = pytest.mark.slow
+
+
+class LaggingCursor(Cursor):
+    """A consumer on a replica that has only the first message."""
+
+    @property
+    def pending(self):
+        return 0 if self.position else super().pending
+
+    async def read(self, *limits):
+        return [message for message in await super().read(*limits) if message.sequence == 1]
+
+
+@pytest.mark.parametrize("reader", [key_server, scan], ids=["source", "target"])
+async def test_the_leader_completes_the_list_of_a_lagging_replica(buckets, monkeypatch, reader):
+    source, target = buckets
+    monkeypatch.setattr(reader, "Cursor", LaggingCursor)
+    await compact(source, "b")
+    follower = await copy_through(source, target, 3, KEYS, "KV_b")
+    assert await values(target) == {"a": 1, "c": 1}
+    assert not follower.key_checks["KV_b"].warning
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+async def test_after_an_unconfirmed_list_the_leader_is_asked_about_the_key(buckets, monkeypatch, is_older):
+    source, target = buckets
+    answer = source.server.answer
+
+    async def unconfirmed(twin, data):
+        reply = Reply.from_bytes(response := await answer(twin, data))
+        if reply.keys and (is_older or reply.keys.filters == (KEYS,)):
+            return replace(reply, keys=reply.keys._replace(is_confirmed=False)).to_bytes()
+        return response
+
+    monkeypatch.setattr(source.server, "answer", unconfirmed)
+    await compact(source, "b")
+    follower = await copy_through(source, target, 3, KEYS, "KV_b")
+    assert ("b" in await values(target)) == is_older
+    assert ("are kept" in follower.key_checks["KV_b"].warning) == is_older
+
+
+@pytest.mark.parametrize("is_recorded", [False, True])
+async def test_only_values_that_a_recorded_key_signed_are_deleted(buckets, is_recorded):
+    source, target = buckets
+    if is_recorded:
+        await add_earlier_key(FilePositions(target.folder / "positions.json"), source.twin, source.author)
+    source.key = SigningKey(bytes(32))
+    source.author = bytes(source.key.verify_key)
+    source.publish(Publication(KEYS, "KV_b", None))
+    await compact(source, "b")
+    await copy_through(source, target, 3, KEYS, "KV_b")
+    assert ("b" not in await values(target)) == is_recorded
+
+
+@pytest.mark.parametrize("is_position_lost", [False, True])
+async def test_what_a_restore_undid_outlives_later_gaps_until_the_operator_decides(buckets, is_position_lost):
+    source, target = buckets
+    back_up(source)
+    await put(source, c=2, d=2)
+    await copy_through(source, target, 5, KEYS, "KV_b")
+    await restore(source)
+    await copy_through(source, target, 3, KEYS, "KV_b")
+    if is_position_lost:
+        (target.folder / "positions.json").unlink()
+    for number in range(5):
+        await put(source, e=number)
+    await copy_through(source, target, 8, KEYS, "KV_b")
+    async with target.following(source, KEYS) as follower:
+        await until(lambda: not follower.last_error)
+        checks = follower.key_checks["KV_b"]
+        assert "2 keys" in checks.warning
+        assert (await values(target))["c"] == 2
+        await rewind(follower, "KV_b", ALL)
+        await until(lambda: "1 keys" in checks.warning)
+        assert await values(target) == {"a": 1, "b": 1, "c": 1, "d": 2, "e": 4}
+        client = await target.connection.client()
+        await client.request("$KV.b.d", b"", timeout=20, headers={"KV-Operation": "DEL"})
+        await until(lambda: not checks.warning)
+
+
+async def test_a_key_that_a_restore_of_the_copy_brings_back_is_not_deleted_again(buckets):
+    source, target = buckets
+    back_up(target)
+    await compact(source, "b")
+    await put(source, d=1)
+    await copy_through(source, target, 5, KEYS, "KV_b")
+    assert "b" not in await values(target)
+    await restore(target)
+    follower = await copy_through(source, target, 5, KEYS, "KV_b")
+    assert await values(target) == {"a": 1, "b": 1, "c": 1, "d": 1}
+    assert "are kept" in follower.key_checks["KV_b"].warning
