@@ -75,7 +75,8 @@ class KeyChecks:
         self._orphans: dict[str, int] = {}
         self._bucket = ""
         self._next_review_s = 0.0
-        self._difference = ""
+        self._differing: set[str] = set()
+        self._not_compared = ""
         self._uploads: deque[str] = deque(maxlen=UPLOADS_MAX)
         self._renames: deque[tuple[str, int]] = deque(maxlen=UPLOADS_MAX)
         self._unsettled: set[str] = set()
@@ -86,12 +87,13 @@ class KeyChecks:
     def warning(self) -> str:
         """The differences that the bridge does not repair, or why the keys cannot be compared."""
         kept = _about(self._orphans, "are kept although the source lacks them or has older values")
-        return "; ".join(filter(None, (self._difference, kept)))
+        changed = _about(self._differing, "were changed or removed here, or cannot be stored")
+        return "; ".join(filter(None, (self._not_compared or changed, kept)))
 
     def cannot_compare(self, reason: str) -> None:
         """Warn with `reason` until the publisher has listed all its keys."""
         self.error = ""
-        self._difference = f"the keys of {self.stream} are not compared, because {reason}"
+        self._not_compared = f"the keys of {self.stream} are not compared, because {reason}"
         self._filters = ()
 
     def interrupted(self) -> None:
@@ -116,6 +118,9 @@ class KeyChecks:
             if self.counts["corrupt at the source"].bit_count() == 1:  # an author must not flood the log
                 text = "an object is corrupt at the source: put it there again"
                 event(_LOG, logging.WARNING, text, stream=self.stream, subject=short(info.subject))
+        if self._differing:
+            subjects = filter(self.subscription.takes, (record.subject for record in made.records))
+            self._differing.difference_update(map(self.subscription.target_of, subjects))
         self._position = made.end
         self._was_behind = bool(pending)
 
@@ -203,7 +208,8 @@ class KeyChecks:
         self._renames.clear()
         self._orphans = repair.orphans
         self._bucket = repair.bucket
-        self._difference = _about(repair.differing, "were changed or removed here, or cannot be stored")
+        self._differing = set(repair.differing)
+        self._not_compared = ""
         self.error = ""
 
     async def _ask_keys(

@@ -64,7 +64,7 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
         for cause in entry.get("key_warnings", ()):
             remedy = (
                 "put the right value at the source (`nats kv put`, `nats object put`), or delete here what it lacks "
-                "(`nats kv del`, `nats object del`); `bridge rewind --to all` copies the source's values again; "
+                "(`nats kv del`, `nats object del`); `bridge rewind --to all` copies a KV bucket's values again; "
                 "upgrade an older publisher"
             )
             yield Problem("keys_unequal", Severity.WARNING, cause, remedy)

@@ -262,6 +262,8 @@ async def test_a_key_that_vanished_in_an_outage_is_deleted_and_local_changes_sta
         await until(lambda: not follower.last_error)
         assert await values(target) == {"a": 1, "b": 7, "local": 7}
         assert "such as $KV.b.b, were changed" in follower.key_checks["KV_b"].warning
+        await put(source, b=8)
+        await until(lambda: not follower.key_checks["KV_b"].warning)
 
 
 async def test_values_outlive_a_restored_source_and_a_lost_one(buckets):

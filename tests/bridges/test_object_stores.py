@@ -187,8 +187,7 @@ async def test_an_object_that_a_restore_took_from_the_source_is_kept_and_reporte
     assert "are kept" in follower.key_checks["OBJ_b"].warning
 
 
-@pytest.mark.parametrize("remedy", ["put", "rewind"])
-async def test_a_version_that_a_restore_undid_stays_until_the_operator_decides(stores, remedy):
+async def test_a_version_that_a_restore_undid_stays_until_the_source_gets_a_new_one(stores):
     source, target = stores
     back_up(source)
     await put(source, "a", "C")
@@ -200,11 +199,8 @@ async def test_a_version_that_a_restore_undid_stays_until_the_operator_decides(s
         await until(lambda: not follower.last_error)
         assert await contents(target) == before
         assert "are kept" in follower.key_checks["OBJ_b"].warning
-        if remedy == "rewind":
-            await rewind(follower, "OBJ_b", ALL)
-        else:
-            await put(source, "a", "D")
-            await purge(source, "$O.b.C.A")
+        await put(source, "a", "D")
+        await purge(source, "$O.b.C.A")
         await until(lambda: contents(target), equals=await contents(source))
         await until(lambda: not follower.key_checks["OBJ_b"].warning)
 
