@@ -399,15 +399,16 @@ class RedisQueues(LocalQueues):
         self._journal_bytes += len(chunk)
         measure = self._journal_bytes >= limits.bytes_max // JOURNAL_CHECKS
         try:
-            commands: list[Command] = [("XADD", keys.JOURNAL, "MINID", "~", oldest, "*", "c", chunk)]
-            commands.append(("EXPIRE", keys.JOURNAL, limits.age_s_max))  # an idle journal is not trimmed
+            # A full Redis rejects only this command. The others would go on writing to its disk.
+            await self._store.call(("XADD", keys.JOURNAL, "MINID", "~", oldest, "*", "c", chunk))
+            commands: list[Command] = [("EXPIRE", keys.JOURNAL, limits.age_s_max)]  # an idle journal is not trimmed
             if measure:
                 commands += (("XLEN", keys.JOURNAL), ("MEMORY", "USAGE", keys.JOURNAL))
             answers = await self._store.call_many(commands)
             if measure:
                 self._journal_bytes = 0
-                entries = answers[2]
-                used_bytes = answers[3] or 0
+                entries = answers[1]
+                used_bytes = answers[2] or 0
                 if used_bytes > limits.bytes_max:
                     kept = max(1, entries * limits.bytes_max // used_bytes)
                     await self._store.call(("XTRIM", keys.JOURNAL, "MAXLEN", "~", kept))

@@ -670,6 +670,7 @@ async def test_a_journal_that_cannot_be_written_says_so_at_once(tmp_path: Path) 
         await programs.redis.set(keys.JOURNAL, "foreign")
         with pytest.raises(JournalFailed, match="WRONGTYPE"):
             await queues.append_journal(b"chunk", JournalLimits(10**6, 3600), time.time())
+        assert await programs.redis.ttl(keys.JOURNAL) == -1, "a failed append must write nothing to the disk"
 
 
 @pytest.mark.slow
