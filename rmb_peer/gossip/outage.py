@@ -19,11 +19,13 @@ class OutageClock:
     Attributes:
         checked_s: monotonic time of the last `advance`.
         now_s: the counted time.
+        cut_off_s: the duration of the present outage.
         backlog_upto: the number of the last publication that an outage or restart has delayed; 0 if there is none.
     """
 
     checked_s: float
     now_s: float = 0.0
+    cut_off_s: float = 0.0
     backlog_upto: int = 0
     _progress_s: float = 0.0
     _renew_at_s: float = 0.0
@@ -31,6 +33,7 @@ class OutageClock:
 
     def advance(self, monotonic_s: float, *, is_cut_off: bool, has_neighbors: bool) -> None:
         """Account for the time since the last call."""
+        self.cut_off_s = self.cut_off_s + monotonic_s - self.checked_s if is_cut_off else 0.0
         if is_cut_off:
             self._progress_s = monotonic_s
         elif monotonic_s > self._progress_s + CATCH_UP_S:

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from rmb_peer.gossip.core.messages import Held, Stamp
 from rmb_peer.gossip.core.publication import INLINE_BYTES_MAX, Publication, batches, encode_batch
-from rmb_peer.gossip.large_data import LargeData
+from rmb_peer.gossip.large_data import FETCH_TIMEOUT_S, LargeData
 from rmb_peer.gossip.membership import KEPT_S, JoinedTopic
 from rmb_peer.gossip.outage import CATCH_UP_S, OutageClock
 from rmb_peer.gossip.pacer import Pacer
@@ -141,6 +141,13 @@ class Outbox:
         """The publications that no neighbor has confirmed, in order."""
         parts = (*(sent.publications for sent in self._sent), *self.topic.waiting, self._unsent)
         return [publication for part in parts for publication in part]
+
+    @property
+    def has_broken_download(self) -> bool:
+        """Whether an outage has lasted so long that a neighbor may give up on a large payload, unless it is resent."""
+        if not self._had_neighbors or self._clock.cut_off_s < FETCH_TIMEOUT_S / 2:
+            return False
+        return not all(self._large.was_served(key) for sent in self._sent for key in sent.large)
 
     def last_batch(self, more: Iterable[Publication] = ()) -> Stamp | None:
         """Predict the id of the last gossip message needed to send all queued publications, followed by those in

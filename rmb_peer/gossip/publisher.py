@@ -247,6 +247,8 @@ class Publisher:
         """Keep and send the backlogs of an outage. Call this regularly, before unused topics are left."""
         for outbox in self._outboxes.values():
             outbox.look_after()
+            if outbox.has_broken_download:
+                self.send_again(outbox.topic)
 
     def flush(self) -> None:
         """Send the queued publications of all topics immediately."""

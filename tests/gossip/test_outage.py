@@ -111,6 +111,19 @@ async def test_an_outage_is_recognized_after_a_restart(shop, age_s, dead):
     assert shop.dead == dead
 
 
+@pytest.mark.parametrize(("size", "minutes", "is_broken"), [(20_000, 4, True), (20_000, 1, False), (10, 4, False)])
+async def test_a_download_that_a_long_outage_broke_is_offered_once_more(shop, size, minutes, is_broken):
+    shop.topic.neighbors[8] = None
+    shop.say(size)
+    shop.is_cut_off = True
+    shop.wait(minutes)
+    assert shop.outbox.has_broken_download == is_broken
+    shop.outbox.send_again()
+    shop.wait(20)
+    assert not shop.outbox.has_broken_download
+    assert len(shop.outbox.unconfirmed) == 1
+
+
 async def test_nothing_piles_up_without_subscribers_despite_short_outages(shop):
     shop.say(*[10_000] * 50)
     for _ in range(4):
