@@ -11,7 +11,7 @@ from rmb_peer.embedded.append_only_file import RESERVE_BYTES_MAX
 from rmb_peer.runtime.problems import Problem, Severity
 from rmb_peer.store.disk_alarm import DISK_ADVICE
 
-KEY_WRITES_BYTES = 4096
+KEY_WRITES_BYTES = 5 * 1024
 KEY_GROWTH_BYTES = 512
 """What the delivery of a message adds to the file and to the data, at most. A gateway has a key for each message."""
 

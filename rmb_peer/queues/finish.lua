@@ -2,9 +2,21 @@
 -- KEYS: lease list, reply list, dead letters
 -- ARGV: the entry, the response or "", reason for a dead letter or "", dead letter group, the queue
 -- Returns: 1, or 0 if the entry was already finished or cancelled, or was requeued and there is no response
+local SMALL_BYTES, FINISHED = 1024, "finished"
+
+-- LREM writes its argument to the append-only file, so a large entry is first replaced, if the login may do that.
+local function remove(list, entry)
+  local index = #entry > SMALL_BYTES and redis.pcall("LPOS", list, entry, "RANK", -1)
+  if type(index) == "number" then
+    redis.call("LREM", list, -1, FINISHED) -- a full Redis accepts LSET only after another write
+    if redis.pcall("LSET", list, index, FINISHED).ok then entry = FINISHED end
+  end
+  return redis.call("LREM", list, -1, entry) == 1
+end
+
 redis.call("LLEN", KEYS[2]) -- a key of a wrong type fails here, before anything is removed
 redis.call("XLEN", KEYS[3])
-if redis.call("LREM", KEYS[1], -1, ARGV[1]) == 0 then
+if not remove(KEYS[1], ARGV[1]) then
   if ARGV[2] == "" or ARGV[2] == ARGV[1] then return 0 end
   local is_allowed, was_open = pcall(withdraw, select(3, KEYS[1]:match(NAME)), ARGV[1]) -- a login may lack a command
   if not (is_allowed and was_open) then return 0 end
