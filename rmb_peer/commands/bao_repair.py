@@ -26,7 +26,7 @@ from rmb_peer.commands.bao_common import (
     source_name,
     threads_of,
 )
-from rmb_peer.commands.bao_kept import KeptOutboard
+from rmb_peer.commands.bao_kept import KeptFile
 from rmb_peer.commands.bao_outboard import is_proven, require_outboard
 from rmb_peer.commands.bao_stored import open_stored
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
@@ -43,8 +43,8 @@ def repair(arguments: argparse.Namespace) -> int:
     outcome = JsonReport(arguments, engine.name)
     change = not arguments.plan
     with ExitStack() as stack:
-        content = stack.enter_context(FileBytes(arguments.file, writable=change))
-        outboard = stack.enter_context(KeptOutboard(arguments.outboard, writable=change))
+        content = stack.enter_context(KeptFile(arguments.file, writable=change))
+        outboard = stack.enter_context(KeptFile(arguments.outboard, writable=change))
         copy = None if arguments.copy is None else stack.enter_context(FileBytes(arguments.copy))
         encoding = (
             None if arguments.from_slice is None else _Encoding(stack.enter_context(_source(arguments.from_slice)))
@@ -56,7 +56,7 @@ def repair(arguments: argparse.Namespace) -> int:
         if change:
             require_outboard(arguments, check, store, outboard, [content] if copy is None else [content, copy])
             if not is_proven(arguments, check, store, outboard):
-                outboard.doubt()
+                outboard.doubt([(0, outboard.size)], "may have belonged to another file: its old bytes are kept in")
         surplus = max(0, content.size - store.size)
         planner = Planner(check)
         with progress("verifying", store.size, not arguments.quiet) as advance:
@@ -72,6 +72,8 @@ def repair(arguments: argparse.Namespace) -> int:
             if stored.wrong_size or surplus:
                 complain(PROG, stored.wrong_size or f"the file is too long: a repair would cut off {surplus} bytes")
             return EXIT_FAILED if plan.missing or pairs or surplus else EXIT_OK
+        dropped = [*map(check.span, plan.missing), (store.size, surplus)]
+        content.doubt(dropped, "has parts that do not match the hash: they are kept, at the same offsets, in")
         repair = FileRepair(check, store, content, outboard, plan)
         repair.write_pairs()
         if plan.missing and copy is not None:

@@ -182,6 +182,25 @@ def test_wrong_sizes(content: Path, root: str, capsys: pytest.CaptureFixture[str
     assert content.read_bytes() == data
 
 
+@pytest.mark.parametrize(("edit", "tail"), [(b"edited", b""), (b"", b"appended"), (b"edited", b"appended")])
+def test_repair_keeps_the_content_that_it_drops(
+    edit: bytes, tail: bytes, content: Path, root: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """An edit looks like damage, and may exist nowhere else."""
+    data = content.read_bytes()
+    whole = tmp_path / "whole"
+    whole.write_bytes(data)
+    content.write_bytes(data[:GROUP] + edit + data[GROUP + len(edit) :] + tail)
+    for _ in range(2):
+        assert bao("repair", content, f"{content}.bao4", "--root", root, "--size", SIZE, "--from", whole) == 0
+    assert content.read_bytes() == data
+    (kept,) = content.parent.glob("*.before-repair-*")
+    assert str(kept) in capsys.readouterr().err
+    old = kept.read_bytes()
+    assert old.startswith(bytes(GROUP) + edit)
+    assert old[SIZE:] == tail
+
+
 @pytest.mark.parametrize("have", [0, 5, 5000, 20_000, 1_500_000, SIZE // 2, SIZE - 20_000, SIZE - 1])
 @pytest.mark.parametrize("order", ["pre", "post"])
 def test_a_copy_that_was_cut_off(
