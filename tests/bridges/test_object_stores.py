@@ -295,6 +295,8 @@ async def test_an_object_that_is_corrupt_at_the_source_is_counted(stores, caplog
     for name, hashed in (("right", b"1" * 20_000 + b"2" * 20_000), ("wrong", b"other")):
         await upload(source, name)
         await describe(source, name, name, digest=f"SHA-256={urlsafe_b64encode(sha256(hashed).digest()).decode()}")
-    follower = await catch_up(source, target)
+    async with target.following(source, SUBJECTS) as follower:
+        await until(lambda: contents(target), equals=await contents(source))
+        await until(lambda: follower.counts["corrupt at the source"])
     assert follower.counts["corrupt at the source"] == 1
     assert caplog.text.count("an object is corrupt") == 1
