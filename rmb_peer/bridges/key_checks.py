@@ -38,6 +38,7 @@ PAUSE_FACTOR = 50
 BEHIND_S_MAX = 60.0
 """Seconds for which a comparison waits for the end of a backlog."""
 
+_NAMED_MAX = 3
 _LOG = get_logger("bridge")
 
 
@@ -170,12 +171,16 @@ class KeyChecks:
         self._was_interrupted = False
 
     async def _forget_resolved(self) -> None:
-        """Stop reporting the kept values that were replaced or deleted since, up to the first that is still there."""
+        """Stop reporting the kept values that were replaced or deleted since, as far as the warning names them."""
+        named = 0
         for key in sorted(self._orphans):
             message = await message_at(self.target.connection, self._bucket, key)
             if message and message.sequence == self._orphans[key]:
+                named += 1
+            else:
+                del self._orphans[key]
+            if named == _NAMED_MAX:
                 return
-            del self._orphans[key]
 
     async def _compare(self, progress: Progress, *, needs_room: bool = False) -> None:
         subscription = self.subscription
@@ -235,4 +240,4 @@ class KeyChecks:
 
 
 def _about(keys: Collection[str], text: str) -> str:
-    return f"{len(keys)} keys, such as {short(', '.join(sorted(keys)[:3]))}, {text}" if keys else ""
+    return f"{len(keys)} keys, such as {short(', '.join(sorted(keys)[:_NAMED_MAX]))}, {text}" if keys else ""

@@ -101,6 +101,17 @@ async def test_what_a_restore_undid_outlives_later_gaps_until_the_operator_decid
         await until(lambda: not checks.warning)
 
 
+async def test_the_warning_stops_naming_a_key_that_the_source_has_again(buckets):
+    source, target = buckets
+    await source.connection.api("STREAM.PURGE.KV_b")
+    async with target.following(source, KEYS) as follower:
+        await until(lambda: not follower.last_error)
+        checks = follower.key_checks["KV_b"]
+        await until(lambda: "3 keys" in checks.warning)
+        await put(source, b=2)
+        await until(lambda: "2 keys, such as $KV.b.a, $KV.b.c," in checks.warning)
+
+
 async def test_a_key_that_a_restore_of_the_copy_brings_back_is_not_deleted_again(buckets):
     source, target = buckets
     back_up(target)
