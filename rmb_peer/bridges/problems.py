@@ -55,7 +55,8 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
             yield Problem("copy_outdated", Severity.WARNING, cause, remedy)
         if count := entry.get("kept"):
             cause = f"{entry['local_bucket']} keeps {count} objects that the source lacks, as after a restore"
-            remedy = "upload those that you need at the source; `rmb-peer bridge confirm` deletes the others"
+            command = f"rmb-peer bridge confirm --bucket {entry['local_bucket']}"
+            remedy = f"upload those that you need at the source; `{command}` deletes the others"
             yield Problem("objects_kept", Severity.WARNING, cause, remedy)
         if subjects := entry.get("only_mirrored"):
             cause = f"mirrors offer {short(' '.join(subjects))}, but only the publisher's share is copied"

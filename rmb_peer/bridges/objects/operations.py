@@ -140,8 +140,10 @@ async def without_bridge(settings: BucketSettings, data: Path) -> AsyncIterator[
 
 
 async def _confirm(chosen: dict[BucketSubscription, Subscription | None]) -> dict[str, Any]:
+    """Release what `max-delete` holds. Only if it holds nothing, release the copies that are kept after a restore."""
+    holding = {wanted: one for wanted, one in chosen.items() if one is not None and one.deletions.held}
     total = 0
-    for wanted, one in chosen.items():
+    for wanted, one in (holding or chosen).items():
         if one is not None and (count := await asyncio.to_thread(one.deletions.confirm)):
             event(_LOG, logging.WARNING, "deletions confirmed", bucket=wanted.local, count=count)
             total += count

@@ -12,6 +12,8 @@ from rmb_peer.bridges.bucket_settings import BucketSubscription, DeleteLimit
 from rmb_peer.bridges.core.changes import GONE
 from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.bridges.objects.deletions import Deletions
+from rmb_peer.bridges.objects.local import LocalObjects
+from rmb_peer.bridges.objects.operations import Operations, StoppedSubscription
 from rmb_peer.bridges.objects.subscriber_db import SubscribedBucket, open_subscribed
 from rmb_peer.bridges.s3.headers import WriteOptions
 from tests.bridges.objects.test_subscriber_db import AUTHOR, NEW, change, wanted
@@ -53,6 +55,19 @@ def test_deletions_of_more_than_an_hour_ago_do_not_count(database):
 
 def test_objects_that_were_never_stored_do_not_count(database):
     assert after(database, "xyz") == ("xyz", 0)
+
+
+async def test_confirming_held_deletions_spares_the_kept_copies_of_another_bucket(database, tmp_path):
+    after(database, "012")
+    restored = BucketSubscription("other", "restored")
+    both = {
+        one: StoppedSubscription(database, AUTHOR, LocalObjects(None, one, tmp_path)) for one in (LIMITED, restored)
+    }
+    both[restored].notes.keep([("last copy", "etag")])
+    operations = Operations(database, None, tmp_path)
+    assert (await operations.execute({"command": "confirm"}, both))["confirmed"] == 3
+    assert both[restored].notes.kept() == 1
+    assert (await operations.execute({"command": "confirm", "bucket": "restored"}, both))["confirmed"] == 1
 
 
 def test_restoring_the_source_ends_the_hold(database):
