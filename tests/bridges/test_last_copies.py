@@ -110,6 +110,8 @@ async def test_the_warning_stops_naming_a_key_that_the_source_has_again(buckets)
         await until(lambda: "3 keys" in checks.warning)
         await put(source, b=2)
         await until(lambda: "2 keys, such as $KV.b.a, $KV.b.c," in checks.warning)
+        await put(source, a=2, c=2)
+        await until(lambda: not checks.warning)
 
 
 async def test_a_key_that_a_restore_of_the_copy_brings_back_is_not_deleted_again(buckets):
