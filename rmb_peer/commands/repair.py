@@ -50,6 +50,7 @@ def main(argv: list[str]) -> int:
         return 1
     if not flags.json:
         print("The writes since the last compaction can be loaded.")
+        print("The base file was not checked. If Redis cannot load that, restore a backup.")
     return 0
 
 

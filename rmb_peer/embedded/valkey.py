@@ -195,6 +195,7 @@ class EmbeddedValkey(EmbeddedServer):
             is_new = not (self.folder / STORE_FOLDER).exists()
             zeros = trim_zeros(self.folder / STORE_FOLDER)
             self._socket.unlink(missing_ok=True)
+            interrupted_compactions = list(self.folder.glob("temp-rewriteaof-*.aof"))
         if zeros:
             text = "the append-only file ended in zero bytes, as after a power cut; they were removed"
             self._report(text, logging.WARNING, bytes=zeros)
@@ -206,6 +207,10 @@ class EmbeddedValkey(EmbeddedServer):
             await super()._spawn()
         if is_new:
             sync_directory(self.folder)  # Valkey syncs only the directory that it has created in this one
+            return
+        for path in interrupted_compactions:  # Valkey never removes them, and has now loaded all that they hold
+            with suppress(OSError), as_owner(self.folder):
+                path.unlink()
 
     def _close_gaps(self) -> bool:
         """Close the gaps that a full disk has left in the append-only files, and return whether there were any.

@@ -16,7 +16,7 @@ def advice_if_full(reason: str) -> str | None:
     if "MISCONF" in reason:
         return "free space on its disk, and check its log"
     if "used memory > 'maxmemory'" in reason:
-        return "wait until its queues have drained, or raise its memory limit"
+        return "wait until its queues have drained, or raise its memory limit; if it is embedded, its disk may be full"
     return None
 
 

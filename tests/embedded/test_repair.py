@@ -141,3 +141,26 @@ def test_other_damage_ends_at_the_next_transaction(after):
 
 def test_a_second_gap_counts_as_a_loss():
     assert [part.is_gap for part in find_damage(2 * (b"\0\0" + PUSH), is_newest=True)] == [True, False]
+
+
+@pytest.mark.slow
+async def test_a_start_frees_the_space_of_an_interrupted_compaction(tmp_path):
+    await store_with(tmp_path, PUSH)
+    for name in ("temp-rewriteaof-47.aof", "temp-rewriteaof-bg-48.aof"):
+        (tmp_path / name).write_bytes(b"VALKEY")
+    async with valkey(tmp_path) as (_, client):
+        assert await client.llen("list") == 1
+    assert not list(tmp_path.glob("temp-*"))
+
+
+@pytest.mark.slow
+async def test_a_store_with_a_damaged_base_keeps_every_file_and_gets_a_remedy(tmp_path, capsys):
+    await store_with(tmp_path, PUSH)
+    (base,) = tmp_path.glob("appendonlydir/*.base.*")
+    copy = base.rename(tmp_path / "temp-rewriteaof-bg-48.aof")
+    base.write_bytes(copy.read_bytes()[:30])
+    with pytest.raises(EmbeddedServerFailed):
+        await EmbeddedValkey.start(tmp_path)
+    main(["repair", str(tmp_path)])
+    assert "restore a backup" in capsys.readouterr().out
+    assert copy.exists()
