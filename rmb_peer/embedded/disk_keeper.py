@@ -16,6 +16,9 @@ from rmb_peer.store.info import info_of
 TIGHT_BYTES = 512 * 1024 * 1024
 """A disk is tight if a compaction would leave less room: the file could fill it before Valkey rewrites it."""
 
+FILL_BYTES_PER_S = 128 * 1024 * 1024
+"""How fast a backlog can use up room, with the room that it needs to drain."""
+
 BUSY_BYTES = 64 * 1024
 """Growth of the file between two checks at which a server is busy."""
 
@@ -35,6 +38,7 @@ class DiskKeeper:
         state: the result of the last check.
         is_tight: whether the disk needs frequent checks.
         is_busy: whether the file is growing fast, or is being compacted.
+        safe_s: how long a backlog would need to fill a disk that is not tight.
     """
 
     def __init__(self, folder: Path, reserve: SizedReserve, ask: Callable[[bytes], Awaitable[bytes | None]]) -> None:
@@ -49,6 +53,7 @@ class DiskKeeper:
         self.state = DiskState.HEALTHY
         self.is_tight = True
         self.is_busy = False
+        self.safe_s = 0.0
 
     async def check(self) -> None:
         """Measure the store and its disk once, and act on the result."""
@@ -59,6 +64,7 @@ class DiskKeeper:
         space = await self._measure(fields)
         self.is_busy = abs(space.file_bytes - self._file_bytes) > BUSY_BYTES
         self._file_bytes = space.file_bytes
+        self.safe_s = space.slack_bytes / FILL_BYTES_PER_S
         if fields["aof_rewrite_in_progress"] != "0":
             await self._protect_compaction(space)
             return

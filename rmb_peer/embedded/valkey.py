@@ -156,7 +156,8 @@ class EmbeddedValkey(EmbeddedServer):
             try:
                 await self.disk.check()
                 tight_s = BUSY_EVERY_S if self.disk.is_busy else TIGHT_EVERY_S
-                await asyncio.sleep(tight_s if self.disk.is_tight else COMPACT_EVERY_S)
+                roomy_s = min(COMPACT_EVERY_S, max(tight_s, self.disk.safe_s))
+                await asyncio.sleep(tight_s if self.disk.is_tight else roomy_s)
             except (EmbeddedServerFailed, OSError) as error:
                 self._report("the append-only file cannot be compacted", logging.WARNING, reason=str(error))
                 await asyncio.sleep(COMPACT_EVERY_S)

@@ -49,3 +49,16 @@ def test_only_a_large_file_with_little_data_and_enough_room_is_compacted(changes
         is_oversized("".join(f"{name}:{value}\r\n" for name, value in fields.items()).encode(), fields["room"])
         is expected
     )
+
+
+@pytest.mark.slow
+async def test_a_disk_that_could_fill_between_two_regular_checks_is_checked_earlier(tmp_path, monkeypatch):
+    room_bytes = 600 * MIB
+    monkeypatch.setattr("rmb_peer.embedded.valkey.COMPACT_EVERY_S", 3600)
+    monkeypatch.setattr("rmb_peer.embedded.append_only_file.Reserve.room_bytes", lambda _: room_bytes)
+    async with valkey(tmp_path) as (server, _):
+        keeper = asyncio.create_task(server.keep_running())
+        await until(lambda: not server.disk.is_tight)
+        room_bytes = 100 * MIB
+        await until(lambda: server.disk.is_tight)
+    await keeper
