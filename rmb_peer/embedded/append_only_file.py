@@ -1,44 +1,12 @@
 """Valkey's append-only file: when to compact it, and the disk space reserved for it."""
 
-import os
 import re
-import shutil
-import sys
-from contextlib import suppress
-from pathlib import Path
-from tempfile import TemporaryFile
-from typing import IO
 
 OVERSIZED_BYTES_MIN = 16 * 1024 * 1024
 OVERSIZED_FACTOR = 8
 """A file is compacted if it exceeds this size and this multiple of the data. Writes grow by a seventh at most."""
 
 RESERVE_BYTES_MAX = 32 * 1024 * 1024
-
-
-class Reserve:
-    """Disk space in a nameless file. Valkey confirms the writes that find the disk full, and needs it for them."""
-
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
-        self._file: IO[bytes] | None = None
-
-    def room_bytes(self) -> int:
-        """Return the free space that `release` would leave."""
-        return shutil.disk_usage(self._folder).free + (os.fstat(self._file.fileno()).st_size if self._file else 0)
-
-    def take(self) -> None:
-        """Grow to a quarter of the room, up to `RESERVE_BYTES_MAX`, if the system allows it."""
-        if sys.platform == "linux":
-            with suppress(OSError):
-                self._file = self._file or TemporaryFile(dir=self._folder)  # noqa: SIM115 - until `release`
-                os.posix_fallocate(self._file.fileno(), 0, min(RESERVE_BYTES_MAX, self.room_bytes() // 4))
-
-    def release(self) -> None:
-        """Free the space."""
-        if self._file is not None:
-            self._file.close()
-            self._file = None
 
 
 def is_oversized(info: bytes, room_bytes: int) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from rmb_peer.embedded.append_only_file import RESERVE_BYTES_MAX, is_oversized
-from rmb_peer.embedded.disk_reserve import SizedReserve
+from rmb_peer.embedded.disk_reserve import Reserve
 from rmb_peer.embedded.disk_space import DiskSpace, DiskState, disk_problems
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.disk_alarm import alarm_maxmemory, is_alarm, memory_limit
@@ -41,7 +41,7 @@ class DiskKeeper:
         safe_s: how long a backlog would need to fill a disk that is not tight.
     """
 
-    def __init__(self, folder: Path, reserve: SizedReserve, ask: Callable[[bytes], Awaitable[bytes | None]]) -> None:
+    def __init__(self, folder: Path, reserve: Reserve, ask: Callable[[bytes], Awaitable[bytes | None]]) -> None:
         """Create the keeper. `ask` sends a command to the server, and returns the raw reply."""
         self._folder = folder
         self._reserve = reserve

@@ -2,7 +2,8 @@
 
 After a short write, Valkey 9.1 and Redis 7.0 truncate the file, but keep their offset in it if they have compacted it
 before. The next write then leaves a gap, and the next truncation cuts off as many bytes of stored commands.
-If `ftruncate` fails, they keep the short write and append the rest later. They need that call for nothing else.
+If `ftruncate` fails, they keep the short write and append the rest later. Only a replica needs that call, and not
+with `repl-diskless-load`.
 """
 
 import ctypes

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Literal, Self
 
 from rmb_peer.embedded.disk_keeper import DiskKeeper
-from rmb_peer.embedded.disk_reserve import SizedReserve
+from rmb_peer.embedded.disk_reserve import Reserve
 from rmb_peer.embedded.disk_space import DiskState
 from rmb_peer.embedded.folder import EmbeddedServerFailed as EmbeddedServerFailed
 from rmb_peer.embedded.folder import free_port, make_folder
@@ -101,7 +101,7 @@ class EmbeddedValkey(EmbeddedServer):
         self._fsync = fsync
         self._memory_bytes_max = default_bytes_max(memory_bytes()) if memory_bytes_max is None else memory_bytes_max
         self._socket = socket_path(folder)
-        self._reserve = SizedReserve(folder)
+        self._reserve = Reserve(folder)
         self.disk = DiskKeeper(folder, self._reserve, self._ask)
 
     def disk_state(self) -> DiskState:
@@ -251,6 +251,7 @@ class EmbeddedValkey(EmbeddedServer):
             "appendonly": "yes",
             "appendfsync": self._fsync,
             "save": "",
+            "repl-diskless-load": "swapdb",  # see `short_writes.py`
             "auto-aof-rewrite-min-size": str(REWRITE_BYTES_MIN),
             "maxmemory": str(self._memory_bytes_max),
             "maxmemory-policy": "noeviction",
