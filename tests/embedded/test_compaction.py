@@ -55,7 +55,7 @@ def test_only_a_large_file_with_little_data_and_enough_room_is_compacted(changes
 async def test_a_disk_that_could_fill_between_two_regular_checks_is_checked_earlier(tmp_path, monkeypatch):
     room_bytes = 600 * MIB
     monkeypatch.setattr("rmb_peer.embedded.valkey.COMPACT_EVERY_S", 3600)
-    monkeypatch.setattr("rmb_peer.embedded.append_only_file.Reserve.room_bytes", lambda _: room_bytes)
+    monkeypatch.setattr("rmb_peer.embedded.disk_reserve.Reserve.room_bytes", lambda _: room_bytes)
     async with valkey(tmp_path) as (server, _):
         keeper = asyncio.create_task(server.keep_running())
         await until(lambda: not server.disk.is_tight)
