@@ -23,10 +23,11 @@ examples:
 
 service: requests queued for a service, aged from when they were sent. answers: reply lists that programs named in
 `ret`; one without a reader is not deleted. The gateway never trims a list; at 10,000 entries it returns error 429.
-Durable messages (`rmb-peer send`) are listed by the site for which they wait, with the reason.
+Durable messages (`rmb-peer send`) are listed by the site for which they wait, with the reason. Requests
+that wait for a retry are listed by command, with the time and the last error of the next one.
 
 --json: one object per queue: name, what, entries, oldest_s (null if unknown). If `what` is "durable", also site,
-twin, size_bytes and reason.
+twin, size_bytes and reason. If it is "retries", also next_at_s and reason.
 
 exit codes:
   0  success
@@ -89,11 +90,13 @@ def _queues(store: "StoreReader", arguments: argparse.Namespace) -> int:
     from dataclasses import asdict
 
     from rmb_peer.inspection.durable_messages import queue_label
-    from rmb_peer.inspection.store_reader import DurableQueue, span_text
+    from rmb_peer.inspection.retries import retry_queues
+    from rmb_peer.inspection.store_reader import DurableQueue, clock_text, span_text
 
     queues = store.queues()
+    retries = retry_queues(store)
     if arguments.json:
-        for queue in queues:
+        for queue in (*queues, *retries):
             print_json(asdict(queue))
     else:
         durable = [queue for queue in queues if isinstance(queue, DurableQueue)]
@@ -113,5 +116,12 @@ def _queues(store: "StoreReader", arguments: argparse.Namespace) -> int:
                 for q in durable
             ]
             print_table(("durable messages for", "entries", "size", "oldest", "reason"), sites, numbers={1, 2, 3})
+        if retries:
+            print()
+            commands = [
+                (printable(q.name), str(q.entries), span_text(q.oldest_s), clock_text(q.next_at_s), printable(q.reason))
+                for q in retries
+            ]
+            print_table(("retries for", "entries", "oldest", "next", "last error"), commands, numbers={1, 2})
     over = arguments.limit is not None and any(queue.entries > arguments.limit for queue in queues)
     return EXIT_FAILED if over else EXIT_OK

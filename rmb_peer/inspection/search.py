@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 import orjson
 
 from rmb_peer.durable.backlog import WaitingMessage
+from rmb_peer.inspection.retries import WaitingRetry, waiting_retries
 from rmb_peer.inspection.store_reader import LeasedRequest, Letter, OutboxEntry, PendingState, StoreReader
 from rmb_peer.queues.journal_chunks import Event
 
@@ -23,6 +24,7 @@ class Trace:
         holds: the leases that workers hold on it.
         waiting: its places in the queues of durable messages.
         names: the site names by twin id, if it waits.
+        retries: its wait for another attempt.
     """
 
     uid: str
@@ -33,6 +35,7 @@ class Trace:
     holds: list[LeasedRequest] = field(default_factory=list)
     waiting: list[WaitingMessage] = field(default_factory=list)
     names: dict[int, str] = field(default_factory=dict)
+    retries: list[WaitingRetry] = field(default_factory=list)
 
 
 def uids_of(store: StoreReader, name: str) -> list[str]:
@@ -54,6 +57,8 @@ def uids_of(store: StoreReader, name: str) -> list[str]:
     if found:
         return list(found)
     if store.pending(name).waiting is not None or store.waiting(name):
+        return [name]
+    if any(retry.uid == name for retry in waiting_retries(store)):
         return [name]
     return [waiting.uid for waiting in store.all_pending() if waiting.reference == name]
 
@@ -77,6 +82,9 @@ def traces_of(store: StoreReader, uids: Sequence[str]) -> list[Trace]:
     for hold, reference in store.leased():
         if reference in traces:
             traces[reference].holds.append(hold)
+    for retry in waiting_retries(store):
+        if retry.uid in traces:
+            traces[retry.uid].retries.append(retry)
     for trace in traces.values():
         trace.events[:] = in_order(trace.events)
     return list(traces.values())

@@ -564,10 +564,11 @@ def _at_s(entry: str) -> float:
 
 
 def _request_age_s(entry: bytes | None, now_s: float) -> float | None:
-    """Return the age in seconds of the JSON request `entry`, from the Unix timestamp in its field `now`; `None` if that
-    is missing or invalid.
+    """Return the age in seconds of the JSON request `entry`, from when its retry was due or else from its field `now`;
+    `None` if that is missing or invalid.
     """
-    began_s = _object(entry).get("now")
+    fields = _object(entry)
+    began_s = fields.get("retry_at", fields.get("now"))
     return round(max(0.0, now_s - began_s), 1) if type(began_s) is int and 0 < began_s < 2**40 else None
 
 

@@ -10,7 +10,7 @@ from typing import Any, Literal
 
 from rmb_peer.inspection.durable_messages import position_text
 from rmb_peer.inspection.search import Trace
-from rmb_peer.inspection.store_reader import Letter, PendingState
+from rmb_peer.inspection.store_reader import Letter, PendingState, clock_text
 from rmb_peer.queues.journal import CODES
 from rmb_peer.queues.journal_chunks import Event
 
@@ -93,6 +93,11 @@ def timeline(trace: Trace, now_s: float) -> Timeline:
         since_s = max([place.accepted_s, *(event.at_ms / 1000 for event in events[:1])])  # `accepted_s` is rounded down
         steps.append(TimelineStep(since_s, "waiting", summary, facts, "store", ""))
         steps.append(TimelineStep(place.deadline_s, "deadline", "its `keep` ends at this time", {}, "store", ""))
+    for retry in trace.retries:
+        verdict = "under way"
+        summary = f"it waits until {clock_text(retry.due_s)} for attempt {retry.attempt}: {retry.reason}"
+        facts = {"command": retry.command, "attempt": retry.attempt, "why": retry.reason}
+        steps.append(TimelineStep(retry.due_s, "retry", "it is tried again at this time", facts, "store", ""))
     if holds and verdict in ("under way", "unknown"):
         verdict = "under way"
         summary = "a service is processing it"

@@ -63,7 +63,7 @@ class ListSearch(ABC, Generic[F]):
         Without a command, no service's list is searched.
         """
         await self._search_leases(command, found, wanted)
-        await self._search(("later",), found, wanted)
+        await self._search(("later",) if command is None else ("later", command), found, wanted)
         if command is not None:
             await self._search(("list", keys.command_list(command)), found, wanted)
             await self._search_leases(command, found, wanted)

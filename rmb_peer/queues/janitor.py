@@ -8,7 +8,6 @@ import asyncio
 import hashlib
 import logging
 import math
-import re
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from time import monotonic
@@ -18,6 +17,7 @@ from redis.asyncio import Redis
 from redis.exceptions import ResponseError
 
 from rmb_peer.queues import keys, leases
+from rmb_peer.queues.keys import LATER_ENTRIES_MAX as LATER_ENTRIES_MAX
 from rmb_peer.queues.lease_events import LeaseEvent, LeaseStep, report
 from rmb_peer.queues.lease_settings import LEASE_S_DEFAULT, LEASE_S_MAX, RETRIES_DEFAULT
 from rmb_peer.queues.leases import GiveUp, LeaseList, TryAgain
@@ -48,12 +48,6 @@ ROUNDS_MAX = 100
 SDK workers hold only one.
 """
 
-LATER_ENTRIES_MAX = 10_000
-"""Maximum number of unfinished requests that wait for a delayed retry; further ones are requeued without delay.
-
-It equals the capacity of a service's request list.
-"""
-
 LATER_BATCH = 8
 """Number of requests read per Redis call from the sorted set in which unfinished requests wait to be retried.
 
@@ -80,7 +74,6 @@ JUMP_S_MIN = 0.5
 """Seconds that Redis's clock must gain between two passes to count as a jump. The shortest lease survives less."""
 
 _NO_SUCH_KEY = -2
-_MEMBER = re.compile(rb"(\d+):(\d+):")
 _LOG = get_logger("leases")
 
 
@@ -151,9 +144,12 @@ class Janitor:
         Raises:
             RedisError: Redis is unavailable or rejects a command.
         """
-        now_s = int((await self._redis.time())[0])
-        count = await self._release_due(now_s, now_s, "-inf")
-        count += await self._release_due(now_s, "+inf", now_s + 2 * leases.PAUSE_S_MAX)  # the clock was set back
+        exact_s = await self._now_s()
+        now_s = int(exact_s)
+        count, has_others = await self._release_given_back(exact_s)
+        if has_others:
+            count += await self._release_due(now_s)
+        count += await self._release_after_clock_step(now_s)
         await self._find_unannounced()
         dead = await self._dead_leases()
         for _ in range(ROUNDS_MAX):
@@ -254,15 +250,46 @@ class Janitor:
             self._report(fate, lease.command, lease.worker)
         return bool(done)
 
-    async def _release_due(self, now_s: int, latest: float | str, earliest: float | str) -> int:
-        """Requeue the unfinished requests whose retry time is between `earliest` and `latest`; return their number.
+    async def _now_s(self) -> float:
+        seconds, microseconds = await self._redis.time()
+        return float(seconds + microseconds / 1e6)
+
+    async def _release_given_back(self, now_s: float) -> tuple[int, bool]:
+        """Requeue the due requests that workers gave back, in order. Return their number, and if others are due."""
+        count = others = 0
+        while True:
+            members = await self._redis.zrangebyscore(keys.LATER, "-inf", now_s, start=others, num=LATER_BATCH)
+            for member in cast(list[bytes], members):
+                pause = leases.parse_pause(member)
+                released = await self._release(member, int(now_s)) if pause and pause.is_given_back else None
+                if released == 0:  # another janitor is at work, and a race would only double the cost
+                    return count, others > 0
+                count += released or 0
+                others += released is None
+            if len(members) < LATER_BATCH:
+                return count, others > 0
+
+    async def _release_after_clock_step(self, now_s: int) -> int:
+        """Requeue the requests that are due last, for as long as they show that the clock was set back."""
+        count = 0
+        far_s = now_s + 2 * leases.PAUSE_S_MAX
+        while members := await self._redis.zrevrangebyscore(keys.LATER, "+inf", far_s, start=0, num=1):
+            member = cast(bytes, members[0])
+            pause = leases.parse_pause(member)
+            if (pause and pause.is_given_back and pause.began_s < far_s) or not await self._release(member, now_s):
+                break
+            count += 1
+        return count
+
+    async def _release_due(self, now_s: int) -> int:
+        """Requeue the unfinished requests whose retry time has come; return their number.
 
         They are pushed newest first, so the oldest is pushed last and is the next that a worker pops. Expired requests
         are dead-lettered instead.
         """
         count = stuck = 0
         while True:
-            members = await self._redis.zrevrangebyscore(keys.LATER, latest, earliest, start=stuck, num=LATER_BATCH)
+            members = await self._redis.zrevrangebyscore(keys.LATER, now_s, "-inf", start=stuck, num=LATER_BATCH)
             for member in cast(list[bytes], members):
                 released = await self._release(member, now_s)
                 count += released or 0
@@ -271,12 +298,12 @@ class Janitor:
                 return count
 
     async def _release(self, member: bytes, now_s: int) -> int | None:
-        match = _MEMBER.match(member)
-        begin = match.end() + int(match[2]) if match else 0
-        if match is None or begin > len(member):
+        pause = leases.parse_pause(member)
+        if pause is None:
             event(_LOG, logging.WARNING, "removed an invalid retry entry", member=repr(member[:100]))
             return await self._redis.zrem(keys.LATER, member)
-        command = member[match.end() : begin].decode(errors="surrogateescape")
+        command = pause.command
+        begin = pause.entry_at
         fate = leases.overdue(member[begin:], now_s)
         done = await self._reclaim_entry(
             command, fate, now_s, held_in=keys.LATER, by="pause", identity=member, alive=keys.LATER,

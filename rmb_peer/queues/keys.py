@@ -412,14 +412,18 @@ TRIES_PREFIX = "rmb:tries:"
 """Prefix of the strings that count the failed attempts to process a request.
 
 There is one per request that a worker left unfinished. Its key ends in the SHA-1 of the request's JSON, and it expires
-two days after the request.
+two days after the request. It is 0 for a request that a worker gave back.
 """
 
 LATER = "rmb:later"
 """Sorted set. Requests that a worker left unfinished, scored by the Unix time at which they are to be retried.
 
-`reclaim.lua` adds them.
+A member is `<microseconds when added>:<length of the command>:<command><request>`. `reclaim.lua` adds those of dead
+workers. `retry.lua` adds those that workers give back, and marks them with a leading 0.
 """
+
+LATER_ENTRIES_MAX = 50_000
+"""Maximum size of `LATER`. Beyond it, a dead worker's request is requeued at once, and a worker's error is final."""
 
 
 def lease_list(worker: str, slot: str, command: str) -> str:

@@ -15,7 +15,7 @@ from redis.exceptions import ResponseError
 from rmb_peer.queues import keys
 from rmb_peer.queues.janitor import PERIOD_S, RECONNECT_S, SWEEP_S_MAX, Janitor, announced_leases, extend_heartbeats
 from rmb_peer.queues.lease_events import LeaseEvent, report
-from rmb_peer.queues.leases import LeaseList
+from rmb_peer.queues.leases import CAN_RETRY, LeaseList
 from rmb_peer.queues.scripts import script_source, with_constants
 from rmb_peer.queues.stranded import StrandedRequests, held_id
 from rmb_peer.runtime.logs import event, get_logger
@@ -49,8 +49,9 @@ return 1
 """
 _HELD = script_source("held.lua")
 _LOG = get_logger("leases")
-_SOURCE = (FILE_STATE + with_constants("expiry.lua", "requeued.lua", "keep_failed.lua", "worker.lua")).encode()
-_SCRIPT = f'local VERSION = "{hashlib.sha256(_SOURCE).hexdigest()[:16]}"'.encode() + _SOURCE
+_FILES = ("expiry.lua", "requeued.lua", "keep_failed.lua", "retry.lua", "worker.lua")
+_SOURCE = (FILE_STATE + with_constants(*_FILES)).encode()
+_SCRIPT = f'local VERSION = "{hashlib.sha256(_SOURCE).hexdigest()[:16]}" -- {CAN_RETRY}\n'.encode() + _SOURCE
 
 
 async def publish_script(redis: Redis) -> None:
@@ -133,14 +134,17 @@ class GatewayJanitor(Janitor):
         super().__init__(redis, tell=tell, period_s=period_s)
         self._extensions = 0
         self._stranded = stranded
+        self._has_workers = False
 
     async def watch_stranded(self) -> None:
-        """Look for stranded requests until cancelled. Run it beside `run`, which reports the errors of Redis."""
+        """Look for stranded requests and due retries until cancelled. Run it beside `run`, which reports errors."""
         while True:
             await asyncio.sleep(LOOK_EVERY_S)
             with suppress(*AWAY):
                 async with asyncio.timeout(SWEEP_S_MAX):
                     await self.look_for_stranded()
+                    if self._has_workers and await self._redis.exists(keys.LATER):
+                        await self._release_given_back(await self._now_s())
 
     async def sweep(self) -> int:
         """Restore the workers' script if Redis has lost it, and run one pass."""
@@ -160,6 +164,7 @@ class GatewayJanitor(Janitor):
     async def look_for_stranded(self) -> None:
         """Compare the lease lists of workers that use plain commands with the last look."""
         leases = await announced_leases(self._redis)
+        self._has_workers = bool(leases)
         beats: Any = await self._redis.mget([keys.ALIVE_PREFIX + lease.worker for lease in leases]) if leases else []
         judged = [lease for lease, beat in zip(leases, beats, strict=True) if beat and not _EXEMPT.fullmatch(beat)]
         lists = await _digests(self._redis, judged)
@@ -176,7 +181,7 @@ class GatewayJanitor(Janitor):
         return False
 
     async def _retry(self, lease: LeaseList, digest: bytes) -> bool:
-        now_s = int((await self._redis.time())[0])
+        now_s = int(await self._now_s())
         item = await self._inspect(lease, now_s, is_stranded=True)
         if item is None or (await _digests(self._redis, [lease]))[lease][:1] != [digest]:
             return False

@@ -36,6 +36,10 @@ EXPIRED = 102
 
 EXPIRED_TEXT = "request expired: the worker that had it ended, and no other finished it in time"
 
+CAN_RETRY = "can retry"
+"""Words in the first line of `keys.WORKER_SCRIPT`, if the gateway lets workers give requests back."""
+
+_PAUSE = re.compile(rb"(\d{1,20}):(\d{1,9}):")
 _NAME = re.compile(
     re.escape(LEASE_PREFIX) + r"(?P<worker>[A-Za-z0-9_.-]{1,64}):(?P<slot>[A-Za-z0-9_.-]{1,16}):(?P<command>.+)", re.S
 )
@@ -99,6 +103,37 @@ class GiveUp:
     answer: bytes
 
 
+@dataclass(frozen=True, slots=True)
+class Pause:
+    """The start of a member of `keys.LATER`.
+
+    Attributes:
+        began_s: the Unix time at which it was added.
+        command: the request's command.
+        entry_at: the offset of the request in the member.
+        is_given_back: whether its worker asked for the retry; otherwise the worker died.
+    """
+
+    began_s: float
+    command: str
+    entry_at: int
+    is_given_back: bool
+
+
+def parse_pause(member: bytes) -> Pause | None:
+    """Parse the start of a member of `keys.LATER`; return `None` if it is invalid."""
+    match = _PAUSE.match(member)
+    if match is None or (entry_at := match.end() + int(match[2])) > len(member):
+        return None
+    command = member[match.end() : entry_at].decode(errors="surrogateescape")
+    return Pause(int(match[1]) / 1e6, command, entry_at, member.startswith(b"0"))
+
+
+def with_last_error(text: str, last_error: str) -> str:
+    """Add to an error's text why a worker last gave the request back, if one did."""
+    return f"{text}; the last error was: {last_error}" if last_error else text
+
+
 def parse_lease(name: str) -> LeaseList | None:
     """Split the key of a Redis list that holds a worker's leased request into worker, slot and command.
 
@@ -121,7 +156,7 @@ def fate(entry: bytes, tries: int, retries_max: int, now_s: int) -> TryAgain | G
     uid = return_to.reference if return_to else None
     sent_at_s = request.timestamp_s if request else 0
     if request is not None and request.expired(now_s):
-        return _give_up(return_to, sent_at_s, now_s, EXPIRED, EXPIRED_TEXT)
+        return _give_up(return_to, sent_at_s, now_s, EXPIRED, with_last_error(EXPIRED_TEXT, request.last_error))
     if tries > retries_max:
         which = "a worker" if tries == 1 else f"{tries} workers, one after another,"
         text = f"given up: {which} ended without finishing the request"
@@ -153,7 +188,8 @@ def overdue(entry: bytes, now_s: int) -> GiveUp | None:
     request, return_to = _read(entry)
     if request is None or not request.expired(now_s):
         return None
-    return _give_up(return_to, request.timestamp_s, now_s, EXPIRED, EXPIRED_TEXT)
+    text = EXPIRED_TEXT if request.attempt == 1 else "request expired before its next attempt"
+    return _give_up(return_to, request.timestamp_s, now_s, EXPIRED, with_last_error(text, request.last_error))
 
 
 def pause_s(tries: int) -> float:

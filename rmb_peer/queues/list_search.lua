@@ -4,7 +4,7 @@
 -- ARGV: entry limit, byte limit, index to start at, the kind of place, then for
 --   "list": a service's list, which is read from its newest entry, so that pushes and pops hide no entry;
 --   "leases": lease lists, whose newest entry is read;
---   "later": nothing; the retry set is read from its end
+--   "later": optionally the only command to look at; the retry set is read from its end
 -- Returns: `found`, whose first element is the index to continue at, or -1 at the end
 local LATER, REMOVAL_ENTRIES = KEYS[2], 10 -- a removal walks its list, and counts as several reads
 local entries_left, bytes_left, at, kind = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3]), ARGV[4]
@@ -27,7 +27,8 @@ while entries_left > 0 and bytes_left > 0 do
   else
     entry = redis.call("ZREVRANGE", LATER, at, at)[1]
     local _, last, command_bytes = (entry or ""):find("^%d+:(%d+):")
-    removed = last and selects(entry, last + command_bytes + 1, LATER) and redis.call("ZREM", LATER, entry)
+    local is_wanted = last and (not ARGV[5] or entry:sub(last + 1, last + command_bytes) == ARGV[5])
+    removed = is_wanted and selects(entry, last + command_bytes + 1, LATER) and redis.call("ZREM", LATER, entry)
   end
   if not entry then return found end
   if not removed then at = at + 1 end

@@ -90,6 +90,8 @@ class Request:
 
     `credit_list` is set if the caller accepts a response in parts. `credit` is then the first limit on those parts, and
     later limits arrive on that list. `allowed_as` has the words of a `[[serve]]` table that allow the caller.
+
+    `attempt` grows each time a worker gives the request back for a retry, and `last_error` is that worker's reason.
     """
 
     return_to: ReturnTo
@@ -108,6 +110,8 @@ class Request:
     credit_list: str | None = None
     credit: Credit = FIRST_CREDIT
     allowed_as: tuple[str, ...] = ()
+    attempt: int = 1
+    last_error: str = ""
 
     @property
     def stream(self) -> bool:
@@ -294,6 +298,8 @@ def read_request(entry: bytes) -> Request:
             source_name=_source_name(fields),
             one_way=fields.get("one_way") is True,
             allowed_as=tuple(map(str, words)) if isinstance(words := fields.get("allowed_as"), list) else (),
+            attempt=attempt if type(attempt := fields.get("attempt")) is int else 1,
+            last_error=_text(fields.get("last_error")) or "",
             key=_text(fields.get("key")),
             credit_list=json_fields.text(credit, "list") if isinstance(credit, dict) else None,
             credit=credit_of(credit) if isinstance(credit, dict) else FIRST_CREDIT,

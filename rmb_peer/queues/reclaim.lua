@@ -55,7 +55,9 @@ if action == "wait" and redis.call("ZCARD", KEYS[4]) < tonumber(ARGV[8]) then
   local number = now[1] .. string.format("%06d", now[2]) -- keeps identical entries distinct
   redis.call("ZADD", KEYS[4], ARGV[6], number .. ":" .. #ARGV[7] .. ":" .. ARGV[7] .. entry)
 else
-  local length, life_s = redis.call("RPUSH", KEYS[3], entry), tonumber(ARGV[13]) -- workers pop from the right
+  -- Workers pop from the right. What they gave back goes last, or it could keep them from all other requests.
+  local push = by == "pause" and identity:sub(1, 1) == "0" and "LPUSH" or "RPUSH"
+  local length, life_s = redis.call(push, KEYS[3], entry), tonumber(ARGV[13])
   local left_s = length > 1 and redis.call("TTL", KEYS[3]) or 0
   if life_s == 0 then
     if left_s > 0 then redis.call("PERSIST", KEYS[3]) end

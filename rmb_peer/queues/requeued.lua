@@ -13,7 +13,7 @@ end
 -- Removes the request if it waits for a worker.
 local function withdraw_waiting(command, request)
   if redis.pcall("LREM", "rmb:overdue", 1, request) == 1 then return true end
-  if redis.call("EXISTS", tries_key(request)) == 0 then return false end
+  if (redis.call("GET", tries_key(request)) or "0") == "0" then return false end -- no janitor has moved it
   if redis.call("LREM", "msgbus." .. command, -1, request) == 1 then return true end
   local ending = ":" .. #command .. ":" .. command .. request
   for index = 0, math.huge do

@@ -3,11 +3,12 @@
 -- ARGV: "take", seconds: returns the request to work on, or ""; fails while the gateway stops
 --       "renew", seconds: returns 1
 --       "finish", request, response: returns 1, or 0 if the request already has an outcome
+--       "retry", request, error response, optional seconds: returns 1 if the request waits, 0 if the lease lacks it,
+--         or 2 if no retry is possible, and the response was sent
 --       "next", seconds: like "take"
 --       "next", seconds, SHA-1 of the request, response: finishes and takes; returns 0 if the lease lacks that request
 local REPLIES, RESPONSES_MAX = "msgbus.system.reply", 16
 local SKIPPED_MAX, SKIPPED_BYTES_MAX = 250, 1048576
-local TRIES_SPARE_S = 172800 -- `leases.py`
 local STOPPING = "rmb:alive:gateway:stopping" -- `keys.py`
 local lease, step = KEYS[1] or "", ARGV[1]
 local worker, slot, command = lease:match(NAME)
@@ -46,19 +47,38 @@ local function respond(request, response, tries)
   redis.call("DEL", tries)
 end
 
+local function not_held(request)
+  local held, head = redis.call("LINDEX", lease, -1), request:match('"ref": ?("[^"]+")')
+  if held and head and held:match('"ref": ?("[^"]+")') == head then -- the next take would run it again
+    return redis.error_reply("ERR " .. step .. " needs the request exactly as take returned it")
+  end
+  return 0
+end
+
+if step == "retry" then
+  local request, delay_s = ARGV[2], tonumber(ARGV[4] or "")
+  if #ARGV ~= 3 and not (#ARGV == 4 and delay_s and delay_s >= 0) then
+    return redis.error_reply("ERR use retry REQUEST RESPONSE [SECONDS], with 0 or more seconds")
+  end
+  local has_reason, reason = pcall(function() return cjson.decode(ARGV[3]).err.message .. "" end)
+  if not has_reason and not ARGV[3]:find('"message"', 1, true) then -- the last attempt would count as a success
+    return redis.error_reply("ERR retry needs a response with `err`, which has `code` and `message`")
+  end
+  local result = retry(lease, request, ARGV[3], has_reason and reason or "", delay_s)
+  if type(result) == "number" then return result == 1 and 1 or not_held(request) end
+  redis.call("LLEN", REPLIES)
+  redis.call("RPOP", lease)
+  respond(request, result, tries_key(request))
+  return 2
+end
+
 if step == "finish" and #ARGV == 3 then
   redis.call("LLEN", REPLIES) -- a key of a wrong type fails here, before anything is removed
   local request, tries = ARGV[2], tries_key(ARGV[2])
   -- LREM writes the whole request to the append-only file.
   local is_open = redis.call("LINDEX", lease, -1) == request and redis.call("LTRIM", lease, 0, -2)
     or redis.call("LREM", lease, -1, request) == 1
-  if not is_open and not withdraw(command, request) then
-    local held, head = redis.call("LINDEX", lease, -1), request:match('"ref": ?("[^"]+")')
-    if held and head and held:match('"ref": ?("[^"]+")') == head then -- the next take would run it again
-      return redis.error_reply("ERR finish needs the request exactly as take returned it")
-    end
-    return 0
-  end
+  if not is_open and not withdraw(command, request) then return not_held(request) end
   respond(request, ARGV[3], tries)
   return 1
 end
@@ -66,7 +86,7 @@ end
 local has_response = step == "next" and #ARGV == 4
 local seconds = (#ARGV == 2 or has_response) and tonumber(ARGV[2]:match("^%d+$") or "") or 0
 if (step ~= "take" and step ~= "next" and step ~= "renew") or seconds < 1 or seconds > 86400 then
-  return redis.error_reply("ERR use take SECONDS, renew SECONDS (1 to 86400), next SECONDS [SHA1 RESPONSE], or finish REQUEST RESPONSE")
+  return redis.error_reply("ERR use take SECONDS, renew SECONDS (1 to 86400), next SECONDS [SHA1 RESPONSE], retry REQUEST RESPONSE [SECONDS], or finish REQUEST RESPONSE")
 end
 if step == "next" then -- a worker that uses only "take" may be unable to load the script again
   local published = redis.call("GETRANGE", "rmb:worker-script", 0, 63) -- `lease_upkeep.py` puts VERSION first

@@ -15,7 +15,7 @@ import socket
 import time
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import Future
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from hashlib import sha1
 from itertools import chain
 from typing import Any
@@ -26,7 +26,7 @@ from redis.exceptions import ResponseError
 from rmb_peer.queues import keys
 from rmb_peer.queues.cancel_search import mark_of
 from rmb_peer.queues.lease_settings import LEASE_S_DEFAULT
-from rmb_peer.queues.leases import LeaseList
+from rmb_peer.queues.leases import CAN_RETRY, LeaseList
 from rmb_peer.queues.program_side import UnreadableRequest, read_request
 from rmb_peer.queues.scripts import script_source, with_constants
 from rmb_peer.runtime.former_names import keep_former_names
@@ -68,9 +68,23 @@ local held = redis.pcall("LINDEX", KEYS[1], -1)
 if type(held) ~= "string" or redis.sha1hex(held) ~= ARGV[1] then return false end
 local ARGV = {{held, unpack(ARGV, 2)}}
 {_FINISH.source}""")
+_RETRY = KeyedScript(f"""{with_constants("expiry.lua", "requeued.lua", "retry.lua")}
+local published = redis.call("GETRANGE", "{keys.WORKER_SCRIPT}", 0, 63)
+if published ~= "" and not published:find("{CAN_RETRY}", 1, true) then
+  return with_cause(ARGV[2], "upgrade the worker's gateway to 0.7.0 or later")
+end
+return retry(KEYS[1], ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4]))""")
 _REGAIN = KeyedScript(with_constants("requeued.lua", "regain.lua"))
 _FORGET = KeyedScript(script_source("forget.lua"))
 _LOG = get_logger("serve")
+
+
+@dataclass(frozen=True, slots=True)
+class Later:
+    """Why a request is to be tried again, and after how many seconds; `None` for a growing backoff."""
+
+    reason: str
+    delay_s: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,11 +95,13 @@ class LeaseResult:
         reply_list: the list that receives the response.
         answer: the response as JSON; empty if there is no known caller.
         dead_because: the reason for storing the request as a dead letter; empty for none.
+        later: asks for a retry. The other fields then apply only if none is possible.
     """
 
     reply_list: str
     answer: bytes
     dead_because: str = ""
+    later: Later | None = None
 
 
 class Slot:
@@ -237,6 +253,11 @@ class Slot:
 
     async def _acknowledge(self, entry: bytes, ending: LeaseResult) -> bool:
         """Store the result, and return whether it counts. A large entry is uploaded only if its lease was lost."""
+        if ending.later is not None:
+            outcome = await self._retry(entry, ending.answer, ending.later)
+            if isinstance(outcome, int):
+                return bool(outcome)
+            ending = replace(ending, answer=outcome)
         names = (self.lease.list_name, ending.reply_list or keys.LOCAL_REPLIES, keys.DEAD)
         result = (ending.answer, ending.dead_because, keys.DEAD_OTHER, self._queue)
         is_large = len(entry) + len(ending.answer) >= LARGE_BYTES
@@ -246,6 +267,17 @@ class Slot:
             if await self._store.run_packed(packed, _FINISH_BY_DIGEST.load):
                 return True
         return bool(await self._store.run_packed(_FINISH.packed(names, (entry, *result), is_large), _FINISH.load))
+
+    async def _retry(self, entry: bytes, answer: bytes, later: Later) -> int | bytes:
+        """Give a request back, and return the result of `retry.lua`."""
+        delay = "" if later.delay_s is None else str(float(later.delay_s))
+        arguments = (entry, answer, later.reason.encode(errors="replace"), delay)
+        packed = _RETRY.packed((self.lease.list_name,), arguments, len(entry) >= LARGE_BYTES)
+        outcome: int | bytes = await self._store.run_packed(packed, _RETRY.load)
+        if isinstance(outcome, bytes):
+            response = outcome.decode(errors="replace")
+            event(_LOG, logging.WARNING, "no further retry is possible, so the error is final", response=response)
+        return outcome
 
     async def _log_loss(self, entry: bytes, warning: str) -> None:
         """Log that the request `entry` was cancelled or, if its lease was lost for another reason, `warning`."""

@@ -1,0 +1,71 @@
+"""The requests that wait for another attempt, for `where` and `queues`."""
+
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+
+from redis.exceptions import ResponseError
+
+from rmb_peer.inspection.store_reader import Queue, StoreReader
+from rmb_peer.queues import keys
+from rmb_peer.queues.leases import parse_pause
+from rmb_peer.queues.program_side import UnreadableRequest, read_request
+
+_PAGE = 16
+"""Requests per Redis command. Each may be a large message."""
+
+
+@dataclass(frozen=True, slots=True)
+class WaitingRetry:
+    """A request whose attempt number `attempt` is due at `due_s`. Times are Unix seconds."""
+
+    uid: str
+    command: str
+    attempt: int
+    sent_s: int
+    due_s: float
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class RetryQueue(Queue):
+    """The waiting retries of one command, with the Unix time and the last error of the next one."""
+
+    next_at_s: float = 0
+    reason: str = ""
+
+
+def waiting_retries(store: StoreReader) -> Iterator[WaitingRetry]:
+    """Yield the requests that wait for another attempt."""
+    for member, due_s in _members(store):
+        if (pause := parse_pause(member)) is None or not 0 <= due_s < 2**35:
+            continue
+        try:
+            request = read_request(member[pause.entry_at :])
+        except UnreadableRequest:
+            continue
+        reason = request.last_error if pause.is_given_back else "its worker ended without finishing it"
+        uid = request.return_to.reference
+        yield WaitingRetry(uid, request.command, request.attempt, request.timestamp_s, due_s, reason or "no reason")
+
+
+def retry_queues(store: StoreReader) -> list[RetryQueue]:
+    """Return a summary for each command that has waiting retries."""
+    by_command = defaultdict(set)  # a scan can repeat a member
+    for retry in waiting_retries(store):
+        by_command[retry.command].add(retry)
+    found = []
+    for command, retries in sorted(by_command.items()):
+        first = min(retries, key=lambda retry: retry.due_s)
+        age_s = max(0.0, round(store.now_s() - min(retry.sent_s for retry in retries), 1))
+        found.append(RetryQueue(keys.command_list(command), "retries", len(retries), age_s, first.due_s, first.reason))
+    return found
+
+
+def _members(store: StoreReader) -> Iterator[tuple[bytes, float]]:
+    cursor = None
+    with suppress(ResponseError):  # the key is not a sorted set; the gateway logs that
+        while cursor != 0:
+            cursor, rows = store.call("ZSCAN", keys.LATER, cursor or 0, "COUNT", _PAGE)
+            yield from rows
