@@ -15,6 +15,7 @@ from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
 from rmb_peer.commands.shared.payload_text import one_line, printable
 from rmb_peer.protocol.signatures import KEY_TYPES
 from rmb_peer.runtime.directory_owner import running_as_owner
+from rmb_peer.runtime.signal_copies import without_copies
 
 if TYPE_CHECKING:
     from rmb_peer.commands.demo.bridges import BridgeDemoResult
@@ -120,7 +121,7 @@ class _Dev:
         loop = asyncio.get_running_loop()
         terminal = Terminal()
         for number in STOPPING:
-            loop.add_signal_handler(number, self._signalled)
+            loop.add_signal_handler(number, without_copies(number, self._signalled))
         loop.add_signal_handler(signal.SIGHUP, lambda: self._signalled() if terminal.gone else None)
         try:
             with self._folder() as folder:

@@ -17,6 +17,7 @@ from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.runtime.address import address_text, parse_address
 from rmb_peer.runtime.setting_values import plain
 from rmb_peer.runtime.settings import path_type
+from rmb_peer.runtime.signal_copies import without_copies
 
 if TYPE_CHECKING:
     from rmb_peer.direct.core.addresses import Address
@@ -115,7 +116,9 @@ async def join(arguments: argparse.Namespace) -> int:
     ):
         carrying = tasks.create_task(carry(topic, iroh))
         with suppress(NotImplementedError):  # Windows
-            asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, carrying.cancel)
+            asyncio.get_running_loop().add_signal_handler(
+                signal.SIGTERM, without_copies(signal.SIGTERM, carrying.cancel)
+            )
         iroh.changed = lambda peer: _report(f"neighbor {'up' if peer in iroh.neighbors else 'down'}: {peer:064x}")
         at = " ".join(f"{iroh.address.key.hex()}@{address}" for address in iroh.address.addresses)
         _report(f"topic {name!r} joins {identity.hex()}; others can join {at}, or by this ticket:")

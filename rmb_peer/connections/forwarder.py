@@ -21,6 +21,7 @@ from rmb_peer.queues.no_worker import is_without_worker
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.error_text import clock_hint, without_wire_prefix
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.signal_copies import without_copies
 from rmb_peer.runtime.tasks import TaskSet, end_tasks
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.errors import STOPPED, CallError, RelayError, StoreUnavailable, UnknownTwin
@@ -118,7 +119,8 @@ async def forward_standard_streams(redis_url: str, target: Target) -> bool:
         forwarding = asyncio.create_task(_forward(pipe, connections, client, target))
         for number in (signal.SIGHUP, signal.SIGTERM):
             if signal.getsignal(number) is signal.SIG_DFL:  # not under `nohup`
-                signal.signal(number, on_signal)  # a handler of the loop could run after the input's end is sent
+                # A handler of the loop could run after the input's end is sent.
+                signal.signal(number, without_copies(number, on_signal))
         try:
             await forwarding
         except (Reset, asyncio.CancelledError):

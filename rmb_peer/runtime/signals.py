@@ -9,6 +9,7 @@ from rmb_peer.runtime.hangups import Terminal, end_at_once
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.service_manager import STOPPING as STOPPING_STATE
 from rmb_peer.runtime.service_manager import tell
+from rmb_peer.runtime.signal_copies import without_copies
 
 STOPPING = (signal.SIGTERM, signal.SIGINT)
 
@@ -78,6 +79,6 @@ def watch_signals(
             event(log, logging.INFO, "SIGHUP is ignored: restart to change settings")
 
     for number in STOPPING:
-        loop.add_signal_handler(number, on_stop, number)
+        loop.add_signal_handler(number, without_copies(number, on_stop), number)
     if reload is not None or signal.getsignal(signal.SIGHUP) is signal.SIG_DFL:
         loop.add_signal_handler(signal.SIGHUP, on_hangup)

@@ -12,7 +12,7 @@
 | `CancelResult` | the result of `Client.cancel` for one destination |
 | `Stream` | `Client.stream`: the parts of a streamed response |
 | `PeerPage`, `Peer`, `CommandList`, `OfferedCommand` | the results of `Client.peers` and `Client.commands` |
-| `ServiceError` | raised by a handler to return an error |
+| `ServiceError`, `RetryLater` | raised by a handler to return an error, or to get the request again |
 | `CallError` and its subclasses, `StoreUnavailable`, `RelayUnavailable` | errors |
 
 Names are imported lazily, so a Redis client never loads the direct client's cryptography libraries.
@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from rmb_peer.sdk.errors import RelayError as RelayError
     from rmb_peer.sdk.errors import RelayUnavailable as RelayUnavailable
     from rmb_peer.sdk.errors import RemoteError as RemoteError
+    from rmb_peer.sdk.errors import RetryLater as RetryLater
     from rmb_peer.sdk.errors import RmbSdkError as RmbSdkError
     from rmb_peer.sdk.errors import ServiceError as ServiceError
     from rmb_peer.sdk.errors import StoreUnavailable as StoreUnavailable
@@ -60,7 +61,7 @@ if TYPE_CHECKING:
 
 _ERRORS = (
     "BadAnswer", "CallError", "GatewayError", "MessageExpired", "NoAnswer", "NotTaken", "OrderGap", "RelayError",
-    "RelayUnavailable", "RemoteError", "RmbSdkError", "ServiceError", "StoreUnavailable", "UnknownTwin",
+    "RelayUnavailable", "RemoteError", "RetryLater", "RmbSdkError", "ServiceError", "StoreUnavailable", "UnknownTwin",
 )  # fmt: skip
 _MODULES = {
     "Answer": "calls",

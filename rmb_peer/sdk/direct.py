@@ -473,6 +473,7 @@ class DirectClient(BaseLoopClient):
             self._handlers.pop((arrival.source, request.uid), None)
             self._handling -= 1
             self._decompressed_bytes -= decompressed_bytes
+        result = result.without_retry("a direct client cannot retry a request")
         if result.error is not None:
             raise ErrorAnswer(*result.error)
         once = os.urandom(ONCE_BYTES)

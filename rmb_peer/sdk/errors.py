@@ -14,9 +14,10 @@ RmbSdkError
     ├── GatewayError       the local gateway could not send the request
     └── RemoteError        the remote gateway or service returned an error
 
-Handlers raise `ServiceError` to return an error to the caller.
+Handlers raise `ServiceError` to return an error to the caller, and `RetryLater` to get the request again.
 """
 
+import math
 from typing import ClassVar
 
 EXPIRED = 102
@@ -46,8 +47,19 @@ _REJECTED_BY_OTHER_RELAY = "remote relay rejected permanently: destination offli
 """What the Rust relay reports for every rejection by the destination's relay, whatever its reason (spec rmb 6.8)."""
 
 
+def _reduce(error: Exception) -> tuple[object, ...]:
+    """Pickle an error without its constructor, whose parameters differ from `args`."""
+    return _restore, (type(error), error.args), vars(error)
+
+
+def _restore(kind: type[Exception], arguments: tuple[object, ...]) -> Exception:
+    return kind.__new__(kind, *arguments)
+
+
 class RmbSdkError(Exception):
     """The base class of the SDK's errors."""
+
+    __reduce__ = _reduce
 
 
 class StoreUnavailable(RmbSdkError):
@@ -187,6 +199,8 @@ class RemoteError(CallError):
 class ServiceError(Exception):
     """An exception that a service's request handler raises to send an error code and message to the calling twin."""
 
+    __reduce__ = _reduce
+
     def __init__(self, code: int, text: str) -> None:
         """Create the error.
 
@@ -203,6 +217,28 @@ class ServiceError(Exception):
         self.code = code
         self.text = text[:TEXT_CHARS_MAX]
         super().__init__(f"{code}: {self.text}")
+
+
+class RetryLater(Exception):
+    """An exception that a handler raises to get its request again later, until the request expires."""
+
+    __reduce__ = _reduce
+
+    def __init__(self, reason: str = "", *, delay_s: float | None = None) -> None:
+        """Create the exception.
+
+        Args:
+            reason: shown to operators. It can also reach the caller, unencrypted.
+            delay_s: the time until the next attempt. By default, it grows with each attempt.
+
+        Raises:
+            ValueError: the delay is negative or not finite.
+        """
+        if delay_s is not None and not 0 <= delay_s < math.inf:
+            raise ValueError(f"a delay is a number of seconds from 0 up, not {delay_s}")
+        self.reason = str(reason)[:TEXT_CHARS_MAX].encode(errors="replace").decode()
+        self.delay_s = delay_s
+        super().__init__(self.reason)
 
 
 def call_error(

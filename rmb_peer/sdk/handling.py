@@ -15,7 +15,8 @@ from rmb_peer.protocol.names import BUILTIN_PREFIX, check_command
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk.child_signals import can_ctrl_c_raise
-from rmb_peer.sdk.errors import BAD_REQUEST, FAILED, TOOK_TOO_LONG, ServiceError
+from rmb_peer.sdk.django_connections import close_connections, own_query_thread
+from rmb_peer.sdk.errors import BAD_REQUEST, FAILED, STOPPED, TEXT_CHARS_MAX, TOOK_TOO_LONG, RetryLater, ServiceError
 from rmb_peer.sdk.exits import TaskExited, containing_exits
 from rmb_peer.sdk.payloads import Payload, decode_json, encode
 from rmb_peer.sdk.stream_handlers import PartSink, ThreadedIterator, send_parts
@@ -38,8 +39,14 @@ Handler = Callable[["Request"], Any]
 A generator, or a function that returns an iterator, responds in parts.
 """
 
+RetryOn = type[Exception] | tuple[type[Exception], ...]
+
 F = TypeVar("F", bound=Handler)
 _LOG = get_logger("service")
+
+
+class NotStarted(RetryLater):
+    """No thread could be started for a handler."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +68,7 @@ class Request:
         stream: whether the caller accepts a response in parts (docs/guides/streams.md).
         one_way: whether the sender expects no response; what the handler returns only marks the message as finished.
         key: the sender's idempotency key, if it set one.
+        attempt: 1 at first, and one more after each retry that a handler has asked for.
     """
 
     source: str
@@ -77,6 +85,7 @@ class Request:
     stream: bool = False
     one_way: bool = False
     key: str | None = None
+    attempt: int = 1
     _interrupted: list[bool] = field(default_factory=list, init=False, repr=False, compare=False)
 
     @property
@@ -119,12 +128,21 @@ class Request:
 class HandlerResult:
     """What a service's function produced for one request: a response payload or an error (code and message).
 
-    It also has the W3C trace context to send back to the caller.
+    It also has the W3C trace context to send back to the caller. With `retry`, the error applies only if the request
+    cannot be retried.
     """
 
     payload: Payload
     error: tuple[int, str] | None = None
     traceparent: str | None = None
+    retry: RetryLater | None = None
+
+    def without_retry(self, why: str) -> "HandlerResult":
+        """Return a final result. If the handler has asked for a retry, its error says `why` there is none."""
+        if self.retry is None or self.error is None:
+            return self
+        code, text = self.error
+        return replace(self, error=(code, f"{why}: {text}"[:TEXT_CHARS_MAX]), retry=None)
 
 
 @dataclass(slots=True)
@@ -138,6 +156,7 @@ class Command:
         timeout_s: how long `handler` may run; `None` for no limit.
         retries: maximum redeliveries (see `queues.leases`); `None` for the service's default. Used only by `Service`.
         description: one line that callers see in the site's list of commands. Used only by `Service`.
+        retry_on: the exceptions that count as `RetryLater`.
     """
 
     name: str
@@ -147,6 +166,7 @@ class Command:
     retries: int | None = None
     _threads: ThreadPoolExecutor | None = field(default=None, repr=False)
     description: str | None = None
+    retry_on: RetryOn = ()
     _abandoned: set[Future[Any]] = field(default_factory=set, init=False, repr=False)
 
     async def answer(self, request: Request, sink: PartSink | None = None) -> HandlerResult:
@@ -158,7 +178,7 @@ class Command:
         If the function yields, its parts go to `sink`, and the result is the stream's end. Without a `sink`, that is an
         error.
         """
-        with handling(request.command, request.source, request.traceparent) as span:
+        with handling(request.command, request.source, request.traceparent) as span, own_query_thread():
             result = await self._run_handler(request, sink)
             if result.error is not None:
                 span.failed(*result.error)
@@ -175,22 +195,28 @@ class Command:
 
     async def _run_handler(self, request: Request, sink: PartSink | None) -> HandlerResult:
         thread: Future[Any] | None = None
+        retry_on = self.retry_on
         try:
             async with asyncio.timeout(self.timeout_s) as limit:
-                if self._is_async():
+                if self.is_async():
                     value = self.handler(request)
                 else:
-                    thread = self._pool().submit(copy_context().run, self._in_thread, request)
+                    thread = self._start_thread(request)
                     value = await asyncio.wrap_future(thread)
                 if inspect.isawaitable(value):  # also from an async function under a plain decorator
                     value = await containing_exits(value)
+                if _is_discarded(value, request):
+                    value = b""
                 if isinstance(value, Iterator):
                     value = ThreadedIterator(value, self._pool())
                     thread = value.thread
                 if isinstance(value, AsyncIterator):
                     await containing_exits(send_parts(value, sink, limit, self.timeout_s))
                     value = b""
+                retry_on = ()  # the handler has finished, so an unusable result must not repeat it
                 return HandlerResult(encode(value))
+        except RetryLater as retry:
+            return self._retry(request, retry, retry)
         except ServiceError as error:
             return HandlerResult(Payload(b""), (error.code, error.text))
         except asyncio.CancelledError:
@@ -206,6 +232,8 @@ class Command:
             if isinstance(error, TimeoutError) and limit.expired():
                 request._interrupted.append(True)
                 return HandlerResult(Payload(b""), (TOOK_TOO_LONG, "the service took too long"))
+            if isinstance(error, retry_on):
+                return self._retry(request, RetryLater(f"the service failed: {type(error).__name__}"), error)
             _LOG.exception("a handler failed", extra=self._log_fields(request))
             return _internal_error("SystemExit" if isinstance(error, TaskExited) else type(error).__name__)
         finally:
@@ -219,7 +247,8 @@ class Command:
             self._threads.shutdown(wait=False, cancel_futures=True)
             self._threads = None
 
-    def _is_async(self) -> bool:
+    def is_async(self) -> bool:
+        """Return whether the handler is called in the event loop, instead of a thread."""
         return (
             inspect.iscoroutinefunction(self.handler)
             or inspect.iscoroutinefunction(getattr(self.handler, "__call__", None))  # noqa: B004 - a callable object
@@ -231,14 +260,41 @@ class Command:
             self._threads = ThreadPoolExecutor(self.concurrency, thread_name_prefix=f"rmb-{self.name[:32]}")
         return self._threads
 
-    def _in_thread(self, request: Request) -> object:
+    def _start_thread(self, request: Request) -> Future[object]:
         try:
-            return self.handler(request)
+            return self._pool().submit(copy_context().run, self._in_thread, request)
+        except RuntimeError as error:
+            request._interrupted.append(True)  # the pool may have queued the call
+            raise NotStarted(f"the service could not start its handler: {error}") from None
+
+    def _in_thread(self, request: Request) -> object:
+        if request.cancelled:
+            return None
+        value = None
+        close_connections()
+        try:
+            value = self.handler(request)
         except StopIteration as error:  # a future cannot hold StopIteration and would never complete
             raise RuntimeError("the handler raised StopIteration") from error
+        finally:
+            if not (request.stream and isinstance(value, Iterator)):  # which may read from an open cursor
+                close_connections()
+        return value
+
+    def _retry(self, request: Request, retry: RetryLater, cause: BaseException) -> HandlerResult:
+        """Log the cause of a retry. An exception's message stays in the log; see `_internal_error`."""
+        fields = {"command": self.name, "uid": request.uid, "attempt": request.attempt, "reason": repr(cause)}
+        has_traceback = cause is not retry and request.attempt == 1
+        _LOG.warning("a handler asks for a retry", exc_info=cause if has_traceback else None, extra={"fields": fields})
+        return HandlerResult(Payload(b""), (STOPPED, retry.reason or "the service asked for a retry"), retry=retry)
 
     def _log_fields(self, request: Request) -> dict[str, object]:
         return {"fields": {"command": self.name, "uid": request.uid, "source": request.source}}
+
+
+def _is_discarded(value: object, request: Request) -> bool:
+    """Return whether `value` is the result of a finished one-way handler. A generator has not run yet."""
+    return request.one_way and not (inspect.isgenerator(value) or inspect.isasyncgen(value))
 
 
 def _internal_error(kind: str) -> HandlerResult:
@@ -277,6 +333,10 @@ class Commands:
             raise ValueError(f"concurrency is a number from 1 to {CONCURRENCY_MAX}, not {command.concurrency}")
         if command.timeout_s is not None and not command.timeout_s > 0:
             raise ValueError(f"a timeout is a number of seconds above 0, not {command.timeout_s}")
+        for kind in command.retry_on if isinstance(command.retry_on, tuple) else (command.retry_on,):
+            is_exception = isinstance(kind, type) and issubclass(kind, Exception)
+            if not is_exception or issubclass(kind, ServiceError):
+                raise ValueError(f"retry_on is a tuple of exception classes other than ServiceError, not {kind!r}")
         check_description(command.description or "")
         self._commands[command.name] = command
 

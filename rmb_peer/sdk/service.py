@@ -19,8 +19,10 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import Self
 
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.discovery import check_description
@@ -38,8 +40,9 @@ from rmb_peer.runtime.tasks import Stopped, end_tasks, unless_stopped
 from rmb_peer.sdk import green
 from rmb_peer.sdk.child_signals import reset_signals_in_children
 from rmb_peer.sdk.errors import BAD_REQUEST, EXPIRED, STOPPED
-from rmb_peer.sdk.handling import Command, Commands, F, Handler, Request
-from rmb_peer.sdk.leasing import LeaseHeartbeat, LeaseResult, Slot
+from rmb_peer.sdk.handling import Command, Commands, F, Handler, NotStarted, Request, RetryOn
+from rmb_peer.sdk.interpreter_exit import are_pools_closed, finished_at_exit
+from rmb_peer.sdk.leasing import Later, LeaseHeartbeat, LeaseResult, Slot
 from rmb_peer.sdk.part_writer import PartWriter, StreamConnections
 from rmb_peer.sdk.reconnect import RedisRetryBackoff
 from rmb_peer.sdk.request_reader import OrderedReader, RequestReader
@@ -94,7 +97,29 @@ class Service:
         self._stopping = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._rejection: _Rejection = lambda _: None
+        self._background: asyncio.Task[None] | None = None
         self.aborted = False
+
+    async def __aenter__(self) -> Self:
+        """Serve in the background, without waiting for Redis. The block's end waits for the requests in progress.
+
+        Raises:
+            ValueError: the service is running already, no command is registered, or the Redis URL is invalid.
+        """
+        if self._loop is not None:
+            raise ValueError("this service is running already")
+        self._stopping = asyncio.Event()  # an application's tests enter its lifespan many times
+        self._background = asyncio.create_task(self.serve())
+        await asyncio.sleep(0)  # `serve` checks the settings in its first step
+        if self._background.done():
+            self._background.result()
+        self._background.add_done_callback(_log_failure)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        assert self._background is not None
+        self.stop()
+        await self._background
 
     def command(
         self,
@@ -104,6 +129,7 @@ class Service:
         timeout_s: float | None = None,
         retries: int | None = None,
         description: str | None = None,
+        retry_on: RetryOn = (),
     ) -> Callable[[F], F]:
         """Return a decorator that registers a function as the handler of a command.
 
@@ -119,6 +145,8 @@ class Service:
             retries: overrides the service's `retries` for this command.
             description: one line of at most 200 characters, which `rmb-peer commands` shows to every twin that may call
                 the command. The handler's docstring is never published.
+            retry_on: exceptions after which the request is retried with growing pauses until it expires, as with
+                `RetryLater`. A `ServiceError` and the end of `timeout_s` are always final.
 
         Raises:
             ValueError: the name is invalid or already registered, or a limit is out of range.
@@ -126,7 +154,13 @@ class Service:
 
         def register(handler: F) -> F:
             self.add(
-                name, handler, concurrency=concurrency, timeout_s=timeout_s, retries=retries, description=description
+                name,
+                handler,
+                concurrency=concurrency,
+                timeout_s=timeout_s,
+                retries=retries,
+                description=description,
+                retry_on=retry_on,
             )
             return handler
 
@@ -141,6 +175,7 @@ class Service:
         timeout_s: float | None = None,
         retries: int | None = None,
         description: str | None = None,
+        retry_on: RetryOn = (),
     ) -> None:
         """Register the function `handler` to respond to requests for the command `name`.
 
@@ -148,7 +183,9 @@ class Service:
         """
         if retries is not None:
             check_settings(self._lease_s, retries)
-        self._commands.add(Command(name, handler, concurrency, timeout_s, retries, description=description))
+        self._commands.add(
+            Command(name, handler, concurrency, timeout_s, retries, description=description, retry_on=retry_on)
+        )
 
     def describe(self, name: str, description: str) -> None:
         """Replace a command's description from the next heartbeat on; an empty one removes it. Thread-safe."""
@@ -166,17 +203,15 @@ class Service:
         other = Service(redis_url, lease_s=self._lease_s, retries=self._retries, unix_time=self._unix_time)
         other.reject_with(self._rejection)
         other._descriptions.update(self._descriptions)
-        for c in self._commands:
-            other._commands.add(
-                Command(c.name, c.handler, c.concurrency, c.timeout_s, c.retries, description=c.description)
-            )
+        for command in self._commands:
+            other._commands.add(replace(command, _threads=None))
         return other
 
     def run(self, begun: Callable[[], None] = lambda: None) -> None:
         """Serve until SIGINT or SIGTERM, then finish the requests in progress and return.
 
         A second signal aborts them: their callers get error 503, and `aborted` is set. Signals work only in the main
-        thread; elsewhere use `stop`. SIGHUP is ignored unless you handle it.
+        thread; elsewhere it serves until `stop` or the program's exit. SIGHUP is ignored unless you handle it.
 
         Args:
             begun: called at startup, once the signal handlers are installed.
@@ -188,7 +223,7 @@ class Service:
         if asyncio._get_running_loop() is not None:
             raise RuntimeError(
                 "Service.run() cannot be called while an event loop is running: use `await service.serve()`, "
-                "or `asyncio.create_task(service.serve())` to serve in the background"
+                "or `async with service` to serve in the background"
             )
 
         async def main() -> None:
@@ -221,8 +256,12 @@ class Service:
             raise ValueError("a service needs at least one command")
         if self._slots and self._stopping.is_set():
             event(_LOG, logging.WARNING, "a stopped service does not serve again: create a new Service")
-        self._loop = asyncio.get_running_loop()
+        with finished_at_exit(self.stop, needs_threads=not all(command.is_async() for command in self._commands)):
+            await self._serve_commands()
+
+    async def _serve_commands(self) -> None:
         redis = open_redis(self._url)
+        self._loop = asyncio.get_running_loop()
         for command in self._commands:
             if command.description is not None:
                 self._descriptions.setdefault(command.name, check_description(command.description))
@@ -324,7 +363,8 @@ class Service:
             return self._give_back(raw, lease)
         if has_expired:
             event(_LOG, logging.WARNING, "request expired before it was dequeued", uid=entry.return_to.reference)
-            return _error(entry.return_to, EXPIRED, "request expired before the service took it")
+            cause = entry.last_error and f"; last error: {entry.last_error}"
+            return _error(entry.return_to, EXPIRED, f"request expired before the service took it{cause}")
         try:
             Address.parse(entry.return_to.source)
         except ValueError as error:
@@ -340,6 +380,11 @@ class Service:
         if rejection is not None:
             return _error(entry.return_to, *rejection)
         report(LeaseEvent(LeaseStep.IN_SERVICE, entry.return_to.reference, command.name, lease.worker))
+        return await self._run_command(raw, entry, lease, command, streams)
+
+    async def _run_command(
+        self, raw: bytes, entry: Entry, lease: LeaseList, command: Command, streams: StreamConnections
+    ) -> LeaseResult:
         part = None
         if entry.stream:
             writer = PartWriter(streams, entry, lease.list_name, self._stopping, lambda: _NOW)
@@ -349,8 +394,15 @@ class Service:
             part = writer.count
         else:
             outcome = await command.answer(_request(entry))
+        if isinstance(outcome.retry, NotStarted) and are_pools_closed():
+            event(_LOG, logging.WARNING, "stopping, because the main thread has ended: keep it running to serve")
+            self._stopping.set()
+            return self._give_back(raw, lease)
+        if part:
+            outcome = outcome.without_retry("a stream cannot be retried after its first part")
         if outcome.error is not None:
-            return _error(entry.return_to, *outcome.error)
+            later = None if outcome.retry is None else Later(outcome.error[1], outcome.retry.delay_s)
+            return replace(_error(entry.return_to, *outcome.error), later=later)
         payload = outcome.payload
         trace = outcome.traceparent
         answer = answer_json(
@@ -382,6 +434,11 @@ class Service:
         return _error(return_to, STOPPED, "the service was stopped")
 
 
+def _log_failure(serving: asyncio.Task[None]) -> None:
+    if not serving.cancelled() and (error := serving.exception()):
+        _LOG.error("the service has failed, and takes no more requests", exc_info=error)
+
+
 def _request(entry: Entry) -> Request:
     return Request(
         source=entry.return_to.source,
@@ -396,6 +453,7 @@ def _request(entry: Entry) -> Request:
         source_name=entry.source_name,
         one_way=entry.one_way,
         key=entry.key,
+        attempt=entry.attempt,
         traceparent=entry.traceparent,
         stream=entry.stream,
     )

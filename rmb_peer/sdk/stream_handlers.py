@@ -10,6 +10,7 @@ from typing import Protocol
 
 from rmb_peer.queues.program_side import BYTES_SCHEMA
 from rmb_peer.runtime.logs import get_logger
+from rmb_peer.sdk.django_connections import close_connections
 from rmb_peer.sdk.errors import BAD_REQUEST, ServiceError
 from rmb_peer.sdk.part_sizes import BulkOutput
 from rmb_peer.sdk.payloads import Payload, encode
@@ -108,6 +109,7 @@ class ThreadedIterator(AsyncIterator[object]):
 
     def _run(self) -> None:
         with contextlib.ExitStack() as stack:
+            stack.callback(close_connections)
             if hasattr(self._items, "close"):
                 stack.callback(self._items.close)
             while (step := self._steps.get()) is not None:

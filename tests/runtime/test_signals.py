@@ -8,9 +8,10 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from rmb_peer.runtime import signal_copies
 from rmb_peer.runtime.hangups import Terminal
 from rmb_peer.runtime.signals import STOPPING, watch_signals
-from tests.support.waiting import until
+from tests.support.waiting import NEVER_S, until
 
 pytestmark = pytest.mark.real_start
 
@@ -46,6 +47,27 @@ async def test_the_first_signal_stops_in_order(number: signal.Signals) -> None:
     heard = hear()
     os.kill(os.getpid(), number)
     await until(lambda: heard == ["stop"])
+
+
+async def test_a_forwarded_sigterm_is_the_same_stop(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(signal_copies, "COPY_S_MAX", NEVER_S)
+    heard: list[str] = []
+    watch_signals(
+        "test", lambda: heard.append("stop"), lambda: heard.append("end"), hurry=lambda: heard.append("hurry")
+    )
+    for number in (signal.SIGTERM, signal.SIGTERM, signal.SIGHUP):
+        signal.raise_signal(number)
+    await until(lambda: "end" in heard)
+    assert heard == ["stop", "end"]
+
+
+@pytest.mark.parametrize(("number", "expected"), [(signal.SIGTERM, [0, 0.6]), (signal.SIGINT, [0, 0.3, 0.6])])
+async def test_a_later_sigterm_and_every_ctrl_c_count(number: int, expected: list[float]) -> None:
+    heard: list[float] = []
+    handler = signal_copies.without_copies(number, heard.append, lambda: now_s)
+    for now_s in (0, 0.3, 0.6):
+        handler(now_s)
+    assert heard == expected
 
 
 async def test_without_a_reload_a_hangup_does_nothing() -> None:

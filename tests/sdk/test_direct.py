@@ -25,6 +25,7 @@ from rmb_peer.sdk import (
     RelayUnavailable,
     RemoteError,
     Request,
+    RetryLater,
     ServiceError,
     UnknownTwin,
 )
@@ -78,6 +79,17 @@ async def test_two_direct_clients_ask_each_other() -> None:
         first, *later = relay.received
         assert (first.WhichOneof("payload"), len(first.once)) == ("cipher", 16)
         assert [bool(e.box) and not e.plain for e in later] == [True] * 3
+
+
+async def test_a_retry_is_a_final_error() -> None:
+    async with two() as (_, a, b):
+
+        @b.command("x")
+        def busy(request: Request) -> None:
+            raise RetryLater(f"busy in attempt {request.attempt}")
+
+        (error,) = await a.call_many([Call(twin_of(b), "x", session=b.session)], timeout_s=60)
+    assert (error.code, error.text) == (503, "a direct client cannot retry a request: busy in attempt 1")
 
 
 async def test_a_gateway_is_asked_and_asks() -> None:

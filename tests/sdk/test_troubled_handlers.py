@@ -193,7 +193,7 @@ async def test_the_gateway_decides_what_has_expired(redis_url: str, redis: Any) 
         assert (value(answer), answer["now"]) == (7, 0)
         await redis.set(keys.EXPIRY_CLOCK, LIFE_S)
         assert (await send())["err"]["code"] == 102
-        assert value(await send(one_way=True)) == 7
+        assert (await send(one_way=True))["err"] is None
         await redis.hset(OWED_PREFIX + "7:web u-1", "key", "")
         assert (await send(one_way=True))["err"]["code"] == 102
 
@@ -265,6 +265,6 @@ async def test_a_stop_gives_up_no_job_of_a_pool_and_no_timed_out_handler(redis_u
 async def test_a_stop_says_how_to_end_the_wait_for_a_killed_pool(redis_url: str, redis: Any) -> None:
     async with stopped_in_a_job(redis_url, redis, "group") as process:
         await process.stderr.readuntil(b"a second signal gives them up. Signal only the main process")
-        process.terminate()
+        process.send_signal(signal.SIGINT)
         await process.stderr.readuntil(b"request given up uid=u-1")
         assert (await answered(redis))["err"]["code"] == 503

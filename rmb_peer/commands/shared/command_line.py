@@ -16,6 +16,7 @@ from rmb_peer.runtime.arguments import DiscreetParser, SuggestingParser
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.setting_values import variable
 from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.signal_copies import without_copies
 from rmb_peer.runtime.tables import print_table as print_table
 from rmb_peer.store.advice import advice_if_full
 from rmb_peer.store.replica_setting import REPLICAS_HELP, read_replicas
@@ -196,7 +197,7 @@ def exit_on_sigterm() -> None:
     def unwind(number: int, _frame: FrameType | None) -> Never:
         raise SystemExit(128 + number)
 
-    signal.signal(signal.SIGTERM, unwind)
+    signal.signal(signal.SIGTERM, without_copies(signal.SIGTERM, unwind))
 
 
 @contextmanager
@@ -217,7 +218,8 @@ def cancelled_by_sigterm(on_signal: Callable[[], None] = lambda: None) -> Iterat
         work.cancel()
 
     if threading.current_thread() is threading.main_thread():
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminate, signal.SIGTERM)
+        on_sigterm = without_copies(signal.SIGTERM, terminate)
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, on_sigterm, signal.SIGTERM)
         if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup
             asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, terminate, signal.SIGHUP)
     try:
