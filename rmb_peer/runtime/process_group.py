@@ -1,9 +1,14 @@
-"""The process groups that a program has left in its session. Only Linux shows them."""
+"""Finds and ends the processes that a program has started. Only Linux has the means."""
 
+import fcntl
 import os
 import signal
-from contextlib import suppress
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+
+_PF_EXITING = 4  # in the flags of proc_pid_stat(5)
 
 
 def kill_session(leader: int) -> None:
@@ -13,3 +18,35 @@ def kill_session(leader: int) -> None:
             with suppress(OSError):  # it has exited
                 if os.getsid(int(process.name)) == leader:
                     os.killpg(os.getpgid(int(process.name)), signal.SIGKILL)
+
+
+def has_only_exited(group: int) -> bool:
+    """Return whether all processes of a group are known to have exited. They stay in it until they are reaped."""
+    processes = list(Path("/proc").glob("[0-9]*"))
+    for process in processes:
+        with suppress(OSError):  # it has been reaped
+            if os.getpgid(int(process.name)) == group:
+                fields = (process / "stat").read_bytes().rpartition(b")")[2].split()
+                if fields and fields[0] != b"Z" and not int(fields[6]) & _PF_EXITING:
+                    return False
+    return bool(processes)
+
+
+@contextmanager
+def ending_with_us(group: int) -> Iterator[None]:
+    """Make the kernel send SIGTERM to a process group if this process dies within the block, even by SIGKILL.
+
+    The group owns both ends of an unused pipe. When the kernel closes one end, it signals the other's owner (fcntl(2)).
+    """
+    with ExitStack() as stack:
+        if sys.platform == "linux":
+            with suppress(OSError):  # the group has ended, or no file can be opened
+                ends = os.pipe()
+                for end in ends:
+                    stack.callback(os.close, end)
+                for end in ends:
+                    stack.callback(fcntl.fcntl, end, fcntl.F_SETFL, 0)
+                    fcntl.fcntl(end, fcntl.F_SETOWN, -group)
+                    fcntl.fcntl(end, fcntl.F_SETSIG, signal.SIGTERM)
+                    fcntl.fcntl(end, fcntl.F_SETFL, os.O_ASYNC)
+        yield

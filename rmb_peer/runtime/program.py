@@ -5,12 +5,13 @@ import contextlib
 import ctypes
 import os
 import signal
+import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, cast
 
-from rmb_peer.runtime.process_group import kill_session
+from rmb_peer.runtime.process_group import ending_with_us, has_only_exited, kill_session
 from rmb_peer.runtime.tasks import is_set_within
 
 AnyPath = str | bytes
@@ -23,6 +24,7 @@ REAP_S_MAX = 2.0
 """Seconds to wait for a killed program to exit, since it may hang in the kernel. The value is an estimate."""
 
 _PR_SET_PDEATHSIG = 1  # prctl(2), Linux
+_DISCARD = ("/bin/sh", "-c", "exec 3<&0 >/dev/null 2>&1; cat <&3 &")
 _STDIN = 0
 _STDOUT = 1
 _STDERR = 2
@@ -71,9 +73,10 @@ async def run(
         stop: when set, the program and its session are killed.
         payload: standard input, which the program need not read; None for no input.
         executable: the file to run, instead of searching the `PATH` of `environment`.
-        ends_with_us: terminate the program when this process dies.
+        ends_with_us: terminate the program and its process group when this process dies.
         may_leave_children: let children outlive the program, and return once all have closed the output pipes.
-            Otherwise the process group is killed when the program exits.
+            Otherwise the process group is killed when the program exits. Unless `ends_with_us` is set, the children of
+            a program that has exited also outlive `stop` and a cancellation; their further output is discarded.
         attach: receives the pipe of standard output, to pause and resume reading from it.
         on_cut_off: called if the program has exited by itself, and has left children to that kill.
 
@@ -96,17 +99,25 @@ async def run(
     )
     over = asyncio.ensure_future(watcher.over.wait())
     stopped = asyncio.ensure_future(stop.wait())
+
+    def spares_children() -> bool:
+        return may_leave_children and not ends_with_us and watcher.exited.is_set()
+
     try:
         if attach is not None:
             attach(cast(asyncio.ReadTransport, transport.get_pipe_transport(_STDOUT)))
         if payload is not None:
             watcher.feed(payload)
-        await asyncio.wait({over, stopped}, return_when=asyncio.FIRST_COMPLETED)
+        with ending_with_us(transport.get_pid()) if ends_with_us else contextlib.nullcontext():
+            await asyncio.wait({over, stopped}, return_when=asyncio.FIRST_COMPLETED)
         if not over.done():
-            _interrupt(transport.get_pid())
+            if not spares_children():
+                _interrupt(transport.get_pid())
             await asyncio.wait({over}, timeout=PIPE_GRACE_S)
     finally:
-        if not over.done():
+        if spares_children():
+            watcher.discard_output()
+        elif not over.done():
             _interrupt(transport.get_pid())
         over.cancel()
         stopped.cancel()
@@ -146,6 +157,17 @@ class _Watcher(asyncio.SubprocessProtocol):
         stdin.write(payload)
         stdin.close()  # flushes first; harmless if the program has closed the pipe
 
+    def discard_output(self) -> None:
+        """Give each open pipe to a detached reader, which ends with its last writer. That would else get SIGPIPE."""
+        for pipe in map(self._transport.get_pipe_transport, self._open_pipes):
+            if pipe.is_closing():
+                continue
+            pipe.pause_reading()
+            file = pipe.get_extra_info("pipe")
+            os.set_blocking(file.fileno(), True)
+            with contextlib.suppress(OSError):  # the caller would conclude that the program has not started
+                subprocess.run(_DISCARD, stdin=file, cwd="/", env={}, start_new_session=True, check=False)  # noqa: S603
+
     def pipe_data_received(self, fd: int, data: bytes) -> None:
         self._writes[fd](data)
 
@@ -158,8 +180,10 @@ class _Watcher(asyncio.SubprocessProtocol):
         leader = self._transport.get_pid()
         if self._transport.is_closing():  # if the start is cancelled, asyncio kills only the program itself
             _interrupt(leader)
-        elif not self._may_leave_children and kill_group(leader) and self._transport.get_returncode() >= 0:
-            self._on_cut_off()
+        elif not self._may_leave_children and kill_group(leader, 0):
+            has_children = not has_only_exited(leader)
+            if kill_group(leader) and has_children and self._transport.get_returncode() >= 0:
+                self._on_cut_off()
         self._check_over()
 
     def _check_over(self) -> None:

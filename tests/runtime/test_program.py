@@ -3,6 +3,7 @@
 import asyncio
 import os
 import signal
+import subprocess
 import sys
 import time
 from contextlib import suppress
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from rmb_peer.runtime import program
+from rmb_peer.runtime.process_group import has_only_exited
 from rmb_peer.runtime.program import run
 from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
@@ -110,6 +112,36 @@ async def test_children_may_be_waited_for() -> None:
     script = "(sleep 0.3; echo late) & echo early"
     assert await run([*SHELL, script], PATH, written.extend, stop=asyncio.Event(), may_leave_children=True) == 0
     assert bytes(written) == b"early\nlate\n"
+
+
+@pytest.mark.parametrize("ends_with_us", [False, True])
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_the_child_of_a_finished_program_outlives_a_stop(is_cancelled, ends_with_us, tmp_path, monkeypatch):
+    exited, stop, written = asyncio.Event(), asyncio.Event(), bytearray()
+    on_exit = program._Watcher.process_exited
+    monkeypatch.setattr(program._Watcher, "process_exited", lambda self: (on_exit(self), exited.set()))
+    monkeypatch.setattr(program, "PIPE_GRACE_S", 0)
+    child = "until [ -e go ]; do sleep 0.01; done; head -c 1000000 /dev/zero && touch done"
+    command = [*SHELL, f"cd {tmp_path}; ({child}) & echo $!"]
+    running = asyncio.create_task(
+        run(command, PATH, written.extend, stop=stop, may_leave_children=True, ends_with_us=ends_with_us)
+    )
+    await until(lambda: exited.is_set() and written)
+    (running.cancel if is_cancelled else stop.set)()
+    await asyncio.wait({running}, timeout=PATIENCE_S)
+    (tmp_path / "go").touch()
+    assert running.cancelled() or running.result() == 0
+    await until(lambda: not _runs(int(written)))
+    assert (tmp_path / "done").exists() is not ends_with_us
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_a_child_that_only_waits_to_be_reaped_has_exited() -> None:
+    with subprocess.Popen(["/bin/cat"], stdin=subprocess.PIPE, start_new_session=True) as child:
+        assert not has_only_exited(child.pid)
+        child.stdin.close()
+        os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
+        assert has_only_exited(child.pid)
 
 
 def _runs(pid: int) -> bool:
