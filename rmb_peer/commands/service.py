@@ -1,4 +1,4 @@
-"""`rmb-peer service`: runs a program of this package as a systemd service. `systemd/` has the parts."""
+"""`rmb-peer service`: runs a program of this package, or a worker, as a systemd service. `systemd/` has the parts."""
 
 import argparse
 import os
@@ -32,6 +32,7 @@ from rmb_peer.commands.systemd.programs import (
     RELAY,
     SERVE,
     TUNNELS,
+    WORKER,
     Program,
     find_running,
 )
@@ -52,7 +53,8 @@ examples:
   sudo rmb-peer service install relay --network acme --domain 203.0.113.7:8443
   sudo rmb-peer service install relay --config /etc/rmb/relay.toml --user rmb
   sudo rmb-peer service install tunnels                 the services, forwards and proxies in its settings
-  sudo rmb-peer service install serve greet -- sh greet.sh
+  sudo rmb-peer service install serve greet --keep-children -- sh greet.sh
+  sudo rmb-peer service install worker --name orders -- .venv/bin/python worker.py
   sudo rmb-peer service install proxy --listen 7000
   sudo rmb-peer service install forward 15432 lisbon pg
   sudo rmb-peer service install px cluster/alpha.json
@@ -60,11 +62,15 @@ examples:
   rmb-peer service show relay --config /etc/rmb/relay.toml
   sudo rmb-peer service remove relay
   sudo rmb-peer service remove serve greet
+  sudo rmb-peer service remove worker --name orders
   sudo rmb-peer service remove forward lisbon pg
 
 All but gateway and bridge are followed by the program's own arguments. If the same command is running by hand,
 install stops it and starts the service in its place. Existing data stays where it is. New data goes to /var/lib/NAME
 unless the settings say otherwise. remove deletes no data.
+
+A worker is any program of yours. It runs in this directory, and a stop sends SIGTERM only to its main process.
+install does not stop a worker that is running by hand.
 
 exit codes:
   0  done
@@ -107,7 +113,7 @@ def build_parser() -> argparse.ArgumentParser:
         action.add_argument(
             "--name",
             help="service name, to run several (default rmb-peer, rmb-bridge, rmb-relay, rmb-serve-COMMAND, rmb-proxy, "
-            "rmb-forward-SITE-COMMAND, rmb-tunnels, rmb-px)",
+            "rmb-forward-SITE-COMMAND, rmb-tunnels, rmb-px; a worker needs one)",
         )
         if name != "remove":
             add_config_flag(action, _select_config)
@@ -183,6 +189,8 @@ def _install(arguments: argparse.Namespace, manager: Manager) -> None:
 
 def _other_use(previous: InstalledUnit, program: Program, subject: list[str], *, is_running: bool) -> str:
     """Return the file or the arguments of an installed unit, if it is not an earlier form of `program`."""
+    if program.kind is WORKER:  # a --config among its arguments is not the site's
+        return "" if previous.words[1:] == program.words[1:] else "other arguments"
     file = Path(previous.words[2]) if previous.purpose == PX.purpose else previous.config
     if file is not None and os.path.lexists(file) and not is_same_file(file, program.config):
         return str(file)
@@ -213,6 +221,10 @@ def _program(arguments: argparse.Namespace) -> tuple[Program, list[str]]:
         if flags.stdio:
             raise ValueError("a service has no standard input: give a port instead of --stdio")
         subject = [str(flags.site), flags.command]
+    elif kind is WORKER:
+        if len(words) < 2 or words[0] != "--":
+            raise ValueError("give the program after --, as in: worker --name orders -- node worker.mjs")
+        del words[0]
     elif kind is PX:
         if len(words) != (0 if config else 1):
             raise ValueError("give only the member's configuration file, as in: px cluster/alpha.json")
@@ -231,6 +243,8 @@ def _name(arguments: argparse.Namespace, subject: list[str]) -> str:
         if not re.fullmatch(r"[\w-]*[^\W_][\w-]*", arguments.name, re.ASCII):
             raise ValueError(f"--name {arguments.name!r}: expected letters, digits, - and _")
         return str(arguments.name)
+    if kind is WORKER:
+        raise ValueError("give the worker's --name")
     if kind not in (SERVE, FORWARD):
         return kind.name
     if kind is FORWARD and len(subject) < 2:

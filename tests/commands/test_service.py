@@ -65,6 +65,41 @@ def test_systemd_understands_every_line(kind: Kind, user: str | None, tmp_path: 
     assert [line for line in said.splitlines() if unit.name in line] == []
 
 
+def test_the_unit_of_a_worker(settings, tmp_path, monkeypatch, capsys) -> None:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "python").symlink_to(sys.executable)
+    config = settings / "gateway.toml"
+    words = ["./python", "worker.py", "--config", "own", "--name", "x"]
+    assert service.main(["show", "worker", *AS_ME, "--name", "orders", "--config", str(config), "--", *words]) == 0
+    text = capsys.readouterr().out
+    assert set(text.splitlines()) >= {
+        f"ExecStart={tmp_path}/python worker.py --config own --name x",
+        f"WorkingDirectory={tmp_path}/",
+        f"Environment=RMB_CONFIG={config}",
+        "After=rmb-peer.service",
+        "KillMode=mixed",
+        "Type=exec",
+    }
+    assert not [name for name in ("Watchdog", "RestartPrevent", "ExecReload", "ProtectHome") if name in text]
+    unit = service.unit_for(KINDS["worker"], "orders", config, ME, is_root=True, words=words)
+    assert "orders" not in analyzed(tmp_path, unit, "verify")
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "reason"),
+    [
+        ("-- cat", 2, "--name"),
+        ("--name x --", 2, "after --"),
+        ("--name x cat file", 2, "after --"),
+        ("--name x -- /nothing/here", 1, "not found"),
+        ("--name x -- cat redis://a:b@redis.test", 1, "password"),
+    ],
+)
+def test_a_wrong_worker_is_explained(words, code, reason, capsys) -> None:
+    assert service.main(["show", "worker", *AS_ME, *words.split()]) == code
+    assert reason in capsys.readouterr().err
+
+
 def test_the_sandbox_holds(tmp_path: Path) -> None:
     """The unit of a gateway leaves little exposed."""
     said = analyzed(tmp_path, Unit("rmb-peer", "x", ("/bin/true",), ME), "security", "--offline=yes", "--no-pager")

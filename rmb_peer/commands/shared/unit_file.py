@@ -1,4 +1,4 @@
-"""Generation of the systemd unit file for one of this package's programs."""
+"""Generation of the systemd unit file for one of this package's programs, or for a user's worker."""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -15,6 +15,14 @@ The value is high enough that a brief freeze of the whole machine does not cause
 
 _FORBIDDEN = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\ud800-\udfff]")
 """Characters that must not appear in a unit file: controls except tab, and a file name's non-UTF-8 bytes."""
+
+_SUPERVISION = f"""\
+# Exit code 2 means invalid settings, which a restart does not fix.
+RestartPreventExitStatus=2
+# The program extends this while its Redis loads.
+TimeoutStartSec={START_S}
+WatchdogSec={WATCHDOG_S}
+"""
 
 _MACHINE = """\
 ProtectSystem=full
@@ -72,6 +80,8 @@ class Unit:
         mounts: absolute paths whose file systems must be mounted before it starts.
         network_key: the key of a relay's network, without which the relay must not start.
         secrets: the content of private files that it needs, by path. They are not part of the unit file.
+        is_foreign: whether the program is the user's, which does not notify systemd and has its own exit codes.
+        site: the configuration file that it gets in RMB_CONFIG.
     """
 
     name: str
@@ -94,6 +104,8 @@ class Unit:
     mounts: Sequence[str] = ()
     network_key: str | None = None
     secrets: Mapping[Path, str] = field(default_factory=dict, repr=False, compare=False)
+    is_foreign: bool = False
+    site: Path | None = None
 
     def text(self) -> str:
         """Return the content of the unit file.
@@ -106,6 +118,7 @@ class Unit:
         command = f"{quoted(self.words[0])} reload --pid" if self.has_reload_command else "/bin/kill -HUP"
         reload = f"ExecReload={command} $MAINPID\n" if self.reloads else ""
         network = f"Environment={_value(f'RMB_RELAY_NETWORK_KEY={self.network_key}')}\n" if self.network_key else ""
+        site = f"Environment={_value(f'RMB_CONFIG={self.site}')}\n" if self.site else ""
         if self.check:  # after the signal, so that the program's own status shows the failure too
             reload += f"ExecReload={' '.join(map(quoted, self.check))}\n"
         if self.reloads and self.gateway is not None:
@@ -120,18 +133,15 @@ After=network-online.target time-sync.target
 StartLimitIntervalSec=0
 
 [Service]
-Type=notify
+Type={"exec" if self.is_foreign else "notify"}
 ExecStart={" ".join(map(quoted, self.words))}
 {network}\
+{site}\
 {reload}\
 Restart={"on-failure" if self.may_finish else "always"}
 RestartSec=5
-# Exit code 2 means invalid settings, which a restart does not fix.
-RestartPreventExitStatus=2
-# The program extends this while its Redis loads.
-TimeoutStartSec={START_S}
+{"" if self.is_foreign else _SUPERVISION}\
 TimeoutStopSec={STOP_S}
-WatchdogSec={WATCHDOG_S}
 # The program stops its child processes, after everything else.
 KillMode=mixed
 LimitNOFILE=524288

@@ -29,6 +29,8 @@ PROXY = Kind("rmb-proxy", "RMB HTTP proxy", ("rmb-peer", "proxy"), low_ports=Tru
 FORWARD = Kind("rmb-forward", "RMB TCP forwarder", ("rmb-peer", "forward"), low_ports=True)
 TUNNELS = Kind("rmb-tunnels", "RMB tunnels", ("rmb-peer", "tunnels"), low_ports=True)
 PX = Kind("rmb-px", "RMB px member", ("rmb-peer", "px"))
+WORKER = Kind("rmb-worker", "RMB worker", ())
+"""Any program of the user."""
 
 KINDS = {
     "gateway": GATEWAY,
@@ -39,9 +41,10 @@ KINDS = {
     "forward": FORWARD,
     "tunnels": TUNNELS,
     "px": PX,
+    "worker": WORKER,
 }
 
-GATEWAY_CLIENTS = (SERVE, PROXY, FORWARD, TUNNELS)
+GATEWAY_CLIENTS = (SERVE, PROXY, FORWARD, TUNNELS, WORKER)
 """The programs that work through their site's gateway."""
 
 
@@ -55,6 +58,8 @@ class Program:
 
     def command(self) -> tuple[str, ...]:
         """Return the command line."""
+        if self.kind is WORKER:
+            return self.words
         flag = () if self.kind is PX else ("--config",)
         return (*self.kind.words, *((*flag, str(self.config)) if self.config else ()), *self.words)
 

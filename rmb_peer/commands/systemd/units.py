@@ -4,6 +4,7 @@ import json
 import os
 import pwd
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
@@ -24,11 +25,13 @@ from rmb_peer.commands.systemd.programs import (
     RELAY,
     SERVE,
     TUNNELS,
+    WORKER,
     Kind,
     Program,
 )
 from rmb_peer.embedded.valkey import url_in
 from rmb_peer.px.settings import read_settings
+from rmb_peer.runtime.executable import obstacle
 from rmb_peer.runtime.installed_units import installed_units, read_unit, take_flag, unit_directories
 from rmb_peer.runtime.ownership import is_trusted
 from rmb_peer.runtime.settings import read_toml
@@ -71,7 +74,8 @@ def unit_for(
     if not is_root and user is not None:
         raise CannotServe("--user requires root: use sudo, or leave it out")
     program = Program(kind, config and config.expanduser().absolute(), tuple(words))
-    executable = str(Path(sys.executable).with_name(kind.words[0]))
+    search_path = _search_path(running, is_root=is_root)
+    executable = _executable(program, search_path)
     units, states = unit_directories(is_root=is_root)
     try:
         for word in (executable, *take_flag(program.command(), "--join")[1]):
@@ -93,7 +97,7 @@ def unit_for(
         gateways = [unit for unit in installed_units(GATEWAY.purpose) if config and unit.uses(config)]
         paths = [*([] if is_own else [place]), *(unit.directory for unit in gateways), *filter(None, [data])]
         paths_text = _paths(program, account.pw_dir if account else "", paths)
-        runs_programs = kind is TUNNELS or (kind is SERVE and "--" in words)  # a reload can add one to the tunnels
+        runs_programs = kind in (TUNNELS, WORKER) or (kind is SERVE and "--" in words)  # tunnels: after a reload
         unit = Unit(
             name,
             kind.purpose,
@@ -102,10 +106,10 @@ def unit_for(
             kind.low_ports,
             sees_homes=any(hidden in f"{text}/" for hidden in _HOMES for text in (settled, *paths_text)),
             sees_tmp=any(f"{text}/".startswith(_TEMPORARY) for text in paths_text),
-            writable=_protected(place if kind is SERVE else data) if account else None,
+            writable=_protected(place if kind in (SERVE, WORKER) else data) if account else None,
             directory=None if is_own else place,
             gateway=next((unit.name for unit in gateways), GATEWAY.name) if kind in GATEWAY_CLIENTS else None,
-            search_path=_search_path(running, is_root=is_root) if runs_programs else None,
+            search_path=search_path if runs_programs else None,
             reloads=kind is TUNNELS or kind not in GATEWAY_CLIENTS,
             has_reload_command=kind in (GATEWAY, RELAY),
             check=_tables_check(program, executable) if kind is TUNNELS else (),
@@ -113,6 +117,8 @@ def unit_for(
             data=data,
             mounts=_mounts(paths_text, [place, *([program.config.parent] if program.config else [])], data),
             secrets=secrets,
+            is_foreign=kind is WORKER,
+            site=program.config if kind is WORKER else None,
         )
         unit.text()
     except ValueError as error:
@@ -132,6 +138,17 @@ def network_key_of(unit: Unit, config: Path | None) -> str | None:
     except (CannotServe, ValueError):
         return None
     return str(status["network"]["key"]) if "network" in status else ""
+
+
+def _executable(program: Program, search_path: str) -> str:
+    name = program.command()[0]
+    if program.kind is not WORKER:
+        return str(Path(sys.executable).with_name(name))
+    found = shutil.which(name, path=search_path)
+    if found is None:
+        reason = obstacle(name, search_path) or "it was not found; give its full path"
+        raise CannotServe(f"cannot start {name}: {reason}")
+    return os.path.abspath(found)  # noqa: PTH100 - a virtual environment's Python is a link, and must stay one
 
 
 def _check_owner(data: Path | None, account: pwd.struct_passwd, *, is_found: bool) -> None:
