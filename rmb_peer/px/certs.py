@@ -14,7 +14,7 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
-from cryptography.x509.verification import PolicyBuilder, Store, VerificationError
+from cryptography.x509.verification import Criticality, ExtensionPolicy, Policy, PolicyBuilder, Store, VerificationError
 
 from rmb_peer.px.storage.file_sets import write_files
 from rmb_peer.runtime.directory_owner import reading_settings
@@ -269,7 +269,7 @@ class Credentials:
             leaf, *others = [x509.load_der_x509_certificate(certificate) for certificate in chain]
             if reason := invalid_now(leaf):
                 raise NotProven(f"its certificate is not accepted: it {reason}")
-            PolicyBuilder().store(Store(self.roots_for(name))).build_client_verifier().verify(leaf, others)
+            _policy().store(Store(self.roots_for(name))).build_client_verifier().verify(leaf, others)
             names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
             if name not in names.get_values_for_type(x509.DNSName):
                 raise NotProven(f"its certificate does not have the name {name!r}")
@@ -286,6 +286,17 @@ class Credentials:
             raise NotProven(f"its certificate is not accepted: {error}") from None
         except InvalidSignature:
             raise NotProven("its signature is invalid") from None
+
+
+def _policy() -> PolicyBuilder:
+    """Return the rules of the public web, except that a CA may lack `keyUsage`, as after `openssl req -x509`."""
+    issuers = ExtensionPolicy.webpki_defaults_ca().may_be_present(x509.KeyUsage, Criticality.AGNOSTIC, _check_ca_usage)
+    return PolicyBuilder().extension_policies(ca_policy=issuers, ee_policy=ExtensionPolicy.webpki_defaults_ee())
+
+
+def _check_ca_usage(_: Policy, issuer: x509.Certificate, usage: x509.KeyUsage | None) -> None:
+    if usage is not None and not usage.key_cert_sign:
+        raise ValueError(f"the keyUsage of the CA {issuer.subject.rfc4514_string()!r} lacks keyCertSign")
 
 
 def _read(path: Path, load: Callable[[bytes], T]) -> T:

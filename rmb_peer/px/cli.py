@@ -19,7 +19,7 @@ from rmb_peer.runtime.init_process import leave_process_1
 from rmb_peer.runtime.logs import setup_logging
 from rmb_peer.runtime.output_files import ownership_advice
 from rmb_peer.runtime.printable import printable
-from rmb_peer.runtime.quantities import read_integer
+from rmb_peer.runtime.quantities import read_integer, read_whole_duration
 from rmb_peer.runtime.settings import flag_type
 
 OK = 0
@@ -50,7 +50,7 @@ same lines in the same order, even if some of them crash.
   px certs add FOLDER NAME=HOST:PORT
                                  create a certificate and a configuration file for a new member
   px certs renew FOLDER          renew the members' certificates for a year; other actions: root, node, show
-  px send CONFIG.json [LINE …]   submit lines, or standard input, and print their message numbers
+  px send CONFIG.json [LINE …]   submit lines, or standard input, and print their message numbers; also --timeout
   px tail CONFIG.json [--from N] print past and future committed messages
   px status CONFIG.json          show the leader, and lagging or unreachable members
   px members CONFIG.json add NAME | remove NAME | replace OLD NEW | set NAME … | found --without NAME
@@ -134,6 +134,12 @@ def build_parser() -> argparse.ArgumentParser:
 
     send = add("send", _send, "Submit lines, wait until they are committed, and print their message numbers.")
     send.add_argument("lines", nargs="*", metavar="LINE", help="a message (default: the lines of standard input)")
+    send.add_argument(
+        "--timeout",
+        type=flag_type(read_whole_duration, 1, 86_400),
+        metavar="SECONDS",
+        help="fail after waiting this long for a commit; the line may still be committed later (default: no limit)",
+    )
 
     tail = add("tail", _tail, "Print past and future committed messages, one JSON object per line.")
     tail.add_argument(
@@ -219,7 +225,7 @@ def _send(parsed: argparse.Namespace) -> int:
 
     settings = read_settings(parsed.config)
     given = [os.fsencode(line) for line in parsed.lines]
-    return send(settings, [given] if given else typed_lines(settings.message_bytes_max))
+    return send(settings, [given] if given else typed_lines(settings.message_bytes_max), parsed.timeout)
 
 
 def _tail(parsed: argparse.Namespace) -> int:

@@ -1,7 +1,10 @@
 """Who is accepted as a member."""
 
 import datetime
+import shutil
 import stat
+import subprocess
+from contextlib import nullcontext
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
@@ -123,3 +126,13 @@ def test_only_force_overwrites_and_only_a_file_of_the_same_kind(tmp_path) -> Non
         write_pair(root, *files)
     with pytest.raises((ValueError, OSError), match="private key"):
         write_pair(root, *reversed(files), force=True)
+
+
+@pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl")
+@pytest.mark.parametrize("flags", ["", "-addext keyUsage=digitalSignature"])
+def test_a_root_may_lack_key_usage_but_not_forbid_signing(tmp_path, flags) -> None:
+    command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=ca -out ca -keyout key"
+    subprocess.run([*command.split(), *flags.split()], cwd=tmp_path, check=True, capture_output=True)
+    alpha = credentials(tmp_path, certs.read_pair(tmp_path / "ca", tmp_path / "key"), "alpha")
+    with pytest.raises(NotProven, match="keyCertSign") if flags else nullcontext():
+        alpha.verify("alpha", chain(alpha), alpha.sign(b""), b"")

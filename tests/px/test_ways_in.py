@@ -63,6 +63,14 @@ async def test_a_line_that_is_too_long_holds_up_no_other(members, capsys) -> Non
     assert (out, "line 2 was skipped" in err) == ("1\n2\n", True)
 
 
+async def test_send_ends_at_its_timeout_without_a_majority(members, capsys) -> None:
+    members.make("ab")
+    members.start("a")
+    await members["a"].listening.wait()
+    assert await asyncio.to_thread(main, ["send", str(members.settings("a").file), "one", "--timeout", "1"]) == 1
+    assert "no commit within 1 s" in capsys.readouterr().err
+
+
 async def test_a_source_that_the_cluster_has_forgotten_goes_on(members, monkeypatch) -> None:
     """As a pipe that was silent while very many programs wrote."""
     monkeypatch.setattr(clients, "CLIENTS_MAX", 1)

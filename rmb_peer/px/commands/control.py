@@ -1,5 +1,6 @@
 """Subcommands that control a running member through its Unix socket: `send`, `tail`, `status` and `members`."""
 
+import math
 import os
 import socket
 import sys
@@ -108,7 +109,7 @@ def typed_lines(bytes_max: int) -> Iterator[list[bytes]]:
         yield splitter.feed(chunk)
 
 
-def send(settings: Settings, portions: Iterable[list[bytes]]) -> int:
+def send(settings: Settings, portions: Iterable[list[bytes]], timeout_s: float | None = None) -> int:
     """Run `px send`: append each input line to the replicated log, and print the message numbers in order.
 
     Return the exit code: 1 if a line was skipped as too long, otherwise 0.
@@ -116,7 +117,7 @@ def send(settings: Settings, portions: Iterable[list[bytes]]) -> int:
     client = token_hex(16)
     seq = 1
     count = 0
-    with ControlConnection(settings, None) as talk:
+    with ControlConnection(settings, timeout_s) as talk:
         if not _status_unless_removed(talk)["majority"]:
             print("px: waiting for a majority; `px status` lists the missing members", file=sys.stderr)
         for lines in portions:
@@ -132,28 +133,32 @@ def send(settings: Settings, portions: Iterable[list[bytes]]) -> int:
                         file=sys.stderr,
                     )
             for begin in range(0, len(fitting), OPEN_MAX):
-                print(*_numbers(talk, fitting[begin : begin + OPEN_MAX]), sep="\n", flush=True)
+                print(*_numbers(talk, fitting[begin : begin + OPEN_MAX], timeout_s), sep="\n", flush=True)
     return int(seq <= count)
 
 
-def _numbers(talk: ControlConnection, messages: list[dict[str, Any]]) -> list[int]:
+def _numbers(talk: ControlConnection, messages: list[dict[str, Any]], timeout_s: float | None) -> list[int]:
     """Send `messages` to the px member over `talk`, retrying until all are committed, and return their positions in the
     log.
 
     The cluster deduplicates the retries.
     """
-    while True:
+    unknown = "lines without a number may or may not be committed"
+    ends_s = time.monotonic() + (timeout_s or math.inf)
+    while time.monotonic() < ends_s:
         try:
             answers = talk.ask_all(messages)
         except NoAnswer as error:
-            raise NoAnswer(
-                f"{error}: lines without a number may or may not be committed; `px tail` shows them"
-            ) from None
+            if time.monotonic() >= ends_s:
+                break
+            raise NoAnswer(f"{error}: {unknown}; `px tail` shows them") from None
         if all("number" in answer for answer in answers):
             return sorted(answer["number"] or 0 for answer in answers)
         if any(answer.get("expected", messages[0]["seq"]) < messages[0]["seq"] for answer in answers):
             raise NoAnswer("the cluster has evicted this client's session; resubmit the lines that got no number")
         time.sleep(ASK_S)
+    advice = "once there is a majority, check `px tail` before you send them again"
+    raise NoAnswer(f"no commit within {timeout_s} s: {unknown} later; {advice}")
 
 
 def tail(settings: Settings, first: int) -> int:

@@ -95,6 +95,7 @@ class TcpCarrier:
 
 
 def _context(context: ssl.SSLContext) -> ssl.SSLContext:
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13 sets it, which rejects a root without `keyUsage`
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.set_alpn_protocols([ALPN])
     return context
