@@ -46,7 +46,9 @@ def test_decisions(
 async def test_a_twin_that_costs_is_never_made() -> None:
     """The error names the command that makes one."""
     registry, me = MemoryRegistry(), new_identity("ed25519")
-    with pytest.raises(NoTwin, match=r"no twin found on this network with given key: .*rmb-peer twin create"):
+    with pytest.raises(
+        NoTwin, match=r"no twin found on this network with given key: .*--key-type.*rmb-peer twin create"
+    ):
         await settle_own_record(registry, me, DesiredRecord(frozenset({A}), costs_a_fee=True))
     with pytest.raises(NoTwin, match="without --no-update"):
         await settle_own_record(registry, me, DesiredRecord(frozenset({A}), no_update=True))

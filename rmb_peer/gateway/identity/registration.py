@@ -102,7 +102,7 @@ async def settle_own_record(
             if wish.costs_a_fee
             else f"register {account} first, or run without --no-update"
         )
-        raise NoTwin(f"no twin found on this network with given key: {hint}")
+        raise NoTwin(f"no twin found on this network with given key: if you have one, check --key-type; else {hint}")
     if wish.no_update:
         return record
     decision = decide(record, wish, identity.public_key)
