@@ -24,6 +24,7 @@ from rmb_peer.commands.shared.command_line import (
     print_table,
     redis_unreachable,
 )
+from rmb_peer.commands.shared.output_pipe import until_output_is_read
 from rmb_peer.commands.shared.payload_text import json_field, one_line, printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
 from rmb_peer.runtime.quantities import read_whole_duration
@@ -43,6 +44,7 @@ _EPILOG = f"""\
 examples:
   rmb-peer order send bookings "seat 12A"
   tail -f bookings.log | rmb-peer order send bookings -
+  rmb-peer order listen bookings --peek
   rmb-peer order listen bookings
   rmb-peer order listen bookings --count 1 --raw > next.json
   rmb-peer order status
@@ -81,6 +83,7 @@ def build_parser() -> argparse.ArgumentParser:
         help="how long to wait for a sequence number (default: 30)",
     )
     listen.add_argument("--count", type=flag_type(read_positive), metavar="N", help="exit after N messages")
+    listen.add_argument("--peek", action="store_true", help="print the unread messages without removing them, and exit")
     listen.add_argument("--skip-gaps", action="store_true", help="report missing messages and continue")
     form = listen.add_mutually_exclusive_group()
     form.add_argument("--raw", action="store_true", help="write the bytes of the messages and nothing else")
@@ -99,7 +102,9 @@ def main(argv: list[str]) -> int:
 
     try:
         order = Client(arguments.redis).order(arguments.group)
-        return _send(order, arguments) if arguments.action == "send" else asyncio.run(_listen(order, arguments))
+        if arguments.action == "send":
+            return _send(order, arguments)
+        return asyncio.run(_peek(order, arguments) if arguments.peek else _listen(order, arguments))
     except ValueError as error:
         complain(PROG, printable(str(error)))
         return EXIT_USAGE
@@ -169,16 +174,32 @@ def _lines() -> Iterator[list[bytes]]:
         yield [bytes(unread)]
 
 
+async def _peek(order: "Order", arguments: argparse.Namespace) -> int:
+    async with order:
+        entries = await (order.peek(arguments.count) if arguments.count else order.peek())
+    for entry in entries:
+        if not isinstance(entry, Exception):
+            _show(entry, arguments)
+        elif arguments.skip_gaps:
+            complain(PROG, printable(entry.text))
+        else:
+            raise entry
+    return EXIT_OK
+
+
 async def _listen(order: "Order", arguments: argparse.Namespace) -> int:
     from rmb_peer.sdk.errors import BadAnswer, OrderGap
 
+    if sys.stdout.isatty():
+        complain(PROG, "this removes the messages, so another reader would miss them; --peek only shows them")
     count = 0
     async with order:
         while True:
             try:
                 async for message in order:
-                    sys.stdout.buffer.write(_shown(message, arguments))
-                    sys.stdout.buffer.flush()
+                    _show(message, arguments)
+                    if arguments.count is None:  # otherwise the caller may read only after the exit
+                        await until_output_is_read()
                     count += 1
                     if count == arguments.count:
                         return EXIT_OK
@@ -186,6 +207,11 @@ async def _listen(order: "Order", arguments: argparse.Namespace) -> int:
                 if not arguments.skip_gaps:
                     raise
                 complain(PROG, printable(error.text))
+
+
+def _show(message: "OrderedMessage", arguments: argparse.Namespace) -> None:
+    sys.stdout.buffer.write(_shown(message, arguments))
+    sys.stdout.buffer.flush()
 
 
 def _shown(message: "OrderedMessage", arguments: argparse.Namespace) -> bytes:

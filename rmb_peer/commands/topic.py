@@ -67,7 +67,7 @@ def build_parser() -> argparse.ArgumentParser:
     parser = make_parser(PROG, "Publish/subscribe: each message is delivered to all subscribers of its topic.", _EPILOG)
     actions = parser.add_subparsers(dest="action", required=True, metavar="listen|say|join|ticket|peers")
     listen = add_action(actions, "listen", "subscribe to a topic and print its messages", _EPILOG)
-    listen.add_argument("topic", metavar="TOPIC", help="name of the topic")
+    listen.add_argument("topic", metavar="TOPIC", help="exact name of the topic; there are no wildcards")
     listen.add_argument("--last", type=int, default=0, metavar="N", help="first replay the last N messages, up to 256")
     listen.add_argument(
         "--from", type=_sites, default=(), dest="authors", metavar="TWINS", help="only these publishers"

@@ -34,9 +34,10 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk import forks
 from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Answer, Call, Outcome, check_timeout, request_entry
 from rmb_peer.sdk.cancelling import CANCEL_S_DEFAULT, CancelResult, cancel_request
-from rmb_peer.sdk.discovery import list_commands, list_members, list_peers
+from rmb_peer.sdk.discovery import PEERS_EXTRA_S, list_commands, list_members, list_peers
 from rmb_peer.sdk.durable import NOT_SUPPORTED, UNCONFIRMED, DurableMessage, Receipt
 from rmb_peer.sdk.errors import CallError, NoAnswer, StoreUnavailable
+from rmb_peer.sdk.gateway_wait import store_client, time_left_s, wait_for_start
 from rmb_peer.sdk.last_seen import TimeoutExplainer
 from rmb_peer.sdk.other_gateway import NO_NAMES, OtherGatewayCheck
 from rmb_peer.sdk.pending_calls import EMPTY, BaseLoopClient, Caller, PendingCall
@@ -74,7 +75,12 @@ class Client(Caller):
     _take_back_s = TAKE_BACK_S_MAX
 
     def __init__(
-        self, redis_url: str | None = None, *, config: str | Path | None = None, cancel_abandoned: bool = False
+        self,
+        redis_url: str | None = None,
+        *,
+        config: str | Path | None = None,
+        cancel_abandoned: bool = False,
+        wait_for_gateway: bool = False,
     ) -> None:
         """Create the client. It connects on first use.
 
@@ -86,11 +92,14 @@ class Client(Caller):
             cancel_abandoned: also cancel a call at its destinations if its task is cancelled, or if `outcomes` is
                 closed early. By default its handler runs to the end, as it does after the call's timeout. The attribute
                 of this name can be changed at any time.
+            wait_for_gateway: while the gateway's Redis is unreachable, as during a restart, wait for it within each
+                call's timeout. A request that may have been sent is never sent again.
 
         Raises:
             ValueError: the URL is invalid, or the configuration cannot be used.
         """
         self.cancel_abandoned = cancel_abandoned
+        self._waits = wait_for_gateway
         self._url = site_redis(redis_url, config)
         self._address = self._find_address()
         self._loop_clients: dict[asyncio.AbstractEventLoop, _LoopClient] = {}
@@ -172,7 +181,8 @@ class Client(Caller):
             StoreUnavailable: Redis is unavailable.
             ValueError: an argument is invalid.
         """
-        return await cancel_request(self._url, self._address, uid, sites, command, timeout_s)
+        waited_s = await self._wait_for_start(check_timeout(timeout_s))
+        return await cancel_request(self._url, self._address, uid, sites, command, time_left_s(timeout_s, waited_s))
 
     async def peers(
         self, *, after: int = 0, limit: int = PEERS_DEFAULT, timeout_s: float = PROBE_S_DEFAULT
@@ -190,11 +200,16 @@ class Client(Caller):
             ValueError: an argument is out of range.
         """
         query = PeersQuery(after, limit, timeout_s)
-        return await list_peers(self, await self._own_twin(), query)
+        waited_s = await self._wait_for_start(timeout_s + PEERS_EXTRA_S)
+        return await list_peers(self, await self._own_twin(), query, waited_s)
 
     async def members(self, group: str) -> list[int | str]:
         """Return the sites of a group such as "@shops", for a `Call`. It raises like `peers`, also if there is none."""
-        return await list_members(self, await self._own_twin(), "@" + group.removeprefix("@"))
+        waited_s = await self._wait_for_start(PEERS_EXTRA_S)
+        return await list_members(self, await self._own_twin(), "@" + group.removeprefix("@"), waited_s)
+
+    async def _wait_for_start(self, timeout_s: float) -> float:
+        return await self._loop_client().wait_for_start(timeout_s) if self._waits else 0.0
 
     async def _own_twin(self) -> bytes | None:
         redis = StoreClient(self._address)
@@ -224,6 +239,7 @@ class Client(Caller):
         authors: Iterable[int | str] = (),
         via: Iterable[int | str] = (),
         durable: bool = False,
+        subscription: str | None = None,
     ) -> "Topic":
         """Return a pub/sub topic. Subscribe with `async with` and `async for`; publish with `topic.say(...)`.
 
@@ -233,13 +249,25 @@ class Client(Caller):
             authors: receive only from these publishers; by default from all.
             via: twins to join the topic through, if the gateway cannot discover any.
             durable: also receive messages published while the gateway was down, if peers still hold them.
+            subscription: a name that makes the subscription durable, and keeps it until `Topic.unsubscribe`. Messages
+                wait while the program is stopped. Use one reader per name and topic at a time.
 
         Raises:
             ValueError: an argument is invalid.
         """
         from rmb_peer.sdk.topics import Topic
 
-        return Topic(self._url, self._address, name, last=last, authors=authors, via=via, durable=durable)
+        return Topic(
+            self._url,
+            self._address,
+            name,
+            last=last,
+            authors=authors,
+            via=via,
+            durable=durable,
+            subscription=subscription,
+            wait_for_gateway=self._waits,
+        )
 
     def order(self, group: str) -> "Order":
         """Return a handle for the ordered list named `group`.
@@ -252,7 +280,7 @@ class Client(Caller):
         """
         from rmb_peer.sdk.order import Order
 
-        return Order(self._url, self._address, group)
+        return Order(self._url, self._address, group, wait_for_gateway=self._waits)
 
     async def close(self) -> None:
         """Close this client's Redis connections in the current event loop, and remove that loop's reply list.
@@ -284,7 +312,7 @@ class Client(Caller):
                 if other.is_closed():
                     self._loop_clients.pop(other, None)
             client = self._loop_clients[loop] = _LoopClient(
-                self._url, self._address, lambda: self.cancel_abandoned, self._take_back_s
+                self._url, self._address, lambda: self.cancel_abandoned, self._take_back_s, self._waits
             )
         return client
 
@@ -307,13 +335,13 @@ class _LoopClient(BaseLoopClient):
     """
 
     def __init__(
-        self, url: str, address: StoreAddress, cancels_abandoned: Callable[[], bool], take_back_s: float
+        self, url: str, address: StoreAddress, cancels_abandoned: Callable[[], bool], take_back_s: float, waits: bool
     ) -> None:
         super().__init__()
         self._take_back_s = take_back_s
         self._cancels_abandoned = cancels_abandoned
         self._url = url
-        self._redis = StoreClient(address.with_silence_limit())
+        self._redis = store_client(address.with_silence_limit(), waits)
         self._clock = GatewayClock()
         self._timeouts = TimeoutExplainer(self._redis)
         self._other_gateway = OtherGatewayCheck(self._redis)
@@ -349,7 +377,7 @@ class _LoopClient(BaseLoopClient):
         outcome: Receipt | CallError | None = None
         try:
             self._start_reader()
-            await push(self._redis, self._url, self._clock, lambda _: [entry], timeout_s, is_durable=True)
+            await push(self._redis, self._url, self._clock, lambda *_: [entry], timeout_s, is_durable=True)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(began_s + timeout_s - time.monotonic()):
                     while outcome is None:
@@ -375,15 +403,20 @@ class _LoopClient(BaseLoopClient):
         self._start_reader()  # it cancels the open streams at the end
         return self._streams.parts(call, timeout_s)
 
+    async def wait_for_start(self, timeout_s: float) -> float:
+        self._start_reader()  # it closes the connection at the end
+        return await wait_for_start(self._redis, self._url, timeout_s)
+
     def _start_reader(self) -> None:
         self._calls_pending.set()
         if self._reader is None:
             self._reader = asyncio.create_task(self._read())
 
     async def _send(self, requests: Mapping[str, PendingCall]) -> None:
-        def entries_at(now_s: int) -> list[bytes]:
+        def entries_at(now_s: int, waited_s: float) -> list[bytes]:
             for pending in requests.values():
                 pending.now_s = now_s
+                pending.waited_s = waited_s
             return [self._entry(reference, pending) for reference, pending in requests.items()]
 
         self._start_reader()
@@ -432,7 +465,7 @@ class _LoopClient(BaseLoopClient):
             pending.awaited.call,
             reference,
             self._list,
-            pending.timeout_s,
+            time_left_s(pending.timeout_s, pending.waited_s),
             pending.span.traceparent,
             now_s=pending.now_s,
         )

@@ -20,6 +20,7 @@ from rmb_peer.protocol.discovery import (
 from rmb_peer.protocol.names import FAIL_FAST
 from rmb_peer.sdk.calls import Answer
 from rmb_peer.sdk.errors import NOT_FOUND, BadAnswer, GatewayError, NoAnswer, NotTaken, RemoteError
+from rmb_peer.sdk.gateway_wait import time_left_s
 from rmb_peer.sdk.pending_calls import Caller
 
 __all__ = ["CommandList", "OfferedCommand", "Peer", "PeerPage", "list_commands", "list_members", "list_peers"]
@@ -32,18 +33,22 @@ PEERS_EXTRA_S = 2 * LOOKUP_S_MAX + _TRAVEL_S
 """Seconds that listing sites may take in addition to the time that each site has to respond."""
 
 
-async def list_peers(caller: Caller, own_twin: bytes | None, query: PeersQuery) -> PeerPage:
+async def list_peers(caller: Caller, own_twin: bytes | None, query: PeersQuery, waited_s: float = 0.0) -> PeerPage:
     """Ask the local gateway for a page of sites. `own_twin` is the twin id that it has written to Redis, if any.
+
+    `waited_s` is the part of the timeout that has already passed.
 
     Raises:
         CallError: the gateway is not running, has no relay, or cannot list sites.
     """
-    return _read(await _ask_gateway(caller, own_twin, asdict(query), query.timeout_s + PEERS_EXTRA_S), read_page)
+    timeout_s = time_left_s(query.timeout_s + PEERS_EXTRA_S, waited_s)
+    return _read(await _ask_gateway(caller, own_twin, asdict(query), timeout_s), read_page)
 
 
-async def list_members(caller: Caller, own_twin: bytes | None, group: str) -> list[int | str]:
+async def list_members(caller: Caller, own_twin: bytes | None, group: str, waited_s: float = 0.0) -> list[int | str]:
     """Like `list_peers`, for the members of a group."""
-    return _read(await _ask_gateway(caller, own_twin, {"members_of": group}, PEERS_EXTRA_S), read_members)
+    timeout_s = time_left_s(PEERS_EXTRA_S, waited_s)
+    return _read(await _ask_gateway(caller, own_twin, {"members_of": group}, timeout_s), read_members)
 
 
 async def _ask_gateway(caller: Caller, own_twin: bytes | None, query: object, timeout_s: float) -> Answer:

@@ -23,6 +23,8 @@ from rmb_peer.queues.ordered_messages import OrderedEntry, OrderedRequest, check
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.sdk.errors import NOT_FOUND, BadAnswer, GatewayError, NoAnswer, NotTaken, OrderGap, StoreUnavailable
+from rmb_peer.sdk.gateway_wait import store_client, time_left_s, wait_for_start
+from rmb_peer.sdk.list_consumer import ListConsumer
 from rmb_peer.sdk.payloads import decode_json, encode
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
@@ -81,7 +83,7 @@ class Order:
         group: the name of the ordered list.
     """
 
-    def __init__(self, url: str, address: StoreAddress, group: str) -> None:
+    def __init__(self, url: str, address: StoreAddress, group: str, *, wait_for_gateway: bool = False) -> None:
         try:
             self.group = check_group(group)
         except BadRequest as error:
@@ -89,7 +91,7 @@ class Order:
         self._url = url
         self._list = keys.ORDER_PREFIX + group
         self._reply_to = f"rmb-call.order.{uuid.uuid4().hex}"
-        self._redis = StoreClient(address)
+        self._redis = store_client(address, wait_for_gateway)
         self._reads = StoreClient(address, answer_s_max=_WAIT_S + ANSWER_S_MAX)
         self._receipts = StoreClient(address, answer_s_max=_WAIT_S + ANSWER_S_MAX)
         self._send_slots = asyncio.Semaphore(OPEN_MAX)
@@ -98,7 +100,8 @@ class Order:
         self._push_lock = asyncio.Lock()
         self._open: dict[str | None, asyncio.Future[OrderedEntry]] = {}
         self._collecting: asyncio.Task[None] | None = None
-        self._unacked: bytes | None = None
+        advice = "stop one, and use `rmb-peer order listen --peek` to look at the list"
+        self._consumer = ListConsumer(self._reads, self._list, _WAIT_S, advice)
         self._recent: OrderedDict[int, int] = OrderedDict()  # hashes of recently yielded entries, by number
 
     async def __aenter__(self) -> Self:
@@ -110,8 +113,9 @@ class Order:
         If the block raised an exception, the message stays in the list and is delivered again.
         """
         try:
-            if failure is None and self._unacked is not None:
-                await self._call(("LREM", self._list, -1, self._unacked))
+            if failure is None:
+                for command in self._consumer.acknowledgements():
+                    await self._call(command)
         finally:
             await self.close()
 
@@ -145,12 +149,13 @@ class Order:
         payload = encode(value)
         reference = uuid.uuid4().hex
         raw = write_request(OrderedRequest(reference, self.group, payload.data, payload.schema, self._reply_to))
+        waited_s = await wait_for_start(self._redis, self._url, timeout_s)
         async with self._send_slots:
             receipt = self._open[reference] = asyncio.get_running_loop().create_future()
             try:
                 await self._push(raw)
                 self._collecting = self._collecting or asyncio.create_task(self._collect())
-                async with asyncio.timeout(timeout_s):
+                async with asyncio.timeout(time_left_s(timeout_s, waited_s)):
                     entry = await receipt
             except TimeoutError:
                 if await self._call(("LREM", keys.ORDERED, -1, raw)):
@@ -180,22 +185,33 @@ class Order:
             StoreUnavailable: Redis is unavailable at the start.
         """
         await self._check_group_received()
-        store = RetryingStore(self._reads)
-        look: Command = ("BLMOVE", self._list, self._list, "RIGHT", "RIGHT", _WAIT_S)
         while True:
-            drop: list[Command] = [] if self._unacked is None else [("LREM", self._list, -1, self._unacked)]
-            self._unacked = (await store.call_many([*drop, look]))[-1]
-            if self._unacked is not None:
-                message = self._message(self._unacked)
-                if self._is_new(message.number, hash(self._unacked)):
-                    yield message
+            if (raw := await self._consumer.read()) is None:
+                continue
+            message = self._message(raw)
+            if not isinstance(message, OrderedMessage):
+                if isinstance(message, OrderGap) and not message.missed:
+                    self._recent.clear()
+                raise message
+            if self._is_new(message.number, hash(raw)):
+                yield message
+
+    async def peek(self, count: int = keys.LIST_ENTRIES_MAX) -> list[OrderedMessage | OrderGap | BadAnswer]:
+        """Return up to `count` unread entries, oldest first, without removing them. Safe beside the list's reader.
+
+        An entry that is not a message is returned as its error. `GatewayError` and `StoreUnavailable` are raised as in
+        the iteration.
+        """
+        await self._check_group_received()
+        entries = await self._call(("LRANGE", self._list, -count, -1)) if count > 0 else []
+        return [self._message(raw) for raw in reversed(entries)]
 
     def _is_new(self, number: int, digest: int) -> bool:
         recent = self._recent
         if recent.get(number) == digest:
             return False
         if number <= (last := next(reversed(recent), -1)):
-            self._unacked = None  # it stays in the list, for the next iteration
+            self._consumer.unacked = None  # it stays in the list, for the next iteration
             recent.clear()
             raise OrderGap(f"number {number} follows {last}: Redis or the px cluster was rolled back", range(0))
         recent[number] = digest
@@ -203,16 +219,14 @@ class Order:
             recent.popitem(last=False)
         return True
 
-    def _message(self, raw: bytes) -> OrderedMessage:
+    def _message(self, raw: bytes) -> OrderedMessage | OrderGap | BadAnswer:
         try:
             entry = read_entry(raw)
             twin = int(entry.source or 0)
         except (BadRequest, ValueError) as error:
-            raise BadAnswer(f"{self._list} contains an entry that no gateway wrote: {error}") from None
+            return BadAnswer(f"{self._list} contains an entry that no gateway wrote: {error}")
         if entry.error is not None:
-            if not entry.missed:
-                self._recent.clear()
-            raise OrderGap(entry.error[1], range(entry.missed[0], entry.missed[1] + 1) if entry.missed else range(0))
+            return OrderGap(entry.error[1], range(entry.missed[0], entry.missed[1] + 1) if entry.missed else range(0))
         number = entry.number or 0
         payload = entry.data or b""
         return OrderedMessage(number, twin, payload, entry.schema, entry.reference, entry.now_s, entry.member)
@@ -222,6 +236,7 @@ class Order:
 
         A reader would otherwise wait forever.
         """
+        await wait_for_start(self._redis, self._url, TIMEOUT_S)
         live = orjson.loads(await self._call(("GET", keys.STATUS_LIVE)) or b"{}")
         filled = [group["name"] for group in (live.get("order") or {}).get("groups", ())]
         if live.get("state") == "running" and self.group not in filled and not await self._call(("EXISTS", self._list)):

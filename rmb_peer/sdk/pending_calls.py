@@ -44,6 +44,7 @@ class PendingCall:
         timeout_s: the call's timeout.
         span: the OpenTelemetry span, which ends with the last response or when the call is abandoned.
         now_s: the `now` of its request to a gateway.
+        waited_s: the part of the timeout that passed while it waited for the gateway to start.
     """
 
     awaited: ResponseTracker
@@ -52,6 +53,7 @@ class PendingCall:
     timeout_s: float
     span: Span
     now_s: int = 0
+    waited_s: float = 0.0
 
     def heard(
         self,

@@ -9,6 +9,7 @@ from typing import Any
 from rmb_peer.queues import keys
 from rmb_peer.sdk.durable import UNCONFIRMED
 from rmb_peer.sdk.errors import StoreUnavailable
+from rmb_peer.sdk.gateway_wait import WaitingClient, wait_for_start
 from rmb_peer.sdk.reply_lists import PUSH_S_MIN
 from rmb_peer.store import exceptions
 from rmb_peer.store.client import StoreClient
@@ -50,25 +51,42 @@ async def push(
     redis: StoreClient,
     url: str,
     clock: GatewayClock,
-    entries_at: Callable[[int], Sequence[bytes]],
+    entries_at: Callable[[int, float], Sequence[bytes]],
     timeout_s: float,
     *,
     is_durable: bool = False,
-) -> None:
-    """Push all the entries that `entries_at` returns for the gateway's time, or none, to the Redis at `url`.
+) -> float:
+    """Push all the entries that `entries_at` returns, or none, to the Redis at `url`.
+
+    `entries_at` gets the gateway's time, and the seconds spent waiting for Redis to start, which are also returned.
 
     Raises:
         StoreUnavailable: Redis is unreachable, or has rejected or not confirmed the push.
     """
-    connection = None
-    try:
-        async with asyncio.timeout(min(ANSWER_S_MAX, max(timeout_s, PUSH_S_MIN))):
-            entries = entries_at(await clock.now_s(await redis.connect()))
-            connection = await redis.connect()
-            await connection.send(pack(("LPUSH", keys.LOCAL_REQUESTS, *entries), max(map(len, entries)) >= LARGE_BYTES))
-    except exceptions.away() as error:
-        if not_sent := connection is None or isinstance(error, exceptions.ResponseError | exceptions.BusyLoadingError):
-            outcome = f"The {'message' if is_durable else 'request'} was not sent"
-        else:
-            outcome = f"Redis did not confirm the message: {UNCONFIRMED}" if is_durable else MAY_BE_SENT
-        raise StoreUnavailable(public_url(url), reason_of(error), not_sent=not_sent, outcome=outcome) from None
+    began_s = time.monotonic()
+    waited_s = 0.0
+    while True:
+        waited_s += await wait_for_start(redis, url, timeout_s - waited_s)
+        connection = None
+        try:
+            async with asyncio.timeout(min(ANSWER_S_MAX, max(timeout_s - waited_s, PUSH_S_MIN))):
+                entries = entries_at(await clock.now_s(await redis.connect()), waited_s)
+                connection = await redis.connect()
+                is_large = max(map(len, entries)) >= LARGE_BYTES
+                await connection.send(pack(("LPUSH", keys.LOCAL_REQUESTS, *entries), is_large))
+            return waited_s
+        except exceptions.away() as error:
+            not_sent = connection is None or isinstance(error, exceptions.ResponseError | exceptions.BusyLoadingError)
+            waited_s = time.monotonic() - began_s
+            if not (
+                not_sent and waited_s < timeout_s and isinstance(redis, WaitingClient) and redis.is_transient(error)
+            ):
+                outcome = _outcome(not_sent, is_durable)
+                raise StoreUnavailable(public_url(url), reason_of(error), not_sent=not_sent, outcome=outcome) from None
+            redis.check_again()
+
+
+def _outcome(not_sent: bool, is_durable: bool) -> str:
+    if not_sent:
+        return f"The {'message' if is_durable else 'request'} was not sent"
+    return f"Redis did not confirm the message: {UNCONFIRMED}" if is_durable else MAY_BE_SENT

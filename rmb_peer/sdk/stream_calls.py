@@ -71,16 +71,16 @@ class StreamCalls:
         sequence = PartSequence(call)
         stream = self._open[reference] = _Open(reference, reply_list, b"", timeout_s, sequence)
 
-        def entries_at(now_s: int) -> list[bytes]:
+        def entries_at(now_s: int, _waited_s: float) -> list[bytes]:
             stream.entry = request_entry(
                 call, reference, reply_list, timeout_s, span.traceparent, stream=True, now_s=now_s
             )
             return [stream.entry]
 
         try:
-            await push(self._redis, self._url, self._clock, entries_at, timeout_s)
+            waited_s = await push(self._redis, self._url, self._clock, entries_at, timeout_s)
             while not sequence.ended:
-                raw = await self._pop(stream, call.twins[0])
+                raw = await self._pop(stream, call.twins[0], 0.0 if sequence.count else waited_s)
                 if raw is None:
                     raise await self._overdue(stream, call, began_s)
                 part = sequence.read(raw, time.monotonic() - began_s)
@@ -102,9 +102,9 @@ class StreamCalls:
         """Cancel all open streams, and close the connections that they read from."""
         await asyncio.gather(self._pops.close(), *map(self._end, list(self._open.values())))
 
-    async def _pop(self, stream: _Open, site: int | str) -> bytes | None:
+    async def _pop(self, stream: _Open, site: int | str, waited_s: float) -> bytes | None:
         """Pop the next entry, or `None` at the timeout. Raise `GatewayError` if the gateway cannot use `site`."""
-        ends_s = time.monotonic() + stream.timeout_s
+        ends_s = time.monotonic() + stream.timeout_s - waited_s
         check = self._other_gateway
         with exceptions.suppress_away():  # the last pop reports a lasting failure
             while isinstance(site, str) and not stream.sequence.count and check.is_needed:

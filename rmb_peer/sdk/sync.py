@@ -46,14 +46,21 @@ class SyncClient:
     """A blocking RPC client, safe to share between threads and forks. Use it as a context manager, or `close` it."""
 
     def __init__(
-        self, redis_url: str | None = None, *, config: str | Path | None = None, cancel_abandoned: bool = False
+        self,
+        redis_url: str | None = None,
+        *,
+        config: str | Path | None = None,
+        cancel_abandoned: bool = False,
+        wait_for_gateway: bool = False,
     ) -> None:
         """Create the client. It connects on first use; the arguments are those of `Client`.
 
         Raises:
             ValueError: the URL is invalid, or the configuration cannot be used.
         """
-        self._client = _Client(redis_url, config=config, cancel_abandoned=cancel_abandoned)
+        self._client = _Client(
+            redis_url, config=config, cancel_abandoned=cancel_abandoned, wait_for_gateway=wait_for_gateway
+        )
         self._closed = False
         self._stops_at_exit = False
         self._lock = threading.RLock()  # reentrant, because a signal handler may make calls

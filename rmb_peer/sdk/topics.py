@@ -6,11 +6,13 @@
             print(message.twin, message.text())
 
 Each subscription has its own list and is renewed while the block runs. It expires if the program crashes.
+A named subscription and its list stay until `unsubscribe`.
 """
 
 import asyncio
 import contextlib
 import logging
+import re
 import uuid
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
@@ -31,6 +33,8 @@ from rmb_peer.queues.topic_messages import (
 )
 from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.sdk.errors import GatewayError, NoAnswer, NotTaken, StoreUnavailable
+from rmb_peer.sdk.gateway_wait import store_client, time_left_s, wait_for_start
+from rmb_peer.sdk.list_consumer import ListConsumer
 from rmb_peer.sdk.payloads import encode
 from rmb_peer.sdk.topic_reading import TopicGap, TopicReader
 from rmb_peer.sdk.topic_reading import TopicMessage as TopicMessage
@@ -94,6 +98,8 @@ class Topic:
         authors: Iterable[int | str] = (),
         via: Iterable[int | str] = (),
         durable: bool = False,
+        subscription: str | None = None,
+        wait_for_gateway: bool = False,
     ) -> None:
         self.name = name
         self.twin = 0
@@ -107,11 +113,11 @@ class Topic:
         self._subscription = Subscription(
             None,
             name,
-            self._list,
+            self._list if subscription is None else _named_list(subscription, name),
             last=last,
             authors=frozenset(author_ids),
-            durable=durable,
-            lives_s=LIVES_S,
+            durable=durable or subscription is not None,
+            lives_s=LIVES_S if subscription is None else None,
             via=self._via[0],
             via_names=self._via[1],
             author_names=author_names,
@@ -120,9 +126,13 @@ class Topic:
             read_subscription(write_subscription(self._subscription))
         except BadRequest as error:
             raise ValueError(str(error)) from None
-        self._redis = StoreClient(address)
+        self._redis = store_client(address, wait_for_gateway)
         self._pops = StoreClient(address, answer_s_max=POP_S_MAX + ANSWER_S_MAX)
         self._replies = StoreClient(address, answer_s_max=BEGIN_S + ANSWER_S_MAX)
+        self._named: ListConsumer | None = None
+        if subscription is not None:
+            advice = "give each reader its own subscription name"
+            self._named = ListConsumer(self._pops, self._subscription.list_name, POP_S_MAX, advice)
         self._waiting: deque[TopicEntry] = deque()
         self._reader = TopicReader()
         self._renewing: asyncio.Task[None] | None = None
@@ -137,9 +147,11 @@ class Topic:
             StoreUnavailable: Redis is unavailable.
         """
         try:
-            await self._push(keys.SUBSCRIPTIONS, write_subscription(self._subscription._replace(reference=self._list)))
-            while (entry := (await self._pop_replies(self._list, 1))[0]).reference != self._list:
-                self._waiting.append(entry)  # in a busy topic, messages can precede the confirmation
+            waited_s = await wait_for_start(self._redis, self._url, BEGIN_S)
+            await self._push(keys.SUBSCRIPTIONS, *map(write_subscription, self._first_requests()))
+            while (entry := (await self._pop_replies(self._list, 1, waited_s))[0]).reference != self._list:
+                if self._named is None:
+                    self._waiting.append(entry)  # in a busy topic, messages can precede the confirmation
             self.twin = int(_accepted(entry).source)
         except BaseException:
             await self._end()
@@ -147,11 +159,43 @@ class Topic:
         self._renewing = asyncio.create_task(self._renew())
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        """Unsubscribe, delete the Redis list on which the topic's messages arrived, and close the Redis connections."""
+    def _first_requests(self) -> list[Subscription]:
+        confirmed = self._subscription._replace(reference=self._list, list_name=self._list, lives_s=LIVES_S)
+        if self._named is None:
+            return [confirmed]
+        # The named list may be full. A second subscription, which ends at once, gets the confirmation in its place.
+        return [self._subscription, confirmed._replace(last=0), confirmed._replace(lives_s=0)]
+
+    async def __aexit__(self, failure: type[BaseException] | None = None, *_: object) -> None:
+        """Unsubscribe unless the subscription is named, and close the Redis connections.
+
+        A named subscription's last message is acknowledged, unless the block raised an exception.
+        """
+        try:
+            await self._stop_renewing()
+            if failure is None and self._named is not None:
+                for command in self._named.acknowledgements():
+                    await self._call(command)
+        finally:
+            await self._end()
+
+    async def unsubscribe(self) -> None:
+        """End the subscription, also a named one, and delete its unread messages.
+
+        Raises:
+            StoreUnavailable: Redis is unavailable.
+        """
+        await self._stop_renewing()
+        await wait_for_start(self._redis, self._url, BEGIN_S)
+        await self._remove_subscription()
+
+    async def _stop_renewing(self) -> None:
         if self._renewing is not None:
             await end_tasks([self._renewing])
-        await self._end()
+
+    async def _remove_subscription(self) -> None:
+        await self._push(keys.SUBSCRIPTIONS, write_subscription(self._subscription._replace(lives_s=0)))
+        await self._call(("DEL", self._subscription.list_name))
 
     async def say(self, value: object) -> int:
         """Publish a message to all subscribers, including this object, and return its sequence number.
@@ -179,16 +223,21 @@ class Topic:
         """
         unpublished = map(encode, values)
         numbers = list[int]()
+        waited_s = 0.0 if on_wait else await wait_for_start(self._redis, self._url, BEGIN_S)
         async with self._publish_lock:
             while some := [
                 NewPublication(uuid.uuid4().hex, self.name, payload.data, payload.schema, self._receipts, *self._via)
                 for payload in islice(unpublished, SAY_COUNT)
             ]:
-                await self._publish({new.reference: write_publication(new) for new in some}, numbers, on_wait)
+                pending = {new.reference: write_publication(new) for new in some}
+                await self._publish(pending, numbers, on_wait, waited_s)
         return numbers
 
     async def __aiter__(self) -> AsyncIterator[TopicMessage]:
-        """Yield messages as they arrive, retrying through Redis outages."""
+        """Yield messages as they arrive, retrying through Redis outages.
+
+        With a named subscription, a message stays in Redis until the next one is requested, so a crash repeats it.
+        """
         while True:
             while self._waiting:
                 found = self._reader.read(self._waiting.popleft())
@@ -198,16 +247,26 @@ class Topic:
                     self.on_gap(found)
                     if not found.twin:
                         await self._subscribe_again()
-            try:
-                popped = await self._pops.call(("BRPOP", self._list, POP_S_MAX))
-                if popped is not None:
-                    self._waiting.append(read_message(popped[1]))
-                    self._waiting += map(read_message, await self._pops.call(("RPOP", self._list, POP_COUNT)) or ())
-            except AWAY:
-                await asyncio.sleep(_RECONNECT_S)
+            if self._named is None:
+                await self._pop_messages()
+            elif (raw := await self._named.read()) is not None:
+                self._waiting.append(read_message(raw))
+
+    async def _pop_messages(self) -> None:
+        try:
+            popped = await self._pops.call(("BRPOP", self._list, POP_S_MAX))
+            if popped is not None:
+                self._waiting.append(read_message(popped[1]))
+                self._waiting += map(read_message, await self._pops.call(("RPOP", self._list, POP_COUNT)) or ())
+        except AWAY:
+            await asyncio.sleep(_RECONNECT_S)
 
     async def _publish(
-        self, pending: dict[str | None, bytes], numbers: list[int], on_wait: Callable[[str], None] | None
+        self,
+        pending: dict[str | None, bytes],
+        numbers: list[int],
+        on_wait: Callable[[str], None] | None,
+        waited_s: float,
     ) -> None:
         """Submit a batch of messages to the gateway, and wait until it has confirmed each one.
 
@@ -215,6 +274,7 @@ class Topic:
             pending: the encoded messages by correlation id; each is removed once confirmed.
             numbers: the list to which their sequence numbers are appended.
             on_wait: if given, keep waiting while Redis or the gateway is down, and call this with the reason.
+            waited_s: the part of the first confirmation's timeout that has already passed.
         """
         if on_wait is None:
             await self._push(keys.PUBLICATIONS, *pending.values())
@@ -224,7 +284,7 @@ class Topic:
         was_queued = True
         while pending:
             try:
-                receipts = await self._pop_replies(self._receipts, len(pending))
+                receipts = await self._pop_replies(self._receipts, len(pending), 0.0 if numbers else waited_s)
                 # Ignore receipts for an earlier call that gave up.
                 accepted = [_accepted(each) for each in receipts if pending.pop(each.reference, None)]
                 numbers += [each.number for each in accepted]
@@ -282,19 +342,22 @@ class Topic:
                 await asyncio.sleep(_RECONNECT_S)
 
     async def _push(self, list_name: str, *values: bytes) -> None:
+        await self._call(("LPUSH", list_name, *values), sum(map(len, values)) >= LARGE_BYTES)
+
+    async def _call(self, command: Command, large: bool = False) -> None:
         try:
             async with asyncio.timeout(ANSWER_S_MAX):
-                await self._redis.call(("LPUSH", list_name, *values), sum(map(len, values)) >= LARGE_BYTES)
+                await self._redis.call(command, large)
         except AWAY as error:
             raise StoreUnavailable(public_url(self._url), reason_of(error)) from None
 
-    async def _pop_replies(self, list_name: str, most: int) -> list[TopicEntry]:
+    async def _pop_replies(self, list_name: str, most: int, waited_s: float) -> list[TopicEntry]:
         """Wait for the gateway's confirmations or errors in the Redis list `list_name`, and pop up to `most` of them.
 
-        Only the first one is waited for. Raise `NotTaken` if none arrives within `BEGIN_S`.
+        Only the first one is waited for. Raise `NotTaken` if none arrives within `BEGIN_S` minus `waited_s`.
         """
         try:
-            popped = await self._replies.call(("BRPOP", list_name, BEGIN_S))
+            popped = await self._replies.call(("BRPOP", list_name, time_left_s(BEGIN_S, waited_s)))
             more = popped and most > 1 and await self._replies.call(("RPOP", list_name, most - 1))
         except AWAY as error:
             raise StoreUnavailable(public_url(self._url), reason_of(error)) from None
@@ -312,15 +375,21 @@ class Topic:
             await self._push(keys.SUBSCRIPTIONS, write_subscription(self._subscription._replace(last=0)))
 
     async def _end(self) -> None:
-        with contextlib.suppress(*AWAY, StoreUnavailable):
-            await self._push(keys.SUBSCRIPTIONS, write_subscription(self._subscription._replace(lives_s=0)))
-            await self._redis.call(("DEL", self._list))
+        if self._named is None:
+            with contextlib.suppress(StoreUnavailable):
+                await self._remove_subscription()
         await self.close()
 
     async def close(self) -> None:
-        """Close the connections. Needed only when `say` is used without `async with`."""
+        """Close the connections. Needed only when `say` or `unsubscribe` is used without `async with`."""
         for client in (self._pops, self._replies, self._redis):
             await client.close()
+
+
+def _named_list(subscription: str, topic: str) -> str:
+    if not re.fullmatch(r"[A-Za-z0-9_.-]{1,64}", subscription):
+        raise ValueError(f"a subscription's name has 1 to 64 letters, digits, _, . or -, unlike {subscription!r}")
+    return f"{LIST_PREFIX}{subscription}:{topic}"
 
 
 def _unconfirmed(count: int, published: int) -> NoAnswer:

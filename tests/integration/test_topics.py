@@ -137,6 +137,33 @@ async def test_the_end_of_a_subscription(net: Network) -> None:
     assert await a.redis.llen("other") == 0
 
 
+async def test_a_named_subscription_outlasts_its_program(net: Network) -> None:
+    """Messages wait for it, a failed one comes again, and a full list does not prevent the start."""
+    a = net.sites[0]
+    client, name = Client(a.store.url), "rmb-call.topic.till:prices"
+    async with client.topic("prices", subscription="till") as first:
+        await first.say_all([1, 2])
+        assert (await anext(aiter(first))).number == 1
+    await publish(a, "prices", "three")
+    await until(lambda: a.redis.lindex(name, 1))
+    await a.redis.lpush(name, *[await a.redis.lindex(name, 0)] * keys.LIST_ENTRIES_MAX)
+    with pytest.raises(RuntimeError):
+        async with client.topic("prices", subscription="till") as second:
+            raise RuntimeError(await anext(aiter(second)))
+    async with client.topic("prices", subscription="till", last=5) as third:
+        assert [(await anext(aiter(third))).number for _ in range(2)] == [2, 3]
+        await third.unsubscribe()
+
+    async def has_ended() -> bool:
+        return not await lists_for(a, "prices")
+
+    await until(has_ended)
+    assert not await a.redis.exists(name)
+    await client.topic("x" * 255, subscription="y" * 64).close()
+    with pytest.raises(ValueError, match="name"):
+        client.topic("prices", subscription="a:b")
+
+
 async def test_the_sdk(net: Network) -> None:
     """Who listens hears others and itself; afterwards nothing is left behind."""
     a, b, _ = net.sites

@@ -61,7 +61,7 @@ KEEPS_RUNNING = {
     r"^rmb-peer forward": ("forward", "listening"),
     r"^rmb-peer tunnels$": ("tunnels", "entry is running"),
     r"topic listen(?!.*--count)|client\.topic": ("reader", "from lisbon"),
-    r"order listen(?!.*--count)|client\.order": ("reader", "12A"),
+    r"order listen(?!.*--(?:count|peek))|client\.order": ("reader", "12A"),
     r"^tail -f .* topic say": ("writer", has_logs),
     r"^tail -f .* order send": ("writer", has_bookings),
     r"topic join": ("iroh", "neighbor up"),
