@@ -30,6 +30,9 @@ export class Client {
       this.#calls.set(ref, { resolve, reject });
       timer = setTimeout(() => reject(new Error("no response: is the gateway running?")), (exp + 10) * 1000);
       this.#send({ ref, cmd, dst, ret: this.#ret, exp, json }).catch(reject);
+    }).catch((error) => {
+      if (error.name !== "MaxRetriesPerRequestError") throw error;
+      throw Object.assign(error, { message: "no connection to Redis: is the gateway running?" });
     }).finally(() => {
       clearTimeout(timer);
       this.#calls.delete(ref);

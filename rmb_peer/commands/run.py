@@ -14,7 +14,7 @@ from rmb_peer.commands.shared.command_line import CONFIG_HELP, complain
 from rmb_peer.gateway.configuration.settings import SECTIONS, SETTINGS
 from rmb_peer.runtime.arguments import DiscreetParser, add_help_flags
 from rmb_peer.runtime.error_text import without_wire_prefix
-from rmb_peer.runtime.setting_values import variable
+from rmb_peer.runtime.setting_values import plain, variable
 from rmb_peer.runtime.settings import path_type, read_flags
 from rmb_peer.runtime.site_files import (
     config_file,
@@ -177,7 +177,17 @@ def load_gateway(flags: dict[str, Any], mnemonic: str | None) -> "tuple[GatewayC
             flags["config"] = None
             config = config_of(layers_of(flags))
             identity = Identity.from_secret(secret, config.key_type, os.urandom)
+    if config.own_sites is None:
+        _warn_of_empty_own_sites(flags)
     return with_tables(config, flags["config"]), identity
+
+
+def _warn_of_empty_own_sites(flags: dict[str, Any]) -> None:
+    for origin, settings in layers_of(flags):
+        values = (settings.get(name) for name in ("own-sites", "own_sites"))
+        if any(isinstance(value, str) and not plain(value) for value in values):
+            effect = "without `allow` rules, every own site may call every command"
+            complain("rmb-peer", f'{origin}: an empty own-sites counts as not set: {effect}. Write "deny" or "allow"')
 
 
 def with_tables(config: "GatewayConfig", file: Path | None) -> "GatewayConfig":

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from rmb_peer.cli import main
+from rmb_peer.commands.run import load_gateway
 from rmb_peer.gateway.configuration.config import GatewayConfig, config_of
 from tests.support.processes import exit_code
 
@@ -37,6 +38,13 @@ def test_it_shows_what_holds(folder: Path, capsys: pytest.CaptureFixture[str], m
     assert 'relay = ["wss://a.example.org"]  # environment' in lines
     assert "workers = 2  # arguments" in lines
     assert "# registry =" in lines
+
+
+@pytest.mark.parametrize(("line", "warns"), [('own-sites = ""', True), ('own-sites = "deny"', False), ("", False)])
+def test_a_gateway_starts_with_an_empty_own_sites_but_warns(line, warns, folder, capsys) -> None:
+    (file := folder / "gateway.toml").write_text(f'mnemonic-file = "me"\n{line}')
+    load_gateway({"config": file}, None)
+    assert ("empty own-sites" in capsys.readouterr().err) is warns
 
 
 def test_what_it_shows_is_a_file(capsys: pytest.CaptureFixture[str]) -> None:
