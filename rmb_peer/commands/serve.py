@@ -28,7 +28,7 @@ from rmb_peer.connections.core.limits import CONNECTIONS_DEFAULT
 from rmb_peer.queues.lease_settings import LEASE_S_DEFAULT, LEASE_S_MAX, LEASE_S_MIN, RETRIES_DEFAULT, RETRIES_MAX
 from rmb_peer.runtime.executable import obstacle
 from rmb_peer.runtime.quantities import read_duration, read_integer, read_size
-from rmb_peer.runtime.settings import flag_type, path_type
+from rmb_peer.runtime.settings import flag_type, list_type, path_type
 from rmb_peer.store.url import normal_url, public_url
 
 if TYPE_CHECKING:
@@ -57,12 +57,17 @@ OUTPUT_BYTES_MAX = 16 * 2**20
 
 _HTTP_ONLY = ("no_trailing_slash", "trailing_slash", "pass_header", "drop_header", "pass_redirects", "no_stream_status")
 
+_PROGRAM_ONLY = ("keep_children", "retry_exit_codes")
+_MANY_WORKERS = 128
+"""Above this number, the programs' pipes may not fit into the usual limit of 1024 open files."""
+
 _EPILOG = f"""\
 examples:
   rmb-peer serve echo -- cat
   rmb-peer serve clock.now --description "The time at this site." -- date
-  rmb-peer serve backup.run --workers 4 --timeout 600 -- /usr/local/bin/backup --fast
-  rmb-peer serve weather --schema application/json -- python3 weather.py
+  rmb-peer serve backup.run --workers 4 --timeout 600 --keep-children -- /usr/local/bin/backup --fast
+  rmb-peer serve weather --schema application/json --keep-children -- python3 weather.py
+  rmb-peer serve order.new --retry-exit-codes 75,111 --keep-children -- sh save-order.sh
   rmb-peer serve log.follow --stream --workers 8 -- tail -f /var/log/app.log
   rmb-peer serve stock --http http://localhost:8000
   rmb-peer serve files --http http://localhost:8333 --host caller
@@ -86,15 +91,20 @@ The program is started without a shell, once per request. It gets
   RMB_REF          the request's id
   RMB_TAG          its tag, empty when it has none
   RMB_SCHEMA       content type of the payload, empty when it has none
+  RMB_ATTEMPT      1 at first, and one more with each retry; a worker's death does not count
 and the environment of serve, without the mnemonic, the ticket, and URLs with a password in variables called RMB_….
 
 Exit code 0: its standard output is the response, declared as application/json when it is JSON (or empty),
 else as application/octet-stream, unless --schema is given. TypeScript peers read only JSON responses.
 Other exit codes: the caller gets an error with that code and the end of standard error as its message. Errors from
 serve itself: 400 malformed request, 102 request expired, 413 too much output, 500 the program did not start or was
-killed by a signal, 503 the service was stopped, 504 timeout. When the program exits or times out,
-everything left in its process group is killed, also a filter such as >(tee). That is logged, but the response stays a
-success: `wait` for children whose work you need.
+killed by a signal, 503 the service was stopped, 504 timeout. Each failure is logged.
+If the program cannot be started, or exits with one of --retry-exit-codes, the request is retried with growing pauses
+until it expires; only then does the caller get the error. Later requests overtake it.
+
+With --keep-children, the response waits until the program's children, such as >(tee), have closed standard output and
+error. A child with other outputs, as in `job >log 2>&1 &`, runs on. Without the flag, the program's process group is
+killed when it exits: the response stays a success, and rmb-peer status warns. A timeout kills children in both cases.
 
 With --stream, a caller that accepts a stream (rmb-peer call --stream) gets the output as it appears, without a size
 limit, as application/octet-stream unless --schema is given. --timeout then limits the time without output. The program
@@ -235,6 +245,19 @@ def build_parser() -> argparse.ArgumentParser:
         "also repeats a POST)",
     )
     parser.add_argument(
+        "--retry-exit-codes",
+        metavar="CODE,...",
+        type=list_type(lambda text: read_integer(text, 1, 255)),
+        action="extend",
+        default=[],
+        help="retry the request later if the program exits with one of these codes (default: an error is final)",
+    )
+    parser.add_argument(
+        "--keep-children",
+        action="store_true",
+        help="let the program's children finish, instead of killing them when it exits; recommended for scripts",
+    )
+    parser.add_argument(
         "--lease",
         metavar="SECONDS",
         type=flag_type(read_duration, LEASE_S_MIN, LEASE_S_MAX),
@@ -267,6 +290,9 @@ def parse_arguments(
     for name in _HTTP_ONLY:
         if getattr(arguments, name) and arguments.http is None:
             parser.error(f"--{name.replace('_', '-')} needs --http")
+    for name in _PROGRAM_ONLY:
+        if getattr(arguments, name) and not program:
+            parser.error(f"--{name.replace('_', '-')} needs a program")
     for name in ("connections_max", "drain"):
         if getattr(arguments, name) and arguments.tcp is None and arguments.http is None:
             parser.error(f"--{name.replace('_', '-')} needs --tcp or --http")
@@ -379,15 +405,19 @@ def _tcp_service(arguments: argparse.Namespace, counts: "RequestCounts") -> "Tcp
 
 def _program_service(arguments: argparse.Namespace, program: list[str], counts: "RequestCounts") -> "Service":
     from rmb_peer.commands.serving.handler import ProgramHandler
-    from rmb_peer.sdk.service import Service
+    from rmb_peer.commands.serving.service import ProgramService
+    from rmb_peer.runtime.open_files import raise_open_files
 
-    service = Service(arguments.redis, lease_s=arguments.lease, retries=arguments.retries)
+    if arguments.workers > _MANY_WORKERS:
+        raise_open_files()
     handler = ProgramHandler(
         program, arguments.timeout, arguments.output_max, arguments.schema, arguments.pass_variable, arguments.stream,
-        counts=counts,
+        counts=counts, retry_exit_codes=tuple(arguments.retry_exit_codes), keeps_children=arguments.keep_children,
     )  # fmt: skip
-    service.add(arguments.command, handler, concurrency=arguments.workers, description=arguments.description)
-    return service
+    return ProgramService(
+        arguments.redis, arguments.command, handler, workers=arguments.workers, lease_s=arguments.lease,
+        retries=arguments.retries, description=arguments.description,
+    )  # fmt: skip
 
 
 def _serve(arguments: argparse.Namespace, program: list[str]) -> int:

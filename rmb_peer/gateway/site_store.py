@@ -18,6 +18,7 @@ from rmb_peer.embedded.disk_space import disk_problems
 from rmb_peer.embedded.left_behind import left_behind
 from rmb_peer.embedded.valkey import FSYNC_NOT_APPLIED, EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.monitoring.served_programs import ServedPrograms
 from rmb_peer.gateway.monitoring.status import StatusCollector
 from rmb_peer.gateway.monitoring.unserved_logins import UnservedLogins
 from rmb_peer.gateway.receiving.waiting_requests import WaitingRequests
@@ -116,6 +117,9 @@ class SiteStore:
             logins = UnservedLogins(queues.call)
             collector.refreshers.append(logins.refresh)
             collector.problem_sources.append(logins.problems)
+        programs = ServedPrograms(queues.call)
+        collector.refreshers.append(programs.refresh)
+        collector.problem_sources.append(programs.problems)
         return collector
 
     async def older_gateway(self) -> AnotherGateway | None:

@@ -19,6 +19,7 @@ from redis.asyncio import Redis
 from rmb_peer.cli import main
 from rmb_peer.commands.serving.handler import ProgramHandler
 from rmb_peer.embedded.valkey import EmbeddedValkey
+from rmb_peer.queues import killed_children
 from rmb_peer.sdk import Payload, Request
 from tests.support.ports import CLOSED
 from tests.support.processes import background, exit_code, run_peer, start_peer, with_constants
@@ -90,7 +91,7 @@ async def test_the_program_sees_who_asks_but_not_our_secret(redis_url: str, redi
         made = await ask(redis, request(tag="t\0ä", shm="text/plain"))
         assert json.loads(data(made)) == {
             "RMB_SRC": "7:web", "RMB_CMD": "x", "RMB_REF": "u-1", "RMB_TAG": "tä", "RMB_SCHEMA": "text/plain",
-            "RMB_SRC_NAME": "",
+            "RMB_SRC_NAME": "", "RMB_ATTEMPT": "1",
         }  # fmt: skip
         made = await ask(redis, request(src_name="lisbon"))
         assert json.loads(data(made))["RMB_SRC_NAME"] == "lisbon"
@@ -137,8 +138,10 @@ async def test_a_failing_program_becomes_an_error(
 ) -> None:
     """Exit codes and the end of standard error reach the asker; ours are codes as in HTTP."""
     timeout_s = 0.2 if error[0] == 504 else NEVER_S
-    async with serving(redis_url, "--output-max", "1001", "--timeout", str(timeout_s), "--", *PYTHON, code):
+    async with serving(redis_url, "--output-max", "1001", "--timeout", str(timeout_s), "--", *PYTHON, code) as process:
         made = await ask(redis, request())
+        line = json.loads(await asyncio.wait_for(process.stderr.readline(), PATIENCE_S))
+        assert (line["event"], line["code"], line["reason"]) == ("the program failed", *error)
         assert (made["err"], made["dat"], made["shm"]) == ({"code": error[0], "message": error[1]}, "", None)
         assert (made["ref"], made["dst"]) == ("u-1", "7:web")
 
@@ -151,18 +154,36 @@ async def test_output_at_the_limit_is_an_answer(redis_url: str, redis: Redis) ->
 
 
 @pytest.mark.slow
-async def test_a_program_that_vanishes_is_an_error(tmp_path: Path, redis_url: str, redis: Redis) -> None:
-    """A program that can no longer be started gives an error to the asker, and the service goes on."""
+async def test_a_request_waits_for_a_program_that_has_vanished(tmp_path: Path, redis_url: str, redis: Redis) -> None:
     program = tmp_path / "program"
     program.write_text("#!/bin/sh\necho 1\n")
     program.chmod(0o700)
-    async with serving(redis_url, "--", str(program)):
+    async with serving(redis_url, "--", str(program)) as process:
         assert data(await ask(redis, request())) == b"1\n"
         program.rename(tmp_path / "away")
-        error = (await ask(redis, request()))["err"]
-        assert (error["code"], "cannot start" in error["message"]) == (500, True)
+        await redis.lpush("msgbus.x", json.dumps(request(exp=3600)))
+        assert b"cannot start" in await asyncio.wait_for(process.stderr.readline(), PATIENCE_S)
         (tmp_path / "away").rename(program)
-        assert data(await ask(redis, request())) == b"1\n"
+        assert data(await answer(redis)) == b"1\n"
+
+
+@pytest.mark.slow
+async def test_only_the_named_exit_codes_are_retried(redis_url: str, redis: Redis) -> None:
+    script = 'echo "attempt $RMB_ATTEMPT" >&2; [ "$RMB_ATTEMPT" = 2 ] && exit 3; eval "$(cat)"'
+    async with serving(redis_url, "--retry-exit-codes", "9,75", "--", "sh", "-c", script):
+        assert (await ask(redis, request(b"exit 75", exp=3600)))["err"] == {"code": 3, "message": "attempt 2"}
+        assert (await ask(redis, request(b"kill -9 $$")))["err"]["code"] == 500
+        assert (await last_attempt(redis, b"exit 75"))["err"] == {"code": 75, "message": "attempt 1"}
+
+
+async def last_attempt(redis: Redis, payload: bytes = b"") -> dict[str, Any]:
+    """Ask with too little time for a retry, and again if a slow machine lets the request expire."""
+
+    async def in_time():
+        made = await ask(redis, request(payload, exp=3))
+        return made["err"]["code"] != 102 and made
+
+    return await until(in_time)
 
 
 @pytest.mark.slow
@@ -174,7 +195,7 @@ async def test_the_asker_hears_why_a_script_cannot_be_started(tmp_path: Path, re
     reason = "it has Windows line endings, so {}\\r is looked up: save it with Unix line endings"
     async with serving(redis_url, "--", str(program)):
         program.write_bytes(b"#!/bin/sh\r\necho 1\r\n")
-        error = (await ask(redis, request()))["err"]
+        error = (await last_attempt(redis))["err"]
         assert error == {"code": 500, "message": f"cannot start {program}: {reason.format('/bin/sh')}"}
         program.write_bytes(b"#!/usr/bin/env sh\r\necho 1\r\n")
         error = (await ask(redis, request()))["err"]
@@ -218,11 +239,48 @@ async def test_the_output_for_a_one_way_message_has_no_size_limit(redis_url: str
         assert (await ask(redis, request(one_way=True)))["err"] is None
 
 
+@pytest.mark.slow
+async def test_killed_children_are_recorded_until_serve_keeps_them(tmp_path, redis_url, redis) -> None:
+    async def recorded():
+        return await killed_children.recent(redis.execute_command)
+
+    await redis.zadd(killed_children.KEY, {"long ago": 1})
+    async with serving(redis_url, "--", "sh", "-c", "sleep 300 &"):
+        await ask(redis, request())
+        await until(recorded, equals=["x"])
+    late = "while kill -0 $$; do sleep 0.01; done; echo late"
+    job = "until [ -e go ]; do sleep 0.01; done; touch done"
+    script = f"cd {tmp_path}; ({late}) & ({job}) >log 2>&1 &"
+    async with serving(redis_url, "--keep-children", "--", "sh", "-c", script):
+        made = await ask(redis, request())
+        (tmp_path / "go").touch()
+        assert data(made) == b"late\n"
+        await until((tmp_path / "done").exists)
+        await until(recorded, equals=[])
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="needs F_SETSIG")
+async def test_children_end_when_serve_is_killed(tmp_path, redis_url, redis) -> None:
+    (pid := tmp_path / "pid").touch()
+    async with serving(redis_url, "--", "sh", "-c", f"cat; sleep 300 & echo $! >{pid}; wait") as process:
+        await redis.lpush("msgbus.x", json.dumps(request()))
+        child = int(await until(pid.read_text))
+        process.kill()
+        await until(lambda: not _runs(child))
+
+
+@pytest.mark.slow
+async def test_a_request_that_keeps_the_program_from_starting_is_not_retried(redis_url, redis) -> None:
+    async with serving(redis_url, "--", "cat"):
+        assert (await ask(redis, request(tag="x" * 2**22, exp=3600)))["err"]["code"] == 500
+
+
 def _runs(pid: int) -> bool:
     """Whether a process is there and no zombie."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except FileNotFoundError:
+    except (FileNotFoundError, ProcessLookupError):
         return False
 
 
@@ -368,6 +426,8 @@ async def test_it_waits_for_a_redis_that_is_not_there_yet_and_can_be_stopped() -
         (["x", "--workers", "257", "--", "cat"], "from 1 to 256"),
         (["x", "--output-max", "99999999999", "--", "cat"], "expected a size"),
         (["x", "--timeout", "inf", "--", "cat"], "expected seconds"),
+        (["x", "--retry-exit-codes", "75,0", "--", "cat"], "from 1 to 255"),
+        (["x", "--keep-children", "--tcp", "1"], "needs a program"),
         (["x", "cat", "--", "cat"], "unrecognized arguments"),
     ],
 )

@@ -34,7 +34,7 @@ from rmb_peer.inspection.health import LISTED_MAX, site_problems
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.monitoring.status_page import routes
 from rmb_peer.protocol.twin import WorkingKey
-from rmb_peer.queues import keys
+from rmb_peer.queues import keys, killed_children
 from rmb_peer.registry.opening import open_tfchain
 from rmb_peer.runtime.problems import Problem, Severity
 from rmb_peer.store.lease_members import members_key
@@ -185,6 +185,11 @@ def old_outbox_entry(site):
     site.undo.callback(site.redis.delete, keys.OUTBOX)
 
 
+def children_killed(site):
+    site.redis.zadd(killed_children.KEY, {"export": site.redis.time()[0]})
+    site.undo.callback(site.redis.delete, killed_children.KEY)
+
+
 def failing_standby(site):
     stores(members_key(keys.STANDBY), {"other": f'{site.redis.time()[0] + 3600}000 {{"problem": "no relay"}}'})(site)
 
@@ -269,6 +274,7 @@ CAUSES = {
     "relay_disconnected": disconnected,
     "relays_not_followed": returns("collector.relays_problem", "the record is fixed"),
     "reload_rejected": sets("gateway.reloads.failure", "no such setting"),
+    "service_children_killed": children_killed,
     "service_stuck": old_requests,
     "service_too_slow": method_returns(WaitingRequests, "unserved", ["audit"]),
     "session_unsafe": returns("endpoint.gate.session_problems", TEXTS),

@@ -27,8 +27,8 @@ def environment_for(request: Request, base: Mapping[bytes, bytes], kept: Collect
         kept: names of secret variables to pass on anyway.
 
     Returns:
-        `base` plus RMB_SRC, RMB_SRC_NAME, RMB_CMD, RMB_REF, RMB_TAG and RMB_SCHEMA; absent optional values are empty,
-        and NUL bytes are removed. TRACEPARENT is the caller's trace context, if it has one.
+        `base` plus RMB_SRC, RMB_SRC_NAME, RMB_CMD, RMB_REF, RMB_TAG, RMB_SCHEMA and RMB_ATTEMPT; absent optional values
+        are empty, and NUL bytes are removed. TRACEPARENT is the caller's trace context, if it has one.
     """
     fields = {
         "RMB_SRC": request.source,
@@ -37,6 +37,7 @@ def environment_for(request: Request, base: Mapping[bytes, bytes], kept: Collect
         "RMB_REF": request.uid,
         "RMB_TAG": request.tag or "",
         "RMB_SCHEMA": request.schema or "",
+        "RMB_ATTEMPT": str(request.attempt),
     }
     if request.traceparent is not None:
         fields["TRACEPARENT"] = request.traceparent

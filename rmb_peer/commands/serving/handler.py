@@ -4,17 +4,17 @@ import asyncio
 import logging
 import os
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from dataclasses import dataclass, field
 
 from rmb_peer.commands.serving.conversions import environment_for, error_of
-from rmb_peer.commands.serving.program import run_program
+from rmb_peer.commands.serving.program import ProgramEnding, run_program
 from rmb_peer.commands.serving.streamed_output import StreamedOutput
 from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.queues.program_side import BYTES_SCHEMA
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
-from rmb_peer.sdk.errors import TOOK_TOO_LONG, ServiceError
+from rmb_peer.sdk.errors import TOOK_TOO_LONG, RetryLater, ServiceError
 from rmb_peer.sdk.handling import Request
 from rmb_peer.sdk.part_sizes import BulkOutput
 from rmb_peer.sdk.payloads import Payload
@@ -36,6 +36,9 @@ class ProgramHandler:
         stream: send output as it appears, to callers that accept a stream. For them, `timeout_s` limits the time
             without output, and `output_bytes_max` the size of one part.
         counts: where requests are counted.
+        retry_exit_codes: the exit codes after which a request is retried later.
+        keeps_children: let the program's children finish, instead of killing them when it exits.
+        has_cut_off: set whenever children are killed in that way.
     """
 
     program: Sequence[str]
@@ -45,12 +48,16 @@ class ProgramHandler:
     variables: Sequence[str] = ()
     stream: bool = False
     counts: RequestCounts = field(default_factory=RequestCounts, kw_only=True, compare=False)
+    retry_exit_codes: Collection[int] = field(default=(), kw_only=True)
+    keeps_children: bool = field(default=False, kw_only=True)
+    has_cut_off: asyncio.Event = field(default_factory=asyncio.Event, init=False, compare=False)
 
     async def __call__(self, request: Request) -> Payload | AsyncIterator[Payload]:
         """Run the program for `request` and return its output. Cancelling kills the program.
 
         Raises:
             ServiceError: the program failed.
+            RetryLater: it could not be started, or has exited with one of `retry_exit_codes`.
         """
         if self.stream and request.stream:
             return self._parts(request)
@@ -61,7 +68,7 @@ class ProgramHandler:
         running = asyncio.create_task(self._run(request, output))
         running.add_done_callback(lambda _: output.end())
         try:
-            while part := await self._next_part(output):
+            while part := await self._next_part(request, output):
                 kind = BulkOutput if output.is_bulk else Payload
                 yield kind(part, self.schema or BYTES_SCHEMA)
             await running
@@ -69,13 +76,14 @@ class ProgramHandler:
             await end_tasks([running])
             await asyncio.gather(running, return_exceptions=True)  # retrieves an error that no caller waits for
 
-    async def _next_part(self, output: StreamedOutput) -> bytes:
+    async def _next_part(self, request: Request, output: StreamedOutput) -> bytes:
         try:
             async with asyncio.timeout(self.timeout_s):
                 return await output.read()
         except TimeoutError:
-            self.counts.errors[TOOK_TOO_LONG] += 1
-            raise ServiceError(TOOK_TOO_LONG, f"the program wrote nothing for {self.timeout_s:g} s") from None
+            text = f"the program wrote nothing for {self.timeout_s:g} s"
+            self._report_failure(request, TOOK_TOO_LONG, text)
+            raise ServiceError(TOOK_TOO_LONG, text) from None
 
     async def _run(self, request: Request, streamed: StreamedOutput | None) -> Payload:
         event(_LOG, logging.DEBUG, "program started", uid=request.uid, source=request.source)
@@ -89,6 +97,7 @@ class ProgramHandler:
                 output_bytes_max=None if request.one_way else self.output_bytes_max,
                 streamed=streamed,
                 on_cut_off=lambda: self._report_cut_off(request),
+                keeps_children=self.keeps_children,
             )
         ms = round((time.monotonic() - begin) * 1000, 3)
         event(
@@ -96,13 +105,24 @@ class ProgramHandler:
             bytes=len(result.output),
         )  # fmt: skip
         error = error_of(result)
-        if error is not None:
-            self.counts.errors[error[0]] += 1
-            raise ServiceError(*error)
-        return Payload(result.output, self.schema)
+        if error is None:
+            return Payload(result.output, self.schema)
+        code, text = error
+        self._report_failure(request, code, text)
+        if result.may_start_later or (result.ending is ProgramEnding.EXITED and code in self.retry_exit_codes):
+            raise RetryLater(text) from ServiceError(code, text)
+        raise ServiceError(code, text)
+
+    def _report_failure(self, request: Request, code: int, text: str) -> None:
+        self.counts.errors[code] += 1
+        event(
+            _LOG, logging.WARNING, "the program failed", command=request.command, uid=request.uid,
+            source=request.source, attempt=request.attempt, code=code, reason=text,
+        )  # fmt: skip
 
     def _report_cut_off(self, request: Request) -> None:
         self.counts.cut_off += 1
+        self.has_cut_off.set()
         text = "the program exited before its children; they were killed, so their output may be incomplete"
-        advice = "`wait` for them in the program, and use `{ ...; } | tee` instead of `exec > >(tee)`"
+        advice = "add --keep-children, or `wait` for them in the program"
         event(_LOG, logging.WARNING, text, uid=request.uid, advice=advice)

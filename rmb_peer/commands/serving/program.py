@@ -1,6 +1,7 @@
 """Execution of the program that handles a request, with limits on time and output size."""
 
 import asyncio
+import errno
 import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -39,12 +40,14 @@ class Result:
         code: the exit code or signal number; 0 if neither applies.
         output: standard output; incomplete unless the program exited by itself.
         complaint: the end of standard error, or why the program did not start.
+        may_start_later: the program did not start, and the request is not the reason.
     """
 
     ending: ProgramEnding
     code: int
     output: bytes
     complaint: str
+    may_start_later: bool = False
 
 
 async def run_program(
@@ -56,6 +59,7 @@ async def run_program(
     output_bytes_max: int | None,
     streamed: StreamedOutput | None = None,
     on_cut_off: Callable[[], object] = lambda: None,
+    keeps_children: bool = False,
 ) -> Result:
     """Run `program` without a shell.
 
@@ -69,6 +73,7 @@ async def run_program(
         output_bytes_max: maximum size of standard output; `None` discards it.
         streamed: receives standard output as it appears, instead of the result. Its total size is then not limited.
         on_cut_off: called if the program exits before its children.
+        keeps_children: kill nothing when the program exits, and wait until its children have closed its outputs.
 
     Returns:
         the result. A failure of the program is a result, not an exception.
@@ -101,6 +106,7 @@ async def run_program(
                 payload=payload,
                 stop=too_large,
                 ends_with_us=True,
+                may_leave_children=keeps_children,
                 attach=None if streamed is None else streamed.attach,
                 on_cut_off=on_cut_off,
             )
@@ -108,7 +114,8 @@ async def run_program(
         ending = ProgramEnding.TIMED_OUT
     except (OSError, ValueError) as error:  # ValueError: a NUL in an argument
         reason = _obstacle(program[0], environment) or str(error)
-        return Result(ProgramEnding.NOT_STARTED, 0, b"", f"cannot start {program[0]}: {reason}")
+        may_start_later = isinstance(error, OSError) and error.errno != errno.E2BIG
+        return Result(ProgramEnding.NOT_STARTED, 0, b"", f"cannot start {program[0]}: {reason}", may_start_later)
     if too_large.is_set():
         ending = ProgramEnding.OUTPUT_TOO_LARGE
         code = 0

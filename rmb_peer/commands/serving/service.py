@@ -1,0 +1,72 @@
+"""The service that runs a program, and tells the gateway's status when it has killed that program's children."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
+
+from rmb_peer.commands.serving.handler import ProgramHandler
+from rmb_peer.queues import killed_children
+from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.sdk.errors import ServiceError
+from rmb_peer.sdk.handling import Command, HandlerResult, Request
+from rmb_peer.sdk.service import Service
+from rmb_peer.sdk.stream_handlers import PartSink
+from rmb_peer.store.full import Call
+from rmb_peer.store.library import AWAY, open_redis
+
+PAUSE_S = 10.0
+"""Seconds between two writes of the record, and the time limit for one."""
+
+
+class _ProgramCommand(Command):
+    """A command whose last attempt ends with the program's own error code."""
+
+    async def answer(self, request: Request, sink: PartSink | None = None) -> HandlerResult:
+        result = await super().answer(request, sink)
+        cause = result.retry and result.retry.__cause__
+        return replace(result, error=(cause.code, cause.text)) if isinstance(cause, ServiceError) else result
+
+
+class ProgramService(Service):
+    """A service with one command, which a program handles."""
+
+    def __init__(
+        self,
+        redis_url: str,
+        command: str,
+        handler: ProgramHandler,
+        *,
+        workers: int,
+        lease_s: float,
+        retries: int,
+        description: str | None,
+    ) -> None:
+        super().__init__(redis_url, lease_s=lease_s, retries=retries)
+        self._commands.add(_ProgramCommand(command, handler, workers, description=description))
+        self._command = command
+        self._has_cut_off = handler.has_cut_off
+
+    async def serve(self) -> None:
+        """Serve until `stop` is called."""
+        reporting = asyncio.create_task(self._report_kills())
+        try:
+            await super().serve()
+        finally:
+            await end_tasks([reporting])
+
+    async def _report_kills(self) -> None:
+        await self._write(killed_children.forget)
+        while True:
+            await self._has_cut_off.wait()
+            self._has_cut_off.clear()
+            await self._write(killed_children.record)
+            await asyncio.sleep(PAUSE_S)
+
+    async def _write(self, change: Callable[[Call, str], Awaitable[None]]) -> None:
+        while True:
+            with suppress(*AWAY):  # the heartbeat reports failures of Redis
+                async with asyncio.timeout(PAUSE_S), open_redis(self._url) as redis:
+                    await change(redis.execute_command, self._command)
+                    return
+            await asyncio.sleep(PAUSE_S)
