@@ -4,6 +4,7 @@ import hashlib
 import os
 import secrets
 import shutil
+import socket
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -13,6 +14,11 @@ from rmb_peer.remaphore.diagnostics import StderrWriter
 
 SKIPPED = b"skipped"
 """The value of a claim for a message that the same relative command has handled in another directory."""
+
+
+def named_scope(destination: bytes, name: str) -> bytes:
+    """Return the scope of the claims that are made with `--name`."""
+    return b"\0".join([b"", destination, os.fsencode(name)])
 
 
 class Claimant:
@@ -28,14 +34,15 @@ class Claimant:
         self._directory = b""
         with suppress(FileNotFoundError):
             self._directory = bytes(Path.cwd())
-        self._reported = {b"", self._directory}
+        self._host_and_directory = os.fsencode(socket.gethostname()) + b":" + self._directory
+        self._reported = {b"", self._directory, self._host_and_directory}
 
-    def new_mark(self) -> bytes:
+    def new_mark(self, *, with_host: bool = False) -> bytes:
         """Return the value of a claim: a random word, by which a retry knows its own, and the working directory."""
-        return secrets.token_hex(8).encode() + b" " + self._directory
+        return secrets.token_hex(8).encode() + b" " + (self._host_and_directory if with_host else self._directory)
 
     def scopes(self, verb: bytes) -> tuple[bytes, bytes]:
-        """Return the two scopes under which to claim a message, in that order.
+        """Return the two scopes under which a receiver without `--name` claims a message, in that order.
 
         The first outlasts an edit of `-v`, or of how a path is written. The second outlasts a change of directory or
         `PATH`, and is the only one up to version 0.5.
@@ -62,5 +69,5 @@ class Claimant:
             self._reported.add(directory)
             self._notes.log(
                 f"Skipping the messages that this command has handled in {os.fsdecode(directory)!r}: "
-                "if that is another receiver, give each the absolute path of its own script, which then gets them"
+                "if that is another receiver, give each a --name of its own"
             )

@@ -36,9 +36,9 @@ _EXAMPLES = {
         "remaphore -v deploy ./deploy.sh             run a script for each message",
         "remaphore -r -t 30s -v deploy version 7     send a request, and print the responses",
         "remaphore -s --durable -u upload_done       send a signal, and keep it for late receivers",
-        "remaphore --durable -u upload_done -t 1h    wait for that signal",
+        "remaphore --durable --name download -u upload_done -t 1h    wait for that signal, and use it up",
     ),
-    "wait": ("remaphore wait -u ready --count 5 --of 8",),
+    "wait": ("remaphore wait --name start -u ready --count 5 --of 8",),
     "lock": ("remaphore lock nightly --lease 30s -- ./backup.sh", "remaphore lock nightly -n -- ./backup.sh"),
     "keys": ("remaphore keys new -D com.example.us.left -v ping,deploy",),
     "check": ("remaphore check",),
@@ -230,6 +230,7 @@ def _receive(chosen: options.Main, settings: Settings, notes: StderrWriter) -> i
             command=chosen.flags.arguments,
             timeout_ns=chosen.flags.number("t"),
             retention_ns=chosen.retention_ns,
+            name=chosen.flags.text("name"),
         )
         return receive(what, Dialer(urls, settings.credentials), notes)
 
@@ -250,6 +251,7 @@ def _wait(argv: Sequence[str], notes: StderrWriter) -> int:
     try:
         options.check_destination_flags(flags)
         options.check_retention(flags)
+        options.check_name(flags)
         count = read_count(flags.text("count"))
     except options.BadOptions as error:
         _usage_error(notes, str(error))
@@ -268,7 +270,9 @@ def _wait(argv: Sequence[str], notes: StderrWriter) -> int:
         from rmb_peer.remaphore.waiting import WaitOptions, wait
 
         subject = subjects.check_subject(subjects.subject(settings.subject, flags.text("S")), wildcards=True)
-        what = WaitOptions(settings, passing, subject, quorum, flags.number("t"), flags.number("retention"))
+        what = WaitOptions(
+            settings, passing, subject, quorum, flags.number("t"), flags.number("retention"), name=flags.text("name")
+        )
         return wait(what, Dialer(urls, settings.credentials), notes)
 
     return _run(notes, settings, start)
@@ -287,13 +291,18 @@ def _lock(argv: Sequence[str], notes: StderrWriter) -> int:
     lease_s, rest = divmod(flags.number("lease"), durations.NS_PER_S)
     if rest or not lease.LEASE_S_MIN <= lease_s <= lease.LEASE_S_MAX:
         _usage_error(notes, f"--lease takes whole seconds, from {lease.LEASE_S_MIN}s to {lease.LEASE_S_MAX}s")
+    grace_s = durations.seconds(flags.number("grace"))
+    if grace_s < 0:
+        _usage_error(notes, "--grace must not be negative")
     settings, _ = _settings(flags.text("c"), notes, print_warnings=False)
 
     def start(urls: list[str]) -> Coroutine[Any, Any, int]:
         from rmb_peer.remaphore.links import Dialer
         from rmb_peer.remaphore.locking import LockOptions, lock
 
-        what = LockOptions(settings, name, lease_s, flags.number("t"), flags.arguments, waits=not flags.on("n"))
+        what = LockOptions(
+            settings, name, lease_s, flags.number("t"), flags.arguments, waits=not flags.on("n"), grace_s=grace_s
+        )
         return lock(what, Dialer(urls, settings.credentials), notes)
 
     return _run(notes, settings, start)

@@ -3,6 +3,7 @@
 import sys
 import time
 
+from rmb_peer.remaphore.core import durations
 from rmb_peer.remaphore.core.text import to_bytes, without_controls
 
 
@@ -15,6 +16,11 @@ class StderrWriter:
     def log(self, text: str | bytes) -> None:
         """Write a log line, prefixed with the local time."""
         self._write(time.strftime("%Y/%m/%d %H:%M:%S "), text)
+
+    def log_age(self, sent_ns: int) -> None:
+        """Log the age of a signal that ends a wait, from one hour on: it may have been meant for an earlier run."""
+        if (hours := int(durations.seconds(time.time_ns() - sent_ns) // 3600)) > 0:
+            self.log(f"Using a signal that was sent {hours}h ago; --retention limits how far to look back")
 
     def error(self, text: str | bytes) -> None:
         """Write a fatal error as `<program>: ERROR: <text>`."""

@@ -324,9 +324,19 @@ class DurableMessages:
             with suppress(nats.js.errors.KeyWrongLastSequenceError):
                 await self._write_claim(lambda: self._bucket.create(key, mark))
                 return None
-            with suppress(nats.js.errors.KeyNotFoundError):  # released meanwhile, or not yet replicated
-                earlier = (await ask(self._connection, self._bucket.get(key))).value or b""
+            earlier = await self.read_claim(scope, encoded)
+            if earlier is not None:  # otherwise released meanwhile, or not yet replicated
                 return None if mark and earlier == mark else earlier
+
+    async def read_claim(self, scope: bytes, claimed: bytes) -> bytes | None:
+        """Return the value of a claim, or `None` if there is none. Raises the errors of `ask`."""
+        with suppress(nats.js.errors.KeyNotFoundError):
+            return (await ask(self._connection, self._bucket.get(subjects.claim_key(scope, claimed)))).value or b""
+        return None
+
+    async def replace_claim(self, scope: bytes, claimed: bytes, value: bytes) -> None:
+        """Set the value of a claim, whether or not it exists. Raises the errors of `ask`."""
+        await self._write_claim(lambda: self._bucket.put(subjects.claim_key(scope, claimed), value))
 
     async def release(self, scope: bytes, encoded: bytes, mark: bytes) -> None:
         """Undo the `claim` with these arguments, if it succeeded. Raises the same errors."""

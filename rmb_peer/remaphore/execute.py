@@ -45,6 +45,7 @@ async def run(
     stop: asyncio.Event,
     *,
     captures: bool = True,
+    may_finish: bool = False,
 ) -> ProgramResult:
     """Run a command in a new session with empty stdin, and capture its output.
 
@@ -56,6 +57,7 @@ async def run(
         keep_bytes: the maximum output to keep.
         stop: when set, the command and its descendants are killed.
         captures: if false, discard the output, and return as soon as the command exits.
+        may_finish: `stop` kills nothing; it only ends the wait for output after the command has exited.
 
     Returns:
         the result, also if the command could not be started.
@@ -78,10 +80,16 @@ async def run(
     try:
         if captures:
             code = await programs.run(
-                argv, environment, keep, stop=stop, executable=executable, may_leave_children=True
+                argv,
+                environment,
+                keep,
+                stop=stop,
+                executable=executable,
+                may_leave_children=True,
+                may_finish=may_finish,
             )
         else:
-            code = await _run_without_output(argv, environment, executable, stop)
+            code = await _run_without_output(argv, environment, executable, asyncio.Event() if may_finish else stop)
     except ValueError:
         return ProgramResult(NOT_RUN, failure="exec: environment variable contains NUL")
     except OSError as error:

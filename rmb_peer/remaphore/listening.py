@@ -4,15 +4,17 @@ With `--durable`, the receiver also gets the messages that senders stored in Jet
 """
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
 from rmb_peer.remaphore.core.filters import Filter
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.diagnostics import StderrWriter
-from rmb_peer.remaphore.durable import DurableMessages, despite_election
+from rmb_peer.remaphore.durable import DurableMessages, T, despite_election
 from rmb_peer.remaphore.intake import Intake
 from rmb_peer.remaphore.links import Connection, Denied, Dialer, LinkError, Lost
+from rmb_peer.runtime.tasks import is_set_within
 
 AGAIN_S = 2.0
 """Seconds before a receiver retries JetStream, or a command that could not start. Each attempt is logged."""
@@ -138,6 +140,23 @@ class Listener:
         """Close the current connection, so that `run` opens the bucket again, perhaps on another server."""
         if self._connection is not None:
             await self._connection.close()
+
+    async def confirmed(self, stop: asyncio.Event, call: Callable[..., Awaitable[T]], *arguments: bytes) -> T:
+        """Call a method of `DurableMessages` until the server confirms it. Raise `LinkError` if stopped before."""
+        while True:
+            try:
+                return await call(self.kept, *arguments)
+            except Denied:
+                raise
+            except Lost:
+                pass  # `run` reports it
+            except LinkError as error:
+                self._notes.log(f"Waiting for NATS: {error}")
+                await self.reconnect()
+            if await is_set_within(stop, AGAIN_S):
+                raise LinkError(
+                    "stopped before NATS confirmed a claim: if the next start skips a message, send it again"
+                )
 
     async def connection(self) -> Connection:
         """Return this subscription's current NATS connection, waiting for a reconnect if it is down."""

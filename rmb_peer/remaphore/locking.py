@@ -29,6 +29,7 @@ from rmb_peer.remaphore.core.text import to_text
 from rmb_peer.remaphore.diagnostics import StderrWriter
 from rmb_peer.remaphore.durable import ELECTION_S, JETSTREAM_S, REPLICAS, ask, knows_message_ttl, open_bucket
 from rmb_peer.remaphore.links import Connection, Denied, Dialer, LinkError, Lost, Unanswered
+from rmb_peer.remaphore.options import DEFAULT_GRACE_NS
 from rmb_peer.remaphore.supervised import Supervised
 from rmb_peer.remaphore.timeouts import RunDeadlines
 from rmb_peer.runtime.former_names import keep_former_names
@@ -68,6 +69,7 @@ class LockOptions:
 
     `lease_s` is how long the lock stays held without renewal. `timeout_ns` is how long to wait for the lock.
     Without `waits`, it limits only the time to find out whether the lock is free.
+    `grace_s` is how long the children of an interrupted program may outlive it.
     """
 
     settings: Settings
@@ -76,6 +78,7 @@ class LockOptions:
     timeout_ns: int
     command: Sequence[str]
     waits: bool = field(default=True, kw_only=True)
+    grace_s: float = field(default=DEFAULT_GRACE_NS / durations.NS_PER_S, kw_only=True)
 
 
 class Lock:
@@ -150,6 +153,11 @@ class Lock:
             return False, 0, "an unknown holder (its entry cannot be read)"
 
     # --- acquiring ---------------------------------------------------------------------------------------------------
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether NATS has named another holder, and is still connected."""
+        return self._holder_reported and self._connection is not None and not self._connection.lost.done()
 
     async def acquire(self) -> Lease:
         """Wait until the lock is acquired, and return its lease. The caller must set a timeout.
@@ -302,10 +310,10 @@ async def lock(what: LockOptions, dialer: Dialer, notes: StderrWriter) -> int:
         except TimeoutError:
             if held.failure is not None:
                 raise held.failure from None
-            if not what.waits:
+            if not held.is_busy:
                 text = f"no NATS server said in time whether lock {what.name} is free"
                 raise LinkError(dialer.with_failure(text)) from None
-            notes.say(dialer.with_failure(f"lock {what.name} was not free in time"))
+            notes.say(f"lock {what.name} was not free in time")
             return EXIT_NOT_ACQUIRED
         try:
             return await _run(what, program, held, lease, notes)
@@ -321,7 +329,7 @@ async def _run(what: LockOptions, path: str, held: Lock, lease: Lease, notes: St
         "REMAPHORE_LOCK_TOKEN": str(held.revision),
         "REMAPHORE_LOCK_LEASE": durations.show(what.lease_s * durations.NS_PER_S),
     }
-    program = Supervised()
+    program = Supervised(what.grace_s)
     try:
         async with program.running(path, what.command, os.environ | variables, lease.kill_s):
             why = await _hold(held, lease, program)
@@ -331,6 +339,8 @@ async def _run(what: LockOptions, path: str, held: Lock, lease: Lease, notes: St
     if why or program.expired:
         held.revision = 0  # nothing to release
         raise LinkError(f"lock {what.name} is lost: {why or _NOT_RENEWED}; the command was stopped")
+    if program.has_killed_children:
+        notes.say(f"children of the command were killed {what.grace_s:g}s after it ended: allow more with --grace")
     if program.error:
         notes.error(f"{what.command[0]}: {program.error}")
     return program.ended.result()

@@ -17,6 +17,7 @@ from rmb_peer.remaphore.core.text import to_bytes
 DEFAULT_VERB = "ping"
 DEFAULT_DESTINATION = "**"
 DEFAULT_LEASE_NS = 30 * durations.NS_PER_S
+DEFAULT_GRACE_NS = 5 * durations.NS_PER_S
 
 _CONFIG = Flag("c", "string", "Path to config file", DEFAULT_PATH)
 _SUBJECT = Flag("S", "string", "Subject to communicate on")
@@ -40,6 +41,7 @@ MAIN: Sequence[Flag] = (
     _ANY_DESTINATION,
     _DESTINATION,
     Flag("durable", "switch", "Keep the message for late receivers, or look for kept ones (needs JetStream)"),
+    Flag("name", "string", "Name of a --durable receiver: it gets each message once, and -t lets its command finish"),
     _RETENTION,
 )
 
@@ -52,6 +54,7 @@ WAIT: Sequence[Flag] = (
     _DESTINATION,
     _ANY_DESTINATION,
     Flag("v", "string", "-v <verb>[,verb...]: Verb that counts; empty means any"),
+    Flag("name", "string", "Name of this barrier: the signals that open it do not count for its next wait"),
     Flag("count", "string", "How many peers must have sent: a number, all, or any", "all"),
     Flag("of", "whole", "How many peers there must be; fails if the configuration knows more or fewer"),
     Flag("peers", "string", "Which peers count, as a destination pattern", DEFAULT_DESTINATION),
@@ -62,6 +65,7 @@ LOCK: Sequence[Flag] = (
     Flag("t", "duration", "How long to wait for the lock; 0 means no limit"),
     Flag("n", "switch", "Exit with code 1 instead of waiting if the lock is held"),
     Flag("lease", "duration", "How soon the lock of a dead holder is free again", DEFAULT_LEASE_NS),
+    Flag("grace", "duration", "After a signal, how long children may outlive the command", DEFAULT_GRACE_NS),
 )
 
 KEYS: Sequence[Flag] = (
@@ -148,8 +152,17 @@ def main_options(flags: Parsed) -> Main:
         raise BadOptions("--durable needs -u or -v when receiving: otherwise everything that is kept would be handled")
     if flags.number("retention") and not flags.on("durable"):
         raise BadOptions("--retention needs --durable")
+    if "name" in flags.given and (options.sends or not flags.on("durable")):
+        raise BadOptions("--name is for receivers with --durable")
     check_retention(flags)
+    check_name(flags)
     return options
+
+
+def check_name(flags: Parsed) -> None:
+    """Raise `BadOptions` if `--name` is given but empty, as with an unset shell variable."""
+    if "name" in flags.given and not flags.text("name"):
+        raise BadOptions("--name must not be empty")
 
 
 def check_destination_flags(flags: Parsed) -> None:

@@ -11,10 +11,10 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from rmb_peer.remaphore import execute
-from rmb_peer.remaphore.claimant import SKIPPED, Claimant
+from rmb_peer.remaphore.claimant import SKIPPED, Claimant, named_scope
 from rmb_peer.remaphore.core import program, replies, subjects, wire
 from rmb_peer.remaphore.core.envelopes import CannotSign, Refused, sign_reply
 from rmb_peer.remaphore.core.filters import Filter
@@ -23,10 +23,11 @@ from rmb_peer.remaphore.core.wire import Message
 from rmb_peer.remaphore.diagnostics import StderrWriter
 from rmb_peer.remaphore.durable import DurableMessages, T
 from rmb_peer.remaphore.intake import Intake
-from rmb_peer.remaphore.links import FLUSH_S, Denied, Dialer, LinkError, Lost
+from rmb_peer.remaphore.links import FLUSH_S, Dialer, LinkError, Lost
 from rmb_peer.remaphore.listening import AGAIN_S, Listener, until_ready
 from rmb_peer.remaphore.timeouts import RunDeadlines
 from rmb_peer.runtime.former_names import keep_former_names
+from rmb_peer.runtime.signal_copies import without_copies
 from rmb_peer.runtime.tasks import TaskSet, is_set_within
 
 keep_former_names(__name__)
@@ -61,6 +62,7 @@ class ReceiveOptions:
         command: the command line to run for each message; empty for none.
         retention_ns: the maximum age of messages stored in JetStream to read; 0 for all that are retained; `None`
             (without `--durable`) to read none.
+        name: the name under which to claim messages (`--name`); if empty, the command identifies the receiver.
     """
 
     settings: Settings
@@ -70,6 +72,7 @@ class ReceiveOptions:
     command: Sequence[str]
     timeout_ns: int
     retention_ns: int | None
+    name: str = field(default="", kw_only=True)
 
 
 class Receiver:
@@ -86,7 +89,9 @@ class Receiver:
         self._live_count = 0
         self._live_bytes = 0
         self._reply_tasks: TaskSet[asyncio.Task[None]] = TaskSet()
-        self._claims = what.retention_ns is not None and not what.once  # every run with `once` gets it
+        self._claims = what.retention_ns is not None and (bool(what.name) or not what.once)
+        self._named_scope = named_scope(what.settings.destination, what.name) if what.name else None
+        self._started_ns = time.time_ns()
         self.handled = 0
         self.has_killed_claimed = False
         self.stop = asyncio.Event()
@@ -160,14 +165,20 @@ class Receiver:
             if not self.listener.is_connected:  # once a claim is begun, a signal has to wait for NATS
                 await is_set_within(self.stop, AGAIN_S)
                 continue
-            mark = self._claimant.new_mark()
+            named = self._named_scope
+            mark = self._claimant.new_mark(with_host=bool(named))
             scopes = self._claimant.scopes(message.verb)
-            with self._signals_postponed():
-                if not await self._claim(*scopes, encoded, mark):
+            with self._signals_postponed() as signals:
+                claiming = (
+                    self._claim_by_name(named, message, encoded, mark) if named else self._claim(*scopes, encoded, mark)
+                )
+                if not await claiming:
                     return
-                if not self.stop.is_set() and await self._handle(message, encoded):
+                # Without a command, the work follows exit code 0, which a signal prevents.
+                gives_back = self.stop.is_set() or (signals and not self._command)
+                if not gives_back and await self._handle(message, encoded):
                     return
-                for scope in reversed(scopes):
+                for scope in [named] if named else reversed(scopes):
                     await self._record(DurableMessages.release, scope, encoded, mark)
             await is_set_within(self.stop, AGAIN_S)
 
@@ -186,26 +197,33 @@ class Receiver:
             self._claimant.report_skip(rival)
         return rival is None
 
-    async def _record(self, change: Callable[..., Awaitable[T]], *arguments: bytes) -> T:
-        """Call a method of `DurableMessages` until the server confirms it. Raise `LinkError` if stopped before."""
-        while True:
-            try:
-                return await change(self.listener.kept, *arguments)
-            except Denied:
-                raise
-            except Lost:
-                pass  # the listener reports it
-            except LinkError as error:
-                self._notes.log(f"Waiting for NATS: {error}")
-                await self.listener.reconnect()
-            if await is_set_within(self.stop, AGAIN_S):
-                raise LinkError(
-                    "stopped before NATS confirmed a claim: if the next start skips a message, send it again"
-                )
+    async def _claim_by_name(self, scope: bytes, message: Message, encoded: bytes, mark: bytes) -> bool:
+        """Like `_claim`. What the command handled before it had a name is claimed too, so that it can be edited."""
+        earlier = await self._unnamed_claim(message, encoded)
+        rival = await self._record(DurableMessages.rival_claim, scope, encoded, mark)
+        if skipped := rival or earlier:
+            self._claimant.report_skip(skipped)
+        return rival is None and earlier is None
+
+    async def _unnamed_claim(self, message: Message, encoded: bytes) -> bytes | None:
+        """Return the mark with which this command has claimed a message before it had a name, if it has."""
+        if self._what.once or message.time_ns > self._started_ns:
+            return None  # such a claim is another receiver's
+        for scope in self._claimant.scopes(message.verb):
+            mark = await self._record(DurableMessages.read_claim, scope, encoded)
+            if mark is not None and (mark != SKIPPED or self._claimant.has_relative_path()):
+                return mark
+        return None
+
+    async def _record(self, call: Callable[..., Awaitable[T]], *arguments: bytes) -> T:
+        return await self.listener.confirmed(self.stop, call, *arguments)
 
     @contextmanager
-    def _signals_postponed(self) -> Iterator[None]:
-        """Let a first SIGTERM or SIGINT take effect only after the block. A second one does so at once."""
+    def _signals_postponed(self) -> Iterator[list[int]]:
+        """Let a first SIGTERM or SIGINT take effect only after the block, which gets it in a list.
+
+        A second one does so at once.
+        """
         is_main = threading.current_thread() is threading.main_thread()
         handlers = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT) if is_main}
         handlers = {number: handler for number, handler in handlers.items() if _ends_us(number, handler)}
@@ -216,15 +234,18 @@ class Receiver:
                 signal.signal(number, handler)
 
         def postpone(number: int, _frame: object) -> None:
+            if postponed:
+                restore()
+                signal.raise_signal(number)
+                return
             postponed.append(number)
-            restore()
             text = "Stopping after this message; a second signal stops at once, and it will not run again"
             asyncio.get_running_loop().call_soon_threadsafe(self._notes.log, text)
 
         for number in handlers:
-            signal.signal(number, postpone)
+            signal.signal(number, without_copies(number, postpone))
         try:
-            yield
+            yield postponed
         finally:
             restore()
         if postponed:
@@ -234,6 +255,8 @@ class Receiver:
     async def _handle(self, message: Message, encoded: bytes) -> bool:
         """Run the command and reply. Return false if the message must wait until the command can be started."""
         self._notes.log("Incoming message")
+        if self._what.once and self._what.retention_ns is not None:
+            self._notes.log_age(message.time_ns)
         payload = await self._run(message) if self._command else replies.NO_DATA
         if payload is None:
             return False
@@ -247,16 +270,20 @@ class Receiver:
         matched = self._what.passing.matched_name(message.destination)
         limit = self._reply_bytes_max() if message.wants_reply else 0
         environment = program.environment(message, matched)
-        captures = message.wants_reply or self._what.once
-        outcome = await execute.run(argv, environment, limit, self.stop, captures=captures)
+        captures = message.wants_reply or (self._what.once and not self._what.name)
+        outcome = await execute.run(
+            argv, environment, limit, self.stop, captures=captures, may_finish=bool(self._what.name)
+        )
         self._notes.log(program.log_line(outcome.exit_code, argv))
         if outcome.failure:
             self._notes.log(f"ERROR: {outcome.failure}")
         if outcome.may_start_later and self._claims:
             return None
-        if outcome.exit_code == execute.NOT_RUN and self._claims and self.stop.is_set():
+        if outcome.exit_code == execute.NOT_RUN and self._claims and self.stop.is_set() and not self._what.name:
             self.has_killed_claimed = True
-            self._notes.log("ERROR: -t ended the command, and its message will not run again: send it again")
+            self._notes.log(
+                "ERROR: -t ended the command, and its message will not run again: send it again, and use --name"
+            )
         payload = replies.answer(outcome.exit_code, outcome.output)
         if outcome.left_out or len(payload) > limit > 0:
             head = payload[: limit - replies.CUT_MARK_BYTES_MAX]
@@ -315,11 +342,11 @@ async def receive(what: ReceiveOptions, dialer: Dialer, notes: StderrWriter) -> 
         if not await until_ready(receiver.listener, listening, deadlines.connect_s):
             notes.say(dialer.with_failure("no server was reached in time"))
             return 1
-        left_s = None if deadlines.end_s is None else max(0.0, deadlines.end_s - asyncio.get_running_loop().time())
+        left_s = deadlines.left_s(is_named=bool(what.name))
         await asyncio.wait({listening, working}, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
         if listening.done() and not working.done():
             listening.result()
-        receiver.stop.set()  # kills a running command; its output so far is the reply
+        receiver.stop.set()  # without a name, kills a running command; its output so far is the reply
         await working
     finally:
         for task in (working, listening):

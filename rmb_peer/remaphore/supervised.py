@@ -35,11 +35,14 @@ class Supervised:
             its descendants have ended too.
         error: why the program could not be started; otherwise empty.
         expired: whether the program was killed because the deadline had passed.
+        has_killed_children: whether descendants were killed because they outlived an interrupted program by `grace_s`.
     """
 
     ended: asyncio.Task[int]
 
-    def __init__(self) -> None:
+    def __init__(self, grace_s: float) -> None:
+        self._grace_s = grace_s
+        self.has_killed_children = False
         self.error = ""
         self.expired = False
         self._pid: int | None = None
@@ -63,7 +66,8 @@ class Supervised:
         with self._channel, self._forwarding():
             with theirs:
                 process = await asyncio.create_subprocess_exec(
-                    *(sys.executable, "-I", "-S", supervisor.__file__, str(theirs.fileno()), repr(deadline_s), path),
+                    *(sys.executable, "-I", "-S", supervisor.__file__, str(theirs.fileno())),
+                    *(repr(deadline_s), repr(self._grace_s), path),
                     *command,
                     env=environment,
                     close_fds=False,  # the caller's, as in `3>log`; those that Python opens are not inherited
@@ -130,5 +134,7 @@ class Supervised:
                 self.signal(number)
         elif kind == "error":
             self.error = value
+        elif kind == "killed":
+            self.has_killed_children = True
         else:
             self.expired = True

@@ -1,16 +1,18 @@
 """The parent process of the program that `remaphore lock` runs. It ends that program if `remaphore` cannot.
 
 `supervised.py` starts this file as a script, without site packages, so it imports only the standard library. Its
-arguments are a socket's descriptor, the first deadline, the program's path and its command line.
+arguments are a socket's descriptor, the first deadline, the seconds for which children may outlive an interrupted
+program, the program's path and its command line.
 
 On the socket, `remaphore` sends deadlines in monotonic seconds, one per line. When the latest has passed or the socket
-closes, the program and its descendants are killed. The supervisor sends the lines `pid N`, `error TEXT` and `expired`.
-It exits with the program's exit code, as a shell would report it.
+closes, the program and its descendants are killed. The supervisor sends the lines `pid N`, `error TEXT`, `expired`
+and `killed` (children). It exits with the program's exit code, as a shell would report it.
 
 The program leads a process group, which the supervisor joins so that it sees every signal to that group.
 """
 
 import ctypes
+import errno
 import fcntl
 import os
 import select
@@ -19,9 +21,6 @@ import sys
 import termios
 import time
 from contextlib import suppress
-
-LEFTOVERS_S = 5.0
-"""Seconds between SIGTERM and SIGKILL for the processes that an interrupted program leaves behind."""
 
 STOPPING = (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
 
@@ -82,7 +81,8 @@ class _Terminal:
 
 
 class _Supervisor:
-    def __init__(self, channel: int, deadline_s: float) -> None:
+    def __init__(self, channel: int, deadline_s: float, grace_s: float) -> None:
+        self._grace_s = grace_s
         self._channel = channel
         self._deadline_s = deadline_s
         self._unread = b""
@@ -94,7 +94,7 @@ class _Supervisor:
         signal.set_wakeup_fd(wakeup, warn_on_full_buffer=False)
         self._pid = 0
         self._code: int | None = None
-        self._interrupted = False
+        self._interrupted_by: set[int] = set()
         self._wants_terminal = False
         self._resume_until_s = 0.0
 
@@ -114,7 +114,7 @@ class _Supervisor:
                     signal.signal(number, signal.SIG_DFL)
                 signal.pthread_sigmask(signal.SIG_SETMASK, before)
                 if os.read(gate, 1):
-                    os.execv(path, command)  # noqa: S606
+                    _execute(path, command)
             except OSError as error:
                 self._report(f"error {error.strerror}")
             finally:
@@ -135,7 +135,7 @@ class _Supervisor:
         self._wait(0)  # a signal to the group may have ended the program before it was read here
         if self._code is None and self._deadline_s:
             self._report("expired")
-        if self._code is None or self._code < 0 or self._interrupted:
+        if self._code is None or self._code < 0 or self._interrupted_by:
             self._end_all()
         self._terminal.take_back(self._pid)
         code = -signal.SIGKILL if self._code is None else self._code
@@ -158,7 +158,7 @@ class _Supervisor:
             self._deadline_s = max([self._deadline_s, *map(float, lines)]) if received else 0.0
         for number in os.read(self._signals, 4096) if self._signals in ready else b"":
             if number in self._terminating:
-                self._interrupted = True
+                self._interrupted_by.add(number)
                 if self._wants_terminal:  # a stopped process gets no other signal
                     self._signal_group(signal.SIGCONT)
             elif number == signal.SIGTSTP:
@@ -192,18 +192,24 @@ class _Supervisor:
 
     def _end_all(self) -> None:
         """End the program's process group and descendants, and wait until none is left."""
-        kill_s = time.monotonic() + LEFTOVERS_S
+        kill_s = time.monotonic() + self._grace_s
+        is_overdue = False
         if self._is_held():
-            self._signal_all(signal.SIGTERM)
+            # Many services take a second SIGTERM as the order to stop at once.
+            self._signal_all(signal.SIGTERM, skips_group=signal.SIGTERM in self._interrupted_by)
             self._signal_all(signal.SIGCONT)
         while self._reap() or self._signal_group(0):
-            if time.monotonic() >= kill_s or not self._is_held():
+            is_overdue = time.monotonic() >= kill_s
+            if is_overdue or not self._is_held():
                 self._signal_all(signal.SIGKILL)
             self._wait(_POLL_S)
+        if is_overdue:
+            self._report("killed")
 
-    def _signal_all(self, number: int) -> None:
+    def _signal_all(self, number: int, *, skips_group: bool = False) -> None:
         outside = _descendants_outside(self._pid)
-        self._signal_group(number)
+        if not skips_group:
+            self._signal_group(number)
         for pid in outside:
             with suppress(ProcessLookupError, PermissionError):
                 os.kill(pid, number)
@@ -217,6 +223,16 @@ class _Supervisor:
     def _report(self, line: str) -> None:
         with suppress(OSError):  # `remaphore` is gone
             os.write(self._channel, f"{line}\n".encode())
+
+
+def _execute(path: str, command: list[str]) -> None:
+    """Replace this process with the program. Like execvp(3), pass a file without `#!` to the shell."""
+    try:
+        os.execv(path, command)  # noqa: S606
+    except OSError as error:
+        if error.errno != errno.ENOEXEC:
+            raise
+        os.execv("/bin/sh", ["sh", path, *command[1:]])  # noqa: S606
 
 
 def _descendants_outside(group: int) -> list[int]:
@@ -239,6 +255,6 @@ def _prctl(option: int, value: int) -> None:
 
 
 if __name__ == "__main__":
-    _supervisor = _Supervisor(int(sys.argv[1]), float(sys.argv[2]))
-    _supervisor.start(sys.argv[3], sys.argv[4:])
+    _supervisor = _Supervisor(int(sys.argv[1]), float(sys.argv[2]), float(sys.argv[3]))
+    _supervisor.start(sys.argv[4], sys.argv[5:])
     sys.exit(_supervisor.run())

@@ -30,6 +30,15 @@ class RunDeadlines:
         """The event loop time at which this remaphore invocation times out; `None` if no timeout (`-t`) is set."""
         return None if self._timeout_s is None else self._start_s + self._timeout_s
 
+    def left_s(self, *, is_named: bool) -> float | None:
+        """Return how long a receiver that has just connected may wait; `None` without a timeout.
+
+        One with `--name` always gets time to ask NATS which of the stored messages it has used.
+        """
+        if self.end_s is None:
+            return None
+        return max(CONNECT_S_MIN if is_named else 0.0, self.end_s - asyncio.get_running_loop().time())
+
     @property
     def connect_s(self) -> float | None:
         """A receiver's deadline for connecting to NATS, in event loop time; `None` without a timeout (`-t`)."""

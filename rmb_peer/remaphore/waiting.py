@@ -4,16 +4,20 @@ Messages that were sent before the wait began also count, if they were stored in
 """
 
 import asyncio
-from dataclasses import dataclass
+import time
+from dataclasses import dataclass, field
 
+from rmb_peer.remaphore.claimant import named_scope
 from rmb_peer.remaphore.core.filters import Filter
 from rmb_peer.remaphore.core.quorum import Quorum
+from rmb_peer.remaphore.core.rounds import Round
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.core.text import to_text
 from rmb_peer.remaphore.core.wire import Message
 from rmb_peer.remaphore.diagnostics import StderrWriter
+from rmb_peer.remaphore.durable import DurableMessages
 from rmb_peer.remaphore.intake import Intake
-from rmb_peer.remaphore.links import Dialer
+from rmb_peer.remaphore.links import Dialer, LinkError
 from rmb_peer.remaphore.listening import Listener, until_ready
 from rmb_peer.remaphore.requesting import Printer
 from rmb_peer.remaphore.timeouts import RunDeadlines
@@ -32,6 +36,71 @@ class WaitOptions:
     quorum: Quorum
     timeout_ns: int
     retention_ns: int
+    name: str = field(default="", kw_only=True)
+
+
+class _Barrier:
+    """Counts the peers' signals. With a name, it records them in JetStream, in one write when it opens."""
+
+    def __init__(self, what: WaitOptions, dialer: Dialer, notes: StderrWriter) -> None:
+        self._what = what
+        self._notes = notes
+        self._printer = Printer()
+        self._members = {peer.public: peer for peer in what.quorum.missing}
+        self._claim = named_scope(what.settings.destination, what.name), what.passing.uuid
+        self._began_ns = time.time_ns()
+        self._arrived: list[Message] = []
+        self._changed = asyncio.Event()
+        self._stop = asyncio.Event()
+        intake = Intake(what.settings, what.passing, notes, self._accept)
+        self.listener = Listener(what.settings, dialer, what.subject, what.passing, intake, notes, what.retention_ns)
+
+    def _accept(self, message: Message, _encoded: bytes) -> None:
+        if message.sender in self._members:
+            self._arrived.append(message)
+            self._changed.set()
+
+    def stop(self) -> None:
+        """Make `run` return once it has counted what has arrived."""
+        self._stop.set()
+        self._changed.set()
+
+    async def run(self) -> None:
+        """Count until the quorum is reached, or `stop` is called."""
+        await self.listener.ready.wait()
+        this_round = await self._next_round()
+        while True:
+            await self._changed.wait()
+            self._changed.clear()
+            for message in sorted(self._arrived, key=lambda message: message.time_ns):
+                self._count(this_round, message)
+            self._arrived.clear()
+            if self._what.quorum.reached:
+                break
+            if self._stop.is_set():
+                return
+        if self._what.name:
+            record = this_round.record(self._members)
+            await self.listener.confirmed(self._stop, DurableMessages.replace_claim, *self._claim, record)
+
+    async def _next_round(self) -> Round:
+        record = None
+        if self._what.name:
+            record = await self.listener.confirmed(self._stop, DurableMessages.read_claim, *self._claim)
+        try:
+            return Round(record, self._began_ns)
+        except ValueError:
+            raise LinkError(f"the record of barrier {self._what.name} is damaged: use another --name") from None
+
+    def _count(self, this_round: Round, message: Message) -> None:
+        sender = self._members[message.sender].destination
+        verdict = this_round.judge(message.sender, message.time_ns)
+        if verdict == "late":
+            self._notes.log(f"Not counting a signal of {to_text(sender)}: it came late for the last round")
+        elif verdict == "counts" and not self._what.quorum.reached:
+            self._what.quorum.report(message.sender)
+            self._notes.log_age(message.time_ns)
+            self._printer.text(sender, message.payload)
 
 
 async def wait(what: WaitOptions, dialer: Dialer, notes: StderrWriter) -> int:
@@ -45,40 +114,26 @@ async def wait(what: WaitOptions, dialer: Dialer, notes: StderrWriter) -> int:
         BrokenPipeError: stdout was closed by its reader.
     """
     deadlines = RunDeadlines(what.timeout_ns)
-    printer = Printer()
     quorum = what.quorum
-    reached: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-
-    def accept(message: Message, encoded: bytes) -> None:
-        peer = None if quorum.reached else quorum.report(message.sender)
-        if peer is None or reached.done():
-            return
-        try:
-            printer.text(peer.destination, message.payload)
-        except OSError as error:
-            reached.set_exception(error)
-            return
-        if quorum.reached:
-            reached.set_result(None)
-
-    intake = Intake(what.settings, what.passing, notes, accept)
-    listener = Listener(what.settings, dialer, what.subject, what.passing, intake, notes, what.retention_ns)
-    listening = asyncio.ensure_future(listener.run())
+    barrier = _Barrier(what, dialer, notes)
+    listening = asyncio.ensure_future(barrier.listener.run())
+    counting = asyncio.ensure_future(barrier.run())
     try:
-        if not await until_ready(listener, listening, deadlines.connect_s):
+        if not await until_ready(barrier.listener, listening, deadlines.connect_s):
             notes.say(dialer.with_failure("no server was reached in time"))
             return 1
-        left_s = None if deadlines.end_s is None else max(0.0, deadlines.end_s - asyncio.get_running_loop().time())
-        await asyncio.wait({reached, listening}, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
-        if listening.done() and not reached.done():
+        left_s = deadlines.left_s(is_named=bool(what.name))
+        await asyncio.wait({counting, listening}, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
+        if listening.done() and not counting.done():
             listening.result()
-        if reached.done():
-            reached.result()
-            return 0
+        barrier.stop()
+        await counting
     finally:
+        counting.cancel()
         listening.cancel()
-        await asyncio.wait({listening})
-        reached.cancel()
+        await asyncio.wait({counting, listening})
+    if quorum.reached:
+        return 0
     missing = ", ".join(to_text(peer.destination) for peer in quorum.missing)
     notes.say(f"{quorum.reported} of the {quorum.wanted} reports came in time; nothing from: {missing}")
     return 1

@@ -60,6 +60,7 @@ async def run(
     executable: AnyPath | None = None,
     ends_with_us: bool = False,
     may_leave_children: bool = False,
+    may_finish: bool = False,
     attach: Callable[[asyncio.ReadTransport], object] | None = None,
     on_cut_off: Callable[[], object] = lambda: None,
 ) -> int:
@@ -77,6 +78,7 @@ async def run(
         may_leave_children: let children outlive the program, and return once all have closed the output pipes.
             Otherwise the process group is killed when the program exits. Unless `ends_with_us` is set, the children of
             a program that has exited also outlive `stop` and a cancellation; their further output is discarded.
+        may_finish: `stop` takes effect only after the program has exited.
         attach: receives the pipe of standard output, to pause and resume reading from it.
         on_cut_off: called if the program has exited by itself, and has left children to that kill.
 
@@ -109,6 +111,8 @@ async def run(
         if payload is not None:
             watcher.feed(payload)
         with ending_with_us(transport.get_pid()) if ends_with_us else contextlib.nullcontext():
+            if may_finish:
+                await watcher.exited.wait()
             await asyncio.wait({over, stopped}, return_when=asyncio.FIRST_COMPLETED)
         if not over.done():
             if not spares_children():

@@ -198,6 +198,10 @@ def test_new_keys_are_lines_that_can_be_pasted(run: Run) -> None:
     [
         (["keys"], "keys knows one command"),
         (["keys", "new", "-D", "a b"], "without whitespace"),
+        (["--name", "n", "-u", "x"], "for receivers with --durable"),
+        (["--name", "n", "--durable", "-s"], "for receivers with --durable"),
+        (["wait", "-u", "x", "--name", ""], "must not be empty"),
+        (["lock", "L", "--grace", "-1s", "true"], "must not be negative"),
         (["wait"], "wait needs -u"),
         (["wait", "-u", "x", "y"], "no arguments"),
         (["wait", "-u", "x", "--count", "0"], "--count takes"),

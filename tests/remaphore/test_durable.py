@@ -16,10 +16,11 @@ import pytest
 from nats.js.client import JetStreamContext
 from nats.js.kv import KeyValue
 
-from rmb_peer.remaphore import intake, listening, locking, receiving, sending
+from rmb_peer.remaphore import intake, listening, locking, receiving, sending, timeouts, waiting
 from rmb_peer.remaphore.core import subjects, wire
 from rmb_peer.remaphore.core.envelopes import MessageDraft, Refused
 from rmb_peer.remaphore.core.filters import Filter
+from rmb_peer.remaphore.core.quorum import Quorum, group
 from rmb_peer.remaphore.core.seen import SeenSet
 from rmb_peer.remaphore.durable import DEFAULT_RETENTION_NS
 from rmb_peer.remaphore.links import Connection, Dialer, LinkError
@@ -44,7 +45,7 @@ class Site:
         self.url = url
         self.nodes = Nodes(folder, url, ["a", "b"])
         self.log = []
-        self.notes = SimpleNamespace(log=self.log.append, say=self.log.append)
+        self.notes = SimpleNamespace(log=self.log.append, say=self.log.append, log_age=self.log.append)
         self.script = folder / "deploy"
         self.script.write_text(f'#!/bin/sh\necho "$2" >> {folder}/ran\n')
         self.script.chmod(0o755)
@@ -53,18 +54,18 @@ class Site:
     def ran(self):
         return (self.nodes.folder / "ran").read_text().split()
 
-    async def send(self, *payloads):
+    async def send(self, *payloads, wants_reply=False):
         for payload in payloads:
-            draft = MessageDraft(b"b", b"deploy", payload.encode(), False, b"id")
+            draft = MessageDraft(b"b", b"deploy", payload.encode(), wants_reply, b"id")
             outgoing = sending.Outgoing(self.nodes.settings("a"), self.nodes.identities["a"], draft, "remaphore.all", 0)
             await sending.send(outgoing, Dialer([self.url], ""), PATIENCE_NS, self.notes)
 
     async def receive_one(
-        self, command=("./deploy",), verbs=(b"deploy",), *, once=False, timeout_ns=PATIENCE_NS, exit_code=0
+        self, command=("./deploy",), verbs=(b"deploy",), *, once=False, timeout_ns=PATIENCE_NS, exit_code=0, name=""
     ):
         passing = Filter(b"b", verbs=verbs)
         what = receiving.ReceiveOptions(
-            self.nodes.settings("b"), passing, "remaphore.all", once, command, timeout_ns, 0
+            self.nodes.settings("b"), passing, "remaphore.all", once, command, timeout_ns, 0, name=name
         )
         assert await receiving.receive(what, Dialer([self.url], ""), self.notes) == exit_code
 
@@ -227,6 +228,74 @@ async def test_waiting_for_one_message_uses_nothing_up(site):
     assert site.ran() == ["1", "1"]
 
 
+@pytest.mark.parametrize("once", [False, True])
+async def test_a_name_alone_identifies_a_receiver(site, once):
+    await site.send("1", "2")
+    await site.receive_one(name="shop", once=once)
+    await site.receive_one(["sh", "deploy"], name="shop", once=once)
+    await site.receive_one(name="blog", once=once)
+    assert site.ran() == ["1", "2", "1"]
+
+
+async def test_getting_a_name_repeats_nothing_and_another_host_is_reported(site, monkeypatch):
+    await site.send("1", "2", "3")
+    await site.receive_one()
+    await site.receive_one(name="shop")
+    assert "Skipping" not in str(site.log)
+    monkeypatch.setattr("socket.gethostname", lambda: "another")
+    await site.receive_one(["sh", "deploy"], name="shop")
+    assert site.ran() == ["1", "2", "3"]
+    assert "Skipping" in str(site.log)
+
+
+@pytest.mark.parametrize("wants_reply", [False, True])
+async def test_with_a_name_the_timeout_waits_for_the_command_but_not_its_children(site, monkeypatch, wants_reply):
+    await site.send("1", wants_reply=wants_reply)
+    script = "touch begun; until [ -e go ]; do sleep 0.01; done; sleep 600 & echo $! > ran"
+    run = receiving.execute.run
+
+    async def timed_out(argv, environment, limit, stop, **options):
+        running = asyncio.ensure_future(run(argv, environment, limit, stop, **options))
+        stop.set()
+        await until(site.script.with_name("begun").exists)
+        site.script.with_name("go").touch()
+        return await running
+
+    monkeypatch.setattr(receiving.execute, "run", timed_out)
+    await asyncio.wait_for(site.receive_one(["sh", "-c", script], name="shop"), PATIENCE_S)
+    os.kill(int(site.ran()[0]), signal.SIGKILL)
+
+
+async def test_a_named_wait_that_is_stopped_gives_its_signal_back(site, monkeypatch, request):
+    request.addfinalizer(partial(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, signal.SIG_DFL)))
+    await site.send("1")
+    create = KeyValue.create
+
+    async def stopped(*arguments):
+        monkeypatch.setattr(KeyValue, "create", create)
+        for _ in ("sent to the group", "forwarded by a wrapper"):
+            signal.getsignal(signal.SIGTERM)(signal.SIGTERM, None)
+        await create(*arguments)
+
+    raised = []
+    monkeypatch.setattr(KeyValue, "create", stopped)
+    monkeypatch.setattr(signal, "raise_signal", raised.append)
+    await site.receive_one((), once=True, name="shop", exit_code=1)
+    await site.receive_one(once=True, name="shop")
+    assert (site.ran(), raised) == (["1"], [signal.SIGTERM])
+
+
+async def test_a_named_barrier_opens_once_for_each_signal(site, monkeypatch, capfd):
+    monkeypatch.setattr(timeouts.RunDeadlines, "left_s", lambda *_, **__: 0)
+    settings = site.nodes.settings("b")
+    await site.send("1", "2")
+    for name, code in (("start", 0), ("start", 0), ("start", 1), ("other", 0), ("", 0), ("", 0)):
+        quorum = Quorum(group(settings, b"**", ()), "all", None)
+        what = waiting.WaitOptions(settings, Filter(b"b", b"id"), "remaphore.all", quorum, 0, 0, name=name)
+        assert await waiting.wait(what, Dialer([site.url], ""), site.notes) == code
+    assert capfd.readouterr().out.split() == ["a,1", "a,2", "a,1", "a,1", "a,1"]
+
+
 async def test_claims_are_shared_with_version_0_5(site):
     scope = hashlib.sha256(b"b\0\0remaphore.all\0deploy\0\0./deploy").digest()
     await site.send("1", "2", "3")
@@ -252,6 +321,12 @@ async def test_messages_wait_for_a_command_that_cannot_start(site):
                 await until(lambda: site.ran() == ["1", "2"])
         finally:
             await receiver.kill(signal.SIGTERM)
+
+
+async def test_a_second_stop_does_not_wait_for_the_command(site):
+    await site.send("1")
+    ended = await site.nodes.run("b", "--durable", "-v", "deploy", "sh", "-c", "while kill $PPID; do sleep 0.1; done")
+    assert (ended.code, "Exec" in ended.err) == (-signal.SIGTERM, False)
 
 
 async def test_sigterm_lets_the_command_finish(site):

@@ -70,10 +70,30 @@ async def test_no_signal_leaves_a_process_beside_the_next_holder(nodes, hold, na
 
 
 async def test_a_step_that_ignores_the_signal_is_killed_before_the_release(nodes, hold):
-    holder, pids = await hold("""sh -c 'trap "" TERM; echo $$; exec sleep 300'; true""", "--lease", "1h")
+    holder, pids = await hold(
+        """sh -c 'trap "" TERM; echo $$; exec sleep 300'; true""", "--lease", "1h", "--grace", "0.1s"
+    )
     holder.process.terminate()
     assert await seen_by_next_holder(nodes, pids) == []
-    assert (await holder.end()).code == 128 + signal.SIGTERM
+    ended = await holder.end()
+    assert (ended.code, "killed 0.1s after" in ended.err) == (128 + signal.SIGTERM, True)
+
+
+async def test_a_service_below_a_wrapper_gets_one_sigterm(hold, tmp_path):
+    """The wrapper ends after the service has taken the first. SIGCONT follows where a second one would be sent."""
+    (service := tmp_path / "service.py").write_text(
+        "import os\nfrom signal import *\n"
+        "pthread_sigmask(SIG_BLOCK, {SIGTERM, SIGCONT})\n"
+        "print(os.getpid(), flush=True)\n"
+        "sigwait({SIGTERM})\n"
+        "os.kill(os.getppid(), SIGKILL)\n"
+        "sigwait({SIGCONT})\n"
+        "print('twice' if sigpending() else 'once')\n"
+    )
+    holder, _ = await hold(f"trap : TERM; {sys.executable} {service}; true", "--grace", "1h")
+    holder.process.terminate()
+    ended = await holder.end()
+    assert (ended.out.split()[-1], "--grace" in ended.err) == (b"once", False)
 
 
 async def test_a_stopped_holder_loses_its_program_with_the_lease(nodes, hold):
@@ -106,8 +126,10 @@ async def test_the_program_starts_as_from_a_shell(nodes, tmp_path):
     plain = await asyncio.create_subprocess_exec("sh", "-c", script, stdout=asyncio.subprocess.PIPE, process_group=0)
     assert (await (await lock(nodes, "--", "sh", "-c", script)).end()).out == (await plain.communicate())[0] != b""
     (tmp_path / "data").touch(0o755)
-    ended = await (await lock(nodes, "--", str(tmp_path / "data"))).end()
-    assert (ended.code, "Exec format error" in ended.err) == (127, True)
+    for text, code in (("exit $1", 42), ("#!/nonexistent", 127)):
+        (tmp_path / "data").write_text(text + "\n")
+        ended = await (await lock(nodes, "--", str(tmp_path / "data"), "42")).end()
+        assert (ended.code, "No such file" in ended.err) == (code, code == 127)
 
 
 async def test_n_does_not_wait_and_t_0_does(nodes, hold, tmp_path):

@@ -240,12 +240,12 @@ async def test_signals_reach_the_command_and_free_the_lock(tmp_path: Path) -> No
 
 
 async def test_a_lock_without_server_or_command(tmp_path: Path) -> None:
-    """An unreachable server is an expired wait, a missing command 127 before anything is locked."""
+    """An unreachable server gives 3, a missing command 127 before anything is locked."""
     nodes = Nodes(tmp_path, f"nats://127.0.0.1:{CLOSED}", ["a"])
     ended = await asyncio.gather(
         run(nodes, "a", "lock", "L", "-t", "1s", "--", "true"), run(nodes, "a", "lock", "L", "--", "/nonexistent")
     )
-    assert [end.code for end in ended] == [1, 127]
+    assert [end.code for end in ended] == [3, 127]
 
 
 async def test_buckets_of_others(tmp_path: Path) -> None:
