@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import pwd
 import random
 import shlex
 import shutil
@@ -17,16 +16,13 @@ import pytest
 import pytest_asyncio
 
 from tests.support.ports import server_port
+from tests.support.postgres import IS_ROOT, POSTGRES, UNPRIVILEGED, needs_postgres
 from tests.support.programs import Program, network, running
 from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 SSHD = shutil.which("sshd", path=f"{os.environ['PATH']}:/usr/sbin")
-POSTGRES = next((file.parent for file in sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))), None)
-IS_ROOT, NOBODY = os.geteuid() == 0, pwd.getpwnam("nobody")
-UNPRIVILEGED = {"user": NOBODY.pw_uid, "group": NOBODY.pw_gid, "extra_groups": []} if IS_ROOT else {}
-"""PostgreSQL does not run as root."""
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -103,7 +99,7 @@ async def test_rsync_over_ssh(sites, tmp_path):
     assert 502 not in [one.get("code") for one in serve.events]
 
 
-@pytest.mark.skipif(POSTGRES is None, reason="no PostgreSQL here: apt-get install postgresql")
+@needs_postgres
 async def test_psql_and_pg_dump(sites, home):
     (near, far), port, rows = sites, server_port(), 50_000
     await run(POSTGRES / "initdb", "--no-sync", "-A", "trust", "-U", "postgres", home, cwd="/", **UNPRIVILEGED)

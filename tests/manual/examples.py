@@ -26,7 +26,7 @@ REASONS = {
     "Kubernetes": r"^(docker|kubectl|helm) |(^|\n)(gateway|relay):",
     "systemd": r"service (install|remove)|&& systemctl ",
     "downloads packages": r"pip install",
-    "copy of an example": r"^// ",  # tests/workers runs it
+    "copy of an example": r"^(//|#) ",  # tests/workers or tests/frameworks runs it
     "takes minutes": r"python -m (tests\.|pytest)",
     "reverse proxy": r"reverse_proxy|proxy_pass",
     "iroh relay": r"--iroh-relay",

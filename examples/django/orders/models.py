@@ -1,0 +1,6 @@
+from django.db import models
+
+
+class Order(models.Model):
+    id = models.TextField(primary_key=True)
+    content = models.JSONField()
