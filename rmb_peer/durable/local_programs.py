@@ -83,6 +83,7 @@ class LocalPrograms:
             account = (await self.accounts.of([source]))[source]
             await self.reports.evictions.refresh()
         waits = any(message.wants_copy for message in messages) and await self.reports.keeps_too_much(source)
+        waits = waits or (len(reports) < len(messages) and await self.reports.has_many_retries())
         return [
             self.reports.push_of(source, message, sealed, account, waits=waits)
             if message.kind == Message.REQUEST

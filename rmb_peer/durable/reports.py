@@ -32,7 +32,7 @@ from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.queues.base import DeadLetter, TakenItem
 from rmb_peer.queues.durable_fields import KEEP_S_MAX
 from rmb_peer.queues.keys import LATER, LEASES, LOCAL_REPLIES, OVERDUE, command_list
-from rmb_peer.queues.leases import ONE_WAY_SPARE_S, TRIES_SPARE_S, parse_lease
+from rmb_peer.queues.leases import ONE_WAY_SPARE_S, TRIES_SPARE_S, parse_lease, with_last_error
 from rmb_peer.queues.messages import OutgoingResponse, incoming_request
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.tasks import is_set_within
@@ -49,6 +49,9 @@ HELD_S = 10
 
 ONE_WAY_OWED_MAX = 50_000
 """Maximum one-way messages of one sender that are owed a report. The oldest end early, as no response may come."""
+
+RETRIES_WAITING_MAX = 20_000
+"""Number of waiting retries from which durable messages stay at their senders, well before retries are rejected."""
 
 SMALL_STRETCH = 1.25
 """Factor by which the errors that replace responses may exceed the quotas."""
@@ -85,6 +88,7 @@ class _Owed(NamedTuple):
     account: bytes
     withheld: str | None
     respond_by_s: int
+    last_error: str
 
 
 class Reports:
@@ -114,6 +118,7 @@ class Reports:
         self._names = names
         self._message_bytes_max = message_bytes_max
         self._untaken = Script(lua_source("untaken.lua"), (), (keys.OWED_PREFIX, keys.FAILED_PREFIX))
+        self._many_retries = Script(lua_source("many_retries.lua"), (LATER,), ())
         self._one_way_senders: set[int] = set()
         self._held: set[str] = set()
         self._has_news = asyncio.Event()
@@ -170,6 +175,11 @@ class Reports:
         """Return whether a twin must take its reports before it sends more, because their copies fill the quota."""
         kept_bytes = int(await self._queue.state(report_queue(twin), "failed") or 0)
         return kept_bytes > await self._quota.spare_bytes_max()
+
+    async def has_many_retries(self) -> bool:
+        """Return whether so many requests wait for a retry that further ones must stay at their senders."""
+        limits = RETRIES_WAITING_MAX, await self._quota.spare_bytes_max()
+        return bool(await self._store.run(self._many_retries, limits))
 
     async def take(self, replies: Sequence[Reply]) -> list[Reply]:
         """Replace the outbox entries of responses by reports. Return the responses that no durable request is owed."""
@@ -317,7 +327,7 @@ class Reports:
         return present
 
     async def _owed(self, names: Sequence[str]) -> list[_Owed | None]:
-        fields = ("request", "untaken", "unfinished", "stays", "account", "withheld", "respond_by")
+        fields = ("request", "untaken", "unfinished", "stays", "account", "withheld", "respond_by", "last_error")
         commands = [("HMGET", keys.OWED_PREFIX + name, *fields) for name in names]
         rows = await self._store.call_many(commands) if names else ()
         return [_parsed(name, row) for name, row in zip(names, rows, strict=True)]
@@ -418,7 +428,7 @@ def _timeout(owed: _Owed, overdue_s: float | None, may_be_evicted: bool) -> Mess
         text = f"no response before {ONE_WAY_OWED_MAX} later messages had arrived: it may still be processed"
     elif owed.unfinished or (owed.untaken and overdue_s >= TRIES_SPARE_S - GRACE_S):
         text = f"no worker finished the request within {request.expiration_s} s, but one may have processed it"
-        return failure_report(request, code, text)
+        return failure_report(request, code, with_last_error(text, owed.last_error))
     elif owed.untaken:
         cause = f"the workers for {request.command!r} are busy or not running"
         report = failure_report(request, code, f"no service took the request within {request.expiration_s} s: {cause}")
@@ -433,7 +443,7 @@ def _timeout(owed: _Owed, overdue_s: float | None, may_be_evicted: bool) -> Mess
 
 
 def _parsed(name: str, row: Sequence[bytes | None]) -> _Owed | None:
-    request, untaken, unfinished, stays, account, withheld, respond_by = row
+    request, untaken, unfinished, stays, account, withheld, respond_by, last_error = row
     with suppress(DecodeError):
         if request:
             return _Owed(
@@ -445,5 +455,6 @@ def _parsed(name: str, row: Sequence[bytes | None]) -> _Owed | None:
                 account or b"",
                 None if withheld is None else withheld.decode(),
                 int(respond_by or 0),
+                (last_error or b"").decode(errors="replace"),
             )
     return None

@@ -485,7 +485,7 @@ class Transfer:
         """Record that the rest of the window has not arrived: its batches all depend on the message that waits."""
         await self._shared.queue.note(self._destination, "sent", self._sent_before or 0)
         unread = f"too many requests for '{message.command}' are unread at the destination"
-        reason = f"{unread}, or its Redis is full; later messages wait"
+        reason = f"{unread}, too many retries wait there, or its Redis is full; later messages wait"
         return Interruption(reason, full_delay_s=len(message.payload) / BATCH_BYTES)
 
     def _window_bytes(self) -> int:

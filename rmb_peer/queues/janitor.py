@@ -108,7 +108,7 @@ class Janitor:
         self._redis = redis
         self._notify = tell
         self._period_s = period_s
-        self._reclaim = redis.register_script(with_constants("requeued.lua", "reclaim.lua"))
+        self._reclaim = redis.register_script(with_constants("requeued.lua", "keep_failed.lua", "reclaim.lua"))
         self._forget = redis.register_script(script_source("forget.lua"))
         self._cursor = 0
         self._due_s: float | None = None  # when `run` should next reach Redis

@@ -1,5 +1,5 @@
 -- Keeps a durable one-way message whose worker responds with an error, since its sender may have no copy.
--- This precedes `worker.lua` and `finish.lua`. See `durable/failed_copies.py`, and `durable/keys.py` for the keys.
+-- This precedes `worker.lua`, `finish.lua` and `reclaim.lua`. See `durable/failed_copies.py`, and `durable/keys.py` for the keys.
 local function keep_failed(request, response, queue)
   local uid, twin = request:match('^{"ver":1,"ref":"(%x+%-%x+%-8[%x-]+)","src":"(%d+)"')
   local fields_at = uid and request:find(',"sealed":', 1, true)

@@ -9,6 +9,7 @@
 --       seconds past its due time for which a last attempt may wait for its turn; the default number of retries
 -- Returns: 1; without any change, 0 if another janitor was first or the worker is alive, or nil if the entry must wait
 local by, identity, action = ARGV[1], ARGV[2], ARGV[3]
+local is_given_back = by == "pause" and identity:sub(1, 1) == "0" -- `retry.lua`
 
 -- A key of a wrong type fails here, before an entry is removed and could be lost.
 redis.call("LLEN", KEYS[3])
@@ -44,8 +45,11 @@ else
 end
 
 if action == "bury" then
-  redis.call("XADD", KEYS[6], "*", "kind", "unfinished", "reason", ARGV[9], "raw", entry, "list", KEYS[3],
-    "group", ARGV[10])
+  -- A request that was given back ends like any that a worker fails, so only one site gets a dead letter.
+  if not (is_given_back and ARGV[11] ~= "" and pcall(keep_failed, entry, ARGV[11], KEYS[3])) then
+    redis.call("XADD", KEYS[6], "*", "kind", "unfinished", "reason", ARGV[9], "raw", entry, "list", KEYS[3],
+      "group", ARGV[10])
+  end
   if ARGV[11] ~= "" then redis.call("LPUSH", KEYS[7], ARGV[11]) end
   return 1
 end
@@ -56,7 +60,7 @@ if action == "wait" and redis.call("ZCARD", KEYS[4]) < tonumber(ARGV[8]) then
   redis.call("ZADD", KEYS[4], ARGV[6], number .. ":" .. #ARGV[7] .. ":" .. ARGV[7] .. entry)
 else
   -- Workers pop from the right. What they gave back goes last, or it could keep them from all other requests.
-  local push = by == "pause" and identity:sub(1, 1) == "0" and "LPUSH" or "RPUSH"
+  local push = is_given_back and "LPUSH" or "RPUSH"
   local length, life_s = redis.call(push, KEYS[3], entry), tonumber(ARGV[13])
   local left_s = length > 1 and redis.call("TTL", KEYS[3]) or 0
   if life_s == 0 then

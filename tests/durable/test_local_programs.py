@@ -37,6 +37,7 @@ from rmb_peer.queues.departed import DepartedRequests
 from rmb_peer.queues.janitor import Janitor
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.keys import CALLER_GONE, DEAD, EXPIRY_CLOCK, LEASES, OUTBOX, TRIES_PREFIX, lease_list
+from rmb_peer.queues.lease_upkeep import publish_script
 from rmb_peer.queues.messages import OutgoingResponse, parse_request
 from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.queues.retrying_store import RetryingStore
@@ -49,6 +50,7 @@ from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.heartbeats import FILE_STATE
 from rmb_peer.store.script import Script
+from tests.queues.test_retry import give_back
 from tests.support.services import emptied
 from tests.support.waiting import PATIENCE_S, until
 
@@ -330,6 +332,30 @@ async def test_a_batch_is_acknowledged_only_after_a_later_write(site: Site, monk
     finally:
         await site.redis.config_set("min-replicas-to-write", 0)
     assert await receiving == wire.STORED
+
+
+async def test_a_retry_that_no_worker_takes_fails_with_its_last_error(site: Site) -> None:
+    await site.receive("u", one_way=True)
+    await publish_script(site.redis)
+    assert await give_back(site.redis, 0) == await Janitor(site.redis).sweep() == 1
+    await site.local.reports.sweep(time.time() + DAY_S + 100)
+    (report,) = await site.queued("7/reports")
+    assert report.error_text.endswith("may have processed it; the last error was: no database")
+
+
+@pytest.mark.parametrize("limit", ["number", "bytes"])
+async def test_messages_stay_at_their_sender_while_many_retries_wait(site: Site, monkeypatch, limit: str) -> None:
+    async def waits() -> bool:
+        return (await site.local.pushes(7, [Message(uid="u", command="x")], True))[0].waits
+
+    if limit == "number":
+        monkeypatch.setattr("rmb_peer.durable.reports.RETRIES_WAITING_MAX", 2)
+    else:
+        monkeypatch.setattr("rmb_peer.durable.quota.Quota.spare_bytes_max", lambda _: asyncio.sleep(0, 10_000))
+    await site.redis.zadd("rmb:later", {"small": 1})
+    assert not await waits()
+    await site.redis.zadd("rmb:later", {"large" * 4000: 1})
+    assert await waits()
 
 
 @pytest.mark.parametrize("is_delayed", [False, True])

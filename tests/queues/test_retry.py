@@ -109,7 +109,7 @@ async def test_an_expiry_during_the_pause_has_the_last_error(redis):
     await redis.zadd(keys.LATER, {member.replace(b'"exp":86400', b'"exp":0'): 0})
     await Janitor(redis).sweep()
     assert (await answered(redis))["err"]["message"].endswith("no database")
-    assert (await redis.xrange(keys.DEAD))[0][1][b"reason"].endswith(b"no database")
+    assert not await redis.exists(keys.DEAD, keys.LATER, "msgbus.x")
 
 
 async def test_no_reason_damages_the_request(redis):
