@@ -593,7 +593,7 @@ async def test_a_crashed_worker_may_have_run_its_request(
     await site.receive("u", one_way=one_way)
     lease, passed_s = lease_list("w", "1", "x"), int(days * DAY_S)
     take = (
-        FILE_STATE + with_constants("expiry.lua", "requeued.lua", "keep_failed.lua", "worker.lua"),
+        FILE_STATE + with_constants("expiry.lua", "requeued.lua", "keep_failed.lua", "retry.lua", "worker.lua"),
         1,
         lease,
         "take",

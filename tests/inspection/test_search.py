@@ -32,6 +32,10 @@ class Store:
         self.read.append("leased")
         return iter(())
 
+    def call(self, *words: object) -> tuple[int, list[object]]:
+        self.read.append("retries")
+        return 0, []
+
     def waiting(self, uid: str) -> list[object]:
         return []
 
@@ -52,7 +56,7 @@ def test_each_part_is_read_once() -> None:
     assert [event.at_ms for event in first.events] == [1, 3]
     assert [event.at_ms for event in second.events] == [0, 2]
     assert [entry.id for entry in first.outbox] == ["1-0"]
-    assert sorted(store.read) == ["journal", "leased", "letters", "outbox"]
+    assert sorted(store.read) == ["journal", "leased", "letters", "outbox", "retries"]
 
 
 def test_what_only_one_part_knows() -> None:
