@@ -199,6 +199,8 @@ def _published_problems(live: Mapping[str, Any]) -> Iterator[Problem]:
         if not relay.get("connected"):
             why = (relay.get("last_error") or {}).get("text", "it has not responded yet")
             advice = rejoin or "check the relay, and the network between it and the host of the active gateway"
+            if relay.get("superseded"):
+                advice = "stop one of the gateways that use this mnemonic, or give each its own with `rmb-peer join`"
             yield Problem("relay_disconnected", severity, f"{relay.get('url')} is not connected: {why}", advice)
     if isinstance(connections := live.get("connections"), dict):
         yield from _connection_problems(connections)

@@ -77,6 +77,7 @@ class LinkStatus:
         wrong_clock: description of the clock skew against the relay at the last connection attempt, if any.
         received: number of envelopes received on this connection.
         is_receiving: whether the relay may be holding envelopes back until earlier ones are processed.
+        superseded: whether `last_error` is that another gateway connected with this identity.
     """
 
     url: str
@@ -90,3 +91,4 @@ class LinkStatus:
     wrong_clock: str | None = None
     received: int = 0
     is_receiving: bool = False
+    superseded: bool = False

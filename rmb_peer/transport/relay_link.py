@@ -207,6 +207,7 @@ class RelayLink:
         self._held_s = 0.0
         """How long the last connection stayed open after its handshake."""
         self._round_trip_s: float | None = None
+        self._superseded = False
         self._last_error: tuple[float, str] | None = None
         self._quiet_until_s: Lru[tuple[str, str], float] = Lru(_FAILURES_MAX)
         self._last_response: tuple[float, HttpResponse] | None = None
@@ -258,6 +259,7 @@ class RelayLink:
             round_trip_s=self.round_trip_s,
             in_flight=self.unconfirmed,
             last_error=self._last_error,
+            superseded=self._superseded,
             let_in=self.connected and driver is not None and driver.understood,
             sent_away_s=max(0.0, self._retry_at_s - self._clock()),
             wrong_clock=self._wrong_clock(),
@@ -360,6 +362,7 @@ class RelayLink:
         if error.rcvd.code == SUPERSEDED:
             text = "another gateway with this identity took over"
             self._report(text, f"stop one of the two; this one tries again in {pause_s:.0f} s")
+            self._superseded = True
         return pause_s
 
     def _refused(self, error: InvalidStatus, answer: HttpResponse) -> bool:
@@ -452,6 +455,7 @@ class RelayLink:
 
     def _report(self, text: str, reason: str) -> None:
         now_s = self._clock()
+        self._superseded = False
         self._last_error = now_s, f"{text}: {reason}"
         is_due = now_s >= (self._quiet_until_s.get((text, reason)) or now_s)
         if is_due:

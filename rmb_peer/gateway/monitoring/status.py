@@ -330,6 +330,7 @@ class StatusCollector:
                     "rtt_ms": None if link.round_trip_s is None else round(link.round_trip_s * 1000, 2),
                     "unconfirmed": link.in_flight,
                     "last_error": self._link_error(link.last_error),
+                    **({"superseded": True} if link.superseded and not link.connected else {}),
                 }
                 for link in pool.status()
             ]

@@ -64,6 +64,7 @@ async def test_the_older_one_stays_away(bed: TestBed) -> None:
         "another gateway with this identity took over: stop one of the two; this one tries again in 60 s"
     )
     assert second.connected and not first.connected
+    assert first.status().superseded and not second.status().superseded
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
