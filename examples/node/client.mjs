@@ -8,6 +8,11 @@ import { connect } from "./connect.mjs";
 // Removes a batch that has been read. The SHA-1 of its oldest entry keeps a delayed command from removing another.
 const REMOVE = "if redis.sha1hex(redis.call('LINDEX', KEYS[1], -1) or '') == ARGV[1] then redis.call('LTRIM', KEYS[1], 0, -1 - ARGV[2]) end return 1";
 
+function explained(error) {
+  if (error.name === "MaxRetriesPerRequestError") error.message = "no connection to Redis: is the gateway running?";
+  return error;
+}
+
 export class Client {
   #ret = `answers.${randomUUID()}`;
   #calls = new Map(); // by `ref`
@@ -31,8 +36,7 @@ export class Client {
       timer = setTimeout(() => reject(new Error("no response: is the gateway running?")), (exp + 10) * 1000);
       this.#send({ ref, cmd, dst, ret: this.#ret, exp, json }).catch(reject);
     }).catch((error) => {
-      if (error.name !== "MaxRetriesPerRequestError") throw error;
-      throw Object.assign(error, { message: "no connection to Redis: is the gateway running?" });
+      throw explained(error);
     }).finally(() => {
       clearTimeout(timer);
       this.#calls.delete(ref);
@@ -86,7 +90,7 @@ export class Client {
         });
       } catch (error) {
         if (this.#closed) return;
-        console.error(error.message);
+        console.error(explained(error).message);
         await sleep(1000); // the library reconnects
       }
     }
