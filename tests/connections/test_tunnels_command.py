@@ -130,7 +130,7 @@ async def test_entries_start_fail_and_change_independently(tmp_path):
 
         hanging = asyncio.create_task(client.call(site.twin, "hang", b""))
         await until((tmp_path / "started").exists)
-        os.kill(tunnels.pid, signal.SIGTERM)
+        os.kill(tunnels.pid, signal.SIGINT)
         await tunnels.event("stopping")
         assert await tunnels.stop() == 1
         with pytest.raises(RemoteError, match="stopped"):
