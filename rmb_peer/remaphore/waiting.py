@@ -88,7 +88,7 @@ class _Barrier:
         if self._what.name:
             record = await self.listener.confirmed(self._stop, DurableMessages.read_claim, *self._claim)
         try:
-            return Round(record, self._began_ns)
+            return Round(record, self._began_ns, self._what.retention_ns)
         except ValueError:
             raise LinkError(f"the record of barrier {self._what.name} is damaged: use another --name") from None
 

@@ -33,6 +33,16 @@ def test_a_peer_that_was_down_counts_once_the_next_round_has_begun():
     assert [begun.judge(b"up", 98), begun.judge(b"down", 99)] == ["counts", "counts"]
 
 
+@pytest.mark.parametrize(
+    ("retention", "delay", "verdict"), [(12, 1, "late"), (12, 12, "late"), (12, 23, "counts"), (0, 23, "late")]
+)
+def test_a_peer_that_missed_a_night_may_be_the_first_of_the_next(retention, delay, verdict):
+    first = Round(None, 100, retention)
+    first.judge(b"up", 100)
+    second = Round(first.record([b"up", b"down"]), 124, retention)
+    assert second.judge(b"down", 100 + delay) == verdict
+
+
 @pytest.mark.parametrize("record", [b"x", b"[]", b"{}", b'{"used": 1}'])
 def test_a_damaged_record_is_not_taken_for_none(record):
     with pytest.raises(ValueError, match=r"."):

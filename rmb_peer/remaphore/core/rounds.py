@@ -12,8 +12,8 @@ from typing import Literal
 class Round:
     """One wait at a named barrier."""
 
-    def __init__(self, record: bytes | None, began_ns: int) -> None:
-        """Continue after the round that has left `record`, if any.
+    def __init__(self, record: bytes | None, began_ns: int, retention_ns: int = 0) -> None:
+        """Continue after the round that has left `record`, if any. `retention_ns` is `--retention`, or 0.
 
         Raises:
             ValueError: the record is damaged.
@@ -26,12 +26,15 @@ class Round:
             self._missed = set(earlier["missed"])
         except (KeyError, TypeError, AttributeError) as error:
             raise ValueError(error) from None
+        if retention_ns:
+            last_round_ns = max(self._used_ns.values(), default=began_ns)
+            self._began_ns = min(began_ns, last_round_ns + retention_ns + 1)
 
     def judge(self, sender: bytes, time_ns: int) -> Literal["counts", "late", "other round"]:
         """Assign a signal to a round. Call this for the oldest first.
 
         The next signal of a peer that missed the last round is late, unless this round had begun when it was sent.
-        A round begins with the wait, or with the first signal that counts.
+        A round begins with the wait, with the first signal that counts, or when the last round is past the retention.
         """
         peer = sender.hex()
         if peer in self._counted or time_ns <= self._used_ns.get(peer, 0):
