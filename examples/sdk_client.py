@@ -24,7 +24,7 @@ def main(arguments: list[str]) -> int:
         return 2
     sites, command = arguments[:2]
     payload = json.loads(arguments[2]) if len(arguments) == 3 else None
-    with SyncClient() as client:
+    with SyncClient(wait_for_gateway=True) as client:
         calls = Call.each([int(site) if site.isdigit() else site for site in sites.split(",")], command, payload)
         endings = client.call_many(calls, timeout_s=30, progress=show)
     return 0 if all(isinstance(ending, Answer) for ending in endings) else 1

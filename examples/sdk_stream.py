@@ -29,7 +29,7 @@ def serve() -> None:
 
 
 def call(site: str, start: str) -> None:
-    with SyncClient() as client:
+    with SyncClient(wait_for_gateway=True) as client:
         for part in client.stream(int(site) if site.isdigit() else site, "countdown", int(start)):
             print(part.json(), flush=True)
 

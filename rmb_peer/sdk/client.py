@@ -1,6 +1,6 @@
 """An asyncio RPC client that makes concurrent calls through a gateway's Redis.
 
-    async with Client() as client:
+    async with Client(wait_for_gateway=True) as client:
         answer = await client.call(7, "calc.add", [1, 2])
         print(answer.json())
 

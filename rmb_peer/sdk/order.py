@@ -1,6 +1,6 @@
 """Ordered lists (total order broadcast): every gateway of a group receives the same messages in the same order.
 
-async with Client() as client, client.order("bookings") as order:
+async with Client(wait_for_gateway=True) as client, client.order("bookings") as order:
     number = await order.send({"seat": "12A"})
     async for message in order:
         print(message.number, message.twin, message.json())

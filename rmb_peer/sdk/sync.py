@@ -1,6 +1,6 @@
 """A blocking wrapper around `Client`, for programs without an event loop.
 
-    with SyncClient() as client:
+    with SyncClient(wait_for_gateway=True) as client:
         print(client.call(7, "calc.add", [1, 2]).json())
 
 An event loop runs in a background thread. Several threads may make calls concurrently, and so may the greenlets of

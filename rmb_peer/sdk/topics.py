@@ -1,6 +1,6 @@
 """Publish/subscribe through a gateway's Redis.
 
-    async with Client() as client, client.topic("news") as topic:
+    async with Client(wait_for_gateway=True) as client, client.topic("news") as topic:
         await topic.say("hello")
         async for message in topic:
             print(message.twin, message.text())
