@@ -18,6 +18,7 @@ from rmb_peer.sdk.child_signals import can_ctrl_c_raise
 from rmb_peer.sdk.django_connections import close_connections, own_query_thread
 from rmb_peer.sdk.errors import BAD_REQUEST, FAILED, STOPPED, TEXT_CHARS_MAX, TOOK_TOO_LONG, RetryLater, ServiceError
 from rmb_peer.sdk.exits import TaskExited, containing_exits
+from rmb_peer.sdk.interpreter_exit import is_from_closed_pool
 from rmb_peer.sdk.payloads import Payload, decode_json, encode
 from rmb_peer.sdk.stream_handlers import PartSink, ThreadedIterator, send_parts
 from rmb_peer.sdk.tracing import handling
@@ -232,6 +233,8 @@ class Command:
             if isinstance(error, TimeoutError) and limit.expired():
                 request._interrupted.append(True)
                 return HandlerResult(Payload(b""), (TOOK_TOO_LONG, "the service took too long"))
+            if is_from_closed_pool(error):
+                return self._retry(request, NotStarted("the service's program is exiting"), error)
             if isinstance(error, retry_on):
                 return self._retry(request, RetryLater(f"the service failed: {type(error).__name__}"), error)
             _LOG.exception("a handler failed", extra=self._log_fields(request))
@@ -284,8 +287,9 @@ class Command:
     def _retry(self, request: Request, retry: RetryLater, cause: BaseException) -> HandlerResult:
         """Log the cause of a retry. An exception's message stays in the log; see `_internal_error`."""
         fields = {"command": self.name, "uid": request.uid, "attempt": request.attempt, "reason": repr(cause)}
-        has_traceback = cause is not retry and request.attempt == 1
-        _LOG.warning("a handler asks for a retry", exc_info=cause if has_traceback else None, extra={"fields": fields})
+        event(_LOG, logging.WARNING, "a handler asks for a retry", **fields)
+        if cause is not retry and request.attempt == 1:
+            _LOG.warning("the cause of the retry", exc_info=cause, extra=self._log_fields(request))
         return HandlerResult(Payload(b""), (STOPPED, retry.reason or "the service asked for a retry"), retry=retry)
 
     def _log_fields(self, request: Request) -> dict[str, object]:

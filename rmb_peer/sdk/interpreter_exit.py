@@ -9,6 +9,7 @@ import atexit
 import os
 import threading
 import time
+import traceback
 from collections.abc import Callable, Iterator
 from concurrent.futures import thread as pools
 from contextlib import contextmanager, suppress
@@ -31,6 +32,12 @@ _serving: list[_Serving] = []
 def are_pools_closed() -> bool:
     """Return whether thread pools reject work, because the main thread has ended."""
     return pools._shutdown
+
+
+def is_from_closed_pool(error: BaseException) -> bool:
+    """Return whether `error` is a pool's rejection at exit, as in `asyncio.to_thread` or an async Django query."""
+    submit = pools.ThreadPoolExecutor.submit.__code__
+    return are_pools_closed() and any(frame.f_code is submit for frame, _ in traceback.walk_tb(error.__traceback__))
 
 
 @contextmanager

@@ -397,7 +397,8 @@ class Service:
         if isinstance(outcome.retry, NotStarted) and are_pools_closed():
             event(_LOG, logging.WARNING, "stopping, because the main thread has ended: keep it running to serve")
             self._stopping.set()
-            return self._give_back(raw, lease)
+            if not part:
+                return self._give_back(raw, lease)
         if part:
             outcome = outcome.without_retry("a stream cannot be retried after its first part")
         if outcome.error is not None:

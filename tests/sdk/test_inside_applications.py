@@ -42,14 +42,19 @@ async def outliving(request):
     service.stop()
     return 7
 
+async def with_a_closed_pool(request):
+    begun.set()
+    while True:
+        await asyncio.to_thread(time.sleep, 0.01)
+
 def run():
     if case == "late":
         begun.set()
         threading.main_thread().join()
     service.run()
 
-service.add("x", {"async": with_a_pool, "outliving": outliving}.get(case, plain))
-threading.Thread(target=run, daemon=case not in ("no daemon", "outliving", "late")).start()
+service.add("x", {"async": with_a_pool, "outliving": outliving, "closed": with_a_closed_pool}.get(case, plain))
+threading.Thread(target=run, daemon=case not in ("no daemon", "outliving", "late", "closed")).start()
 begun.wait()
 if case == "fork":
     child = multiprocessing.get_context("fork").Process()
@@ -102,14 +107,16 @@ async def run_program(*arguments):
         assert await asyncio.wait_for(process.wait(), PATIENCE_S) == 0
 
 
-@pytest.mark.parametrize("case", ["fork", "async", "no daemon", "outliving", "late", "gevent"])
-async def test_an_exit_finishes_the_running_request_and_leaves_the_others(redis_url, redis, case):
+@pytest.mark.parametrize("case", ["fork", "async", "no daemon", "outliving", "late", "closed", "gevent"])
+async def test_an_exit_finishes_the_running_request_and_leaves_the_others(redis_url, redis, case, capfd):
     if case == "gevent" and find_spec("gevent") is None:
         pytest.skip("gevent is not installed")
     waiting = [entry(ref=uid) for uid in "abc"]
     await redis.lpush("msgbus.x", *waiting)
     await run_program(EXITING, redis_url, case)
-    if case != "late":
+    if case in ("late", "closed"):
+        assert "retry command=x uid=a attempt=1 reason=" in capfd.readouterr().err
+    else:
         assert value(await answered(redis)) == 7
         del waiting[0]
     assert await redis.lrange("msgbus.x", 0, -1) == waiting[::-1]
