@@ -176,10 +176,12 @@ class Reports:
         kept_bytes = int(await self._queue.state(report_queue(twin), "failed") or 0)
         return kept_bytes > await self._quota.spare_bytes_max()
 
-    async def has_many_retries(self) -> bool:
-        """Return whether so many requests wait for a retry that further ones must stay at their senders."""
+    async def blocked_by_retries(self, commands: set[str]) -> set[str]:
+        """Return those of `commands` whose requests must stay at their senders, because too many retries wait."""
+        if not commands:
+            return set()
         limits = RETRIES_WAITING_MAX, await self._quota.spare_bytes_max()
-        return bool(await self._store.run(self._many_retries, limits))
+        return {name.decode() for name in await self._store.run(self._many_retries, (*limits, *commands))}
 
     async def take(self, replies: Sequence[Reply]) -> list[Reply]:
         """Replace the outbox entries of responses by reports. Return the responses that no durable request is owed."""

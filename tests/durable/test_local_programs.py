@@ -345,17 +345,20 @@ async def test_a_retry_that_no_worker_takes_fails_with_its_last_error(site: Site
 
 @pytest.mark.parametrize("limit", ["number", "bytes"])
 async def test_messages_stay_at_their_sender_while_many_retries_wait(site: Site, monkeypatch, limit: str) -> None:
-    async def waits() -> bool:
-        return (await site.local.pushes(7, [Message(uid="u", command="x")], True))[0].waits
+    async def waiting() -> list[bool]:
+        messages = [Message(uid="u", command=command) for command in ("x", "xy")]
+        return [push.waits for push in await site.local.pushes(7, messages, True)]
 
     if limit == "number":
         monkeypatch.setattr("rmb_peer.durable.reports.RETRIES_WAITING_MAX", 2)
     else:
         monkeypatch.setattr("rmb_peer.durable.quota.Quota.spare_bytes_max", lambda _: asyncio.sleep(0, 10_000))
-    await site.redis.zadd("rmb:later", {"small": 1})
-    assert not await waits()
-    await site.redis.zadd("rmb:later", {"large" * 4000: 1})
-    assert await waits()
+    await site.redis.zadd("rmb:later", {"invalid": 1})
+    assert await waiting() == [False, False]
+    await site.redis.zadd("rmb:later", {"01:1:x" + "y" * 11_000: 1})
+    assert await waiting() == [True, False]
+    await site.redis.zadd("rmb:later", {"02:1:x" + "y" * 11_000: 1})
+    assert await waiting() == [True, True]
 
 
 @pytest.mark.parametrize("is_delayed", [False, True])
