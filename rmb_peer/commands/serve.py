@@ -99,7 +99,8 @@ else as application/octet-stream, unless --schema is given. TypeScript peers rea
 Other exit codes: the caller gets an error with that code and the end of standard error as its message. Errors from
 serve itself: 400 malformed request, 102 request expired, 413 too much output, 500 the program did not start or was
 killed by a signal, 503 the service was stopped, 504 timeout. Each failure is logged.
-If the program cannot be started, or exits with one of --retry-exit-codes, the request is retried with growing pauses
+A one-way message waits while the program cannot be started.
+If the program exits with one of --retry-exit-codes, the request is retried with growing pauses
 until it expires; only then does the caller get the error. Later requests overtake it.
 
 With --keep-children, the response waits until the program's children, such as >(tee), have closed standard output and

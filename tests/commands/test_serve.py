@@ -154,17 +154,18 @@ async def test_output_at_the_limit_is_an_answer(redis_url: str, redis: Redis) ->
 
 
 @pytest.mark.slow
-async def test_a_request_waits_for_a_program_that_has_vanished(tmp_path: Path, redis_url: str, redis: Redis) -> None:
+async def test_only_one_way_messages_wait_for_a_vanished_program(tmp_path: Path, redis_url: str, redis: Redis) -> None:
     program = tmp_path / "program"
     program.write_text("#!/bin/sh\necho 1\n")
     program.chmod(0o700)
     async with serving(redis_url, "--", str(program)) as process:
         assert data(await ask(redis, request())) == b"1\n"
         program.rename(tmp_path / "away")
-        await redis.lpush("msgbus.x", json.dumps(request(exp=3600)))
+        await redis.lpush("msgbus.x", json.dumps(request(exp=3600, one_way=True)))
         assert b"cannot start" in await asyncio.wait_for(process.stderr.readline(), PATIENCE_S)
+        assert "cannot start" in (await ask(redis, request(exp=3600)))["err"]["message"]
         (tmp_path / "away").rename(program)
-        assert data(await answer(redis)) == b"1\n"
+        assert (await answer(redis))["err"] is None
 
 
 @pytest.mark.slow
@@ -195,7 +196,7 @@ async def test_the_asker_hears_why_a_script_cannot_be_started(tmp_path: Path, re
     reason = "it has Windows line endings, so {}\\r is looked up: save it with Unix line endings"
     async with serving(redis_url, "--", str(program)):
         program.write_bytes(b"#!/bin/sh\r\necho 1\r\n")
-        error = (await last_attempt(redis))["err"]
+        error = (await ask(redis, request()))["err"]
         assert error == {"code": 500, "message": f"cannot start {program}: {reason.format('/bin/sh')}"}
         program.write_bytes(b"#!/usr/bin/env sh\r\necho 1\r\n")
         error = (await ask(redis, request()))["err"]

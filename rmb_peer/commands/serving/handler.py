@@ -57,7 +57,7 @@ class ProgramHandler:
 
         Raises:
             ServiceError: the program failed.
-            RetryLater: it could not be started, or has exited with one of `retry_exit_codes`.
+            RetryLater: it could not be started for a one-way message, or has exited with one of `retry_exit_codes`.
         """
         if self.stream and request.stream:
             return self._parts(request)
@@ -109,7 +109,8 @@ class ProgramHandler:
             return Payload(result.output, self.schema)
         code, text = error
         self._report_failure(request, code, text)
-        if result.may_start_later or (result.ending is ProgramEnding.EXITED and code in self.retry_exit_codes):
+        waits_for_program = result.may_start_later and request.one_way  # a caller gets the reason at once
+        if waits_for_program or (result.ending is ProgramEnding.EXITED and code in self.retry_exit_codes):
             raise RetryLater(text) from ServiceError(code, text)
         raise ServiceError(code, text)
 
