@@ -49,7 +49,7 @@ def test_the_names_of_the_sdk() -> None:
         "GatewayError",
         "MessageExpired", "NoAnswer", "NotTaken", "OfferedCommand", "Order", "OrderGap", "OrderedMessage",
         "Outcome", "Payload", "Peer", "PeerPage", "Receipt", "RelayError", "RelayUnavailable", "RemoteError", "Request",
-        "RmbSdkError", "Service", "ServiceError", "StoreUnavailable", "Stream", "SyncClient", "Topic",
+        "RetryLater", "RmbSdkError", "Service", "ServiceError", "StoreUnavailable", "Stream", "SyncClient", "Topic",
         "TopicGap", "TopicMessage", "UnknownTwin",
     ]  # fmt: skip
     assert dir(rmb_peer.sdk) == promised

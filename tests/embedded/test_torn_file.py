@@ -33,7 +33,7 @@ async def test_an_unfinished_write_is_dropped(tmp_path, caplog, written, zeros):
 
 
 async def test_damage_before_the_end_is_left_to_the_operator(tmp_path):
-    file = store(tmp_path, damaged := bytes(50) + TORN)
+    file = store(tmp_path, damaged := TORN[:-3] + bytes(50) + TORN)
     with pytest.raises(EmbeddedServerFailed, match="its append-only file is damaged"):
         await EmbeddedValkey.start(tmp_path)
     assert file.read_bytes() == damaged
