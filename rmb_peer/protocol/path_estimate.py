@@ -13,10 +13,18 @@ WINDOW_GAIN = 2.5
 The excess lets the sender discover more bandwidth. It also allows for retransmissions by the underlying transport.
 """
 
+QUEUE_S_MAX = 2.0
+"""Limit on that excess, in seconds of data. At a relay without a scheduler, other messages wait behind it."""
+
 # how long a rate sample counts
 _RATE_ROUND_TRIPS = 10
 _RATE_S_MIN = 2.0
 _RTT_S = 10.0  # how long the lowest round trip counts
+
+
+def window_s(rtt_s: float, slack_s: float) -> float:
+    """Return how many seconds of data to keep in flight. `slack_s` covers the delays in the programs at both ends."""
+    return min(WINDOW_GAIN * rtt_s, rtt_s + QUEUE_S_MAX) + slack_s
 
 
 class Transfer(NamedTuple):
@@ -37,7 +45,16 @@ class PathEstimate:
         rtt_s: the round trip without queueing delay; `None` before the first sample.
     """
 
-    def __init__(self, window_bytes_min: int, window_bytes_max: int) -> None:
+    def __init__(
+        self, window_bytes_min: int, window_bytes_max: int, *, slack_s: float = 0.0, idle_bytes: int | None = None
+    ) -> None:
+        """Start without measurements, at the least window.
+
+        `slack_s` is as in `window_s`. A transfer behind less than `idle_bytes`, by default the least window, can show
+        that the round trip has grown.
+        """
+        self._slack_s = slack_s
+        self._idle_bytes = window_bytes_min if idle_bytes is None else idle_bytes
         self._window_bytes_min = window_bytes_min
         self._window_bytes_max = window_bytes_max
         self.in_flight_bytes = self._delivered_bytes = 0
@@ -59,12 +76,13 @@ class PathEstimate:
         self._delivered_bytes += transfer.size_bytes if size_bytes is None else size_bytes
         self._delivered_s = now_s
         self._latest_rtt_s = now_s - transfer.started_s
-        self.observe_rtt(self._latest_rtt_s, now_s, idle=transfer.queued_bytes < self._window_bytes_min)
+        self.observe_rtt(self._latest_rtt_s, now_s, idle=transfer.queued_bytes < self._idle_bytes)
         if now_s <= transfer.delivered_s:
             return
         rate = (self._delivered_bytes - transfer.delivered_bytes) / (now_s - transfer.delivered_s)
-        window_was_used = 2 * (transfer.queued_bytes + transfer.size_bytes) >= self.window_bytes
-        if not window_was_used and rate < (self.bytes_per_s or 0):
+        needed_bytes = min(self._window_bytes_max, (self.bytes_per_s or 0) * window_s(self.rtt_s or 0, 0))
+        path_was_full = 2 * (transfer.queued_bytes + transfer.size_bytes) >= max(self._idle_bytes, needed_bytes)
+        if not path_was_full and rate < (self.bytes_per_s or 0):
             return  # the application had too little to send; the path may be as fast as before
         oldest_s = now_s - max(_RATE_S_MIN, _RATE_ROUND_TRIPS * (self.rtt_s or 0))
         while self._rates and self._rates[0][0] < oldest_s:
@@ -94,7 +112,7 @@ class PathEstimate:
     @property
     def window_bytes(self) -> int:
         """How many bytes to keep in flight so that the path is busy and its queue stays short."""
-        wanted_bytes = int(WINDOW_GAIN * (self.bytes_per_s or 0) * (self.rtt_s or 0))
+        wanted_bytes = int((self.bytes_per_s or 0) * window_s(self.rtt_s or 0, self._slack_s))
         return max(self._window_bytes_min, min(self._window_bytes_max, wanted_bytes))
 
     def timeout_s(self, size_bytes: int, least_s: float) -> float:
