@@ -24,7 +24,7 @@ from relay.delivery.handover import Handover, OnLink
 from relay.routing.policy import ClientPolicy
 from relay.routing.rmb2_intake import Rmb2Intake
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX
-from rmb_peer.protocol.large_envelope import source_twin
+from rmb_peer.protocol.link.flows import flow_by_source
 from rmb_peer.protocol.link.link import Link
 from rmb_peer.protocol.link.outcomes import Window
 from rmb_peer.runtime.logs import event, get_logger
@@ -76,7 +76,7 @@ class Rmb2(LinkProtocol):
         exchange = common.exchange
         link: Link[OnLink] = Link(
             WINDOW,
-            source_twin,
+            flow_by_source,
             envelope_bytes_max=frame_bytes_max(common.message_bytes_max),
             keeps_body=True,
             takes_blocks=True,

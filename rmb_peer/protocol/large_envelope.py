@@ -51,19 +51,19 @@ def for_routing(data: bytes) -> Envelope:
 
 def destination_twin(data: bytes) -> int | None:
     """Return the destination twin id of a serialised envelope, or `None` if it cannot be parsed."""
-    envelope = _readable(data)
+    envelope = readable(data)
     return None if envelope is None else envelope.destination.twin
 
 
 def source_twin(data: bytes) -> int | None:
     """Return the unverified source twin id of a serialised envelope, or `None` if it cannot be parsed."""
-    envelope = _readable(data)
+    envelope = readable(data)
     return None if envelope is None else envelope.source.twin
 
 
 def is_unordered(data: bytes) -> bool:
     """Return whether a serialised envelope allows later ones to overtake it; false if it cannot be parsed."""
-    envelope = _readable(data)
+    envelope = readable(data)
     return envelope is not None and envelope.unordered
 
 
@@ -123,7 +123,8 @@ def open_large(sealed: memoryview, cipher: AESGCM) -> bytes:
         raise CannotDecrypt("invalid cipher data") from None
 
 
-def _readable(data: bytes) -> Envelope | None:
+def readable(data: bytes) -> Envelope | None:
+    """Like `for_routing`, but return `None` if the bytes cannot be parsed."""
     try:
         return for_routing(data)
     except InvalidPayloadData:

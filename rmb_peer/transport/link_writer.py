@@ -87,6 +87,8 @@ class LinkWriter:
             while self._sending is None:
                 has_more = self._fill is not None and self._fill()
                 if not (outgoing.queued or self._is_due()):
+                    if has_more:
+                        self.wake()  # the scheduler can only choose among the envelopes that it has
                     break
                 if (frame := link.take_frame()) is None:  # the next part waits for capacity in the socket
                     self._wake_after(CAPACITY_CHECK_S)

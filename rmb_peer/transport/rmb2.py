@@ -12,7 +12,8 @@ from functools import partial
 
 from websockets.exceptions import ConnectionClosed
 
-from rmb_peer.protocol.large_envelope import destination_twin
+from rmb_peer.protocol.link.flows import flow_by_destination
+from rmb_peer.protocol.link.fragments import Conversation
 from rmb_peer.protocol.link.link import FRAME_BYTES_MAX, FRAME_MESSAGES_MAX, FRAME_OVERHEAD_BYTES, Link
 from rmb_peer.protocol.link.outcomes import (
     IS_SAFE,
@@ -69,7 +70,9 @@ class Rmb2(ProtocolDriver):
 
     name = SUBPROTOCOL
 
-    def __init__(self, socket: ClientSocket, around: DriverContext) -> None:
+    def __init__(
+        self, socket: ClientSocket, around: DriverContext, flow_of: Conversation = flow_by_destination
+    ) -> None:
         self._socket = socket
         self._around = around
         rhythm = replace(around.rhythm, gap_s=PING_GAP_S)
@@ -77,7 +80,7 @@ class Rmb2(ProtocolDriver):
         self._awaits_pong = False
         self._link: Link[OutgoingEnvelope] = Link(
             WINDOW,
-            destination_twin,
+            flow_of,
             envelope_bytes_max=frame_bytes_max(around.message_bytes_max),
             body_of=lambda parcel: parcel.body,
             socket_capacity=lambda: socket_capacity(socket.transport),
@@ -190,7 +193,7 @@ class Rmb2(ProtocolDriver):
     def _fill(self) -> bool:
         """Move envelopes from the relay's send queue into this connection's output, at most one frame's worth.
 
-        The rest stay queued, so that they can still fail over to another relay. Return whether the frame is full.
+        Return whether the frame is full.
         """
         around = self._around
         outgoing = self._link.outgoing

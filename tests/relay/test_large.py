@@ -6,8 +6,8 @@ import pytest
 
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX
 from rmb_peer.protocol.large_envelope import destination_twin
+from rmb_peer.protocol.link.fragments import PART_BYTES
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, OutcomeCode
-from rmb_peer.protocol.link.parts import PART_BYTES
 from tests.support.link_client import link_client
 from tests.support.relay import TestBed, request
 from tests.support.waiting import until

@@ -30,6 +30,7 @@ from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnve
 from relay.routing_rules import OFFLINE, UNKNOWN_TWIN
 from rmb_peer.protocol.errors import MessageTooLarge
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
+from rmb_peer.protocol.link.flows import flow_by_source
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, Allowance, LinkBroken, LinkOutcome
 from rmb_peer.runtime.http_response import one_line
 from rmb_peer.runtime.logs import event, get_logger
@@ -318,7 +319,7 @@ class _Connection:
             around = DriverContext(
                 way.url, self._next_parcel, _arrived, _refused, _OneWay(), clock, self._rhythm, _MESSAGE_BYTES_MAX
             )
-            self._rmb2 = Rmb2(socket, around)
+            self._rmb2 = Rmb2(socket, around, flow_by_source)
             event(_LOG, logging.INFO, "link to another relay made", relay=self._name)
             await self._rmb2.run()
         except LinkBroken as error:

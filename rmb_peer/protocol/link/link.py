@@ -18,6 +18,7 @@ from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX
 from rmb_peer.protocol.large_envelope import is_unordered
 from rmb_peer.protocol.large_fields import CUT_BYTES_MIN, cut, head_of
 from rmb_peer.protocol.link.bodies import KeptBody, SentBody
+from rmb_peer.protocol.link.fragments import Conversation, PartAssembler
 from rmb_peer.protocol.link.incoming import LinkReceiver
 from rmb_peer.protocol.link.outcomes import (
     IS_AT_PEER,
@@ -31,7 +32,6 @@ from rmb_peer.protocol.link.outcomes import (
     Window,
 )
 from rmb_peer.protocol.link.outgoing import LinkSender, announced
-from rmb_peer.protocol.link.parts import Conversation, PartAssembler
 from rmb_peer.protocol.pb import link_pb2 as pb
 
 Entry = TypeVar("Entry")
@@ -65,7 +65,7 @@ It allows for `RUNS_MAX` rejections with the longest reasons, plus sequence numb
 """
 
 CAPACITY_CHECK_S = 0.02
-"""Seconds between checks of whether a busy socket has capacity for the next part of an unordered envelope."""
+"""Seconds between checks of whether a busy socket has capacity for the envelopes that wait."""
 
 _parse_frame = BoundedParser(pb.Frame, fields_max=16_384).parse
 _ENVELOPES = pb.Frame.ENVELOPES_FIELD_NUMBER
@@ -120,19 +120,23 @@ class Link(Generic[Entry]):
 
         Args:
             window: the receive window to announce.
-            conversation: returns an envelope's ordering key; envelopes with the same key stay in order (see `parts`).
+            conversation: returns an envelope's flow. Flows share the link, and each keeps its order (see `scheduler`).
             answers: whether this side also sends envelopes, on which acknowledgements can be piggybacked.
             envelope_bytes_max: a larger envelope received in parts is truncated, to a size still above this limit.
             body_of: returns the trailing bytes that an envelope shares with others (the same object for all), or empty.
                 The peer caches them, so they need not be sent each time; see `bodies`.
             keeps_body: whether this side caches such trailing bytes for the peer.
-            socket_capacity: returns how many bytes can be written now without delaying later frames. Parts of an
-                unordered envelope are limited to that. With `None`, unordered envelopes keep their order.
+            socket_capacity: returns how many bytes can be written now without delaying later frames. Envelopes
+                beyond that wait in the scheduler. With `None`, they wait only while a large one is sent.
             takes_blocks: whether this side lets the peer block senders, as a relay does for its clients.
             waits: whether this side resends deferred envelopes.
         """
-        self.outgoing: LinkSender[Entry] = LinkSender(conversation, None if socket_capacity is None else is_unordered)
-        self._socket_capacity = socket_capacity
+        self.outgoing: LinkSender[Entry] = LinkSender(
+            conversation,
+            None if socket_capacity is None else is_unordered,
+            socket_capacity=socket_capacity,
+            body_of=body_of,
+        )
         self._joining = PartAssembler(envelope_bytes_max)
         self.incoming = LinkReceiver(window, answers=answers)
         self._window: Window | None = window
@@ -140,7 +144,6 @@ class Link(Generic[Entry]):
         `None` once it has been announced.
         """
         self._has_peer_window = False
-        self._sent_part_last = False
         self._body_of = body_of
         self._sent_body: SentBody | None = None
         self._kept_body = KeptBody() if keeps_body else None
@@ -202,7 +205,7 @@ class Link(Generic[Entry]):
         """Return how long the code that writes to the socket may wait before it gets the next frame from `take_frame`.
 
         Acknowledgements are delayed briefly (`pacing`); a caller that is closing the connection should send them
-        immediately. Parts of an unordered envelope wait for capacity in the socket.
+        immediately. Envelopes in the scheduler wait for capacity in the socket.
 
         Args:
             now_s: monotonic seconds.
@@ -214,17 +217,10 @@ class Link(Generic[Entry]):
             return 0.0
         if not self.outgoing.in_parts:
             return self.incoming.wait_s(now_s)
-        return CAPACITY_CHECK_S if self._part_bytes_max() == 0 and not self.incoming.something_to_say else 0.0
-
-    def _part_bytes_max(self) -> int | None:
-        """Return how many bytes of an unordered envelope's next part fit into the socket; 0 if the part must wait.
-
-        Return `None` if this limit does not apply, as for an ordered envelope.
-        """
-        return self._socket_capacity() if self._socket_capacity is not None and self.outgoing.sends_unordered else None
+        return 0.0 if self.incoming.something_to_say or self.outgoing.turn_bytes() else CAPACITY_CHECK_S
 
     def has_output(self) -> bool:
-        """Return whether anything is waiting to be sent, apart from the parts of a large envelope."""
+        """Return whether anything is waiting to be sent, apart from the envelopes in the scheduler."""
         return bool(self.outgoing.queued or self.incoming.something_to_say or self._blocks or self._window)
 
     def take_last_frame(self) -> bytes | None:
@@ -239,8 +235,8 @@ class Link(Generic[Entry]):
         """Return the next frame to write, or `None` if there is nothing to send."""
         outgoing = self.outgoing
         endings = self.incoming.something_to_say
-        part_bytes_max = self._part_bytes_max() if outgoing.in_parts else 0
-        has_envelopes = with_envelopes and (outgoing.queued or part_bytes_max != 0)
+        turn_bytes = outgoing.turn_bytes() if outgoing.in_parts and not outgoing.queued else 0
+        has_envelopes = with_envelopes and (outgoing.queued or turn_bytes)
         if not (has_envelopes or endings or self._window or self._blocks):
             return None
         frame = pb.Frame()
@@ -251,13 +247,10 @@ class Link(Generic[Entry]):
         frame.safe, runs = self.incoming.take_endings(RUNS_MAX)
         for run in runs:
             _write_run(run, frame.outcomes.add())
-        # Alternate between parts of a large envelope and the envelopes that overtake it.
-        part = b""
-        if part_bytes_max != 0 and with_envelopes and not (outgoing.queued and self._sent_part_last):
-            frame.part = part = outgoing.take_part(self._is_short, part_bytes_max)  # the last part is queued instead
-        self._sent_part_last = part != b""
+        if turn_bytes and with_envelopes:
+            frame.part = outgoing.take_part(self._is_short, turn_bytes)
         # Send outcomes ahead of a large envelope, so that the peer's window does not wait for it.
-        if with_envelopes and outgoing.queued and not part and not (endings and outgoing.next_bytes > FRAME_BYTES_MAX):
+        if with_envelopes and outgoing.queued and not (endings and outgoing.next_bytes > FRAME_BYTES_MAX):
             number, envelopes = outgoing.take_run(FRAME_MESSAGES_MAX, FRAME_BYTES_MAX)
             frame.first = number
             if number <= outgoing.joined < number + len(envelopes):
@@ -267,7 +260,7 @@ class Link(Generic[Entry]):
                 return b"".join((frame.SerializeToString(), head_of(_ENVELOPES, len(data)), data))
             if self._sent_body is not None and outgoing.unended_bytes > BODY_BYTES_MIN:
                 for place, data in enumerate(envelopes):
-                    if len(data) > BODY_BYTES_MIN:
+                    if len(data) > BODY_BYTES_MIN or number + place == frame.joined:
                         envelopes[place] = self._shortened(frame, number + place, data)
             frame.envelopes.extend(envelopes)
         elif self._sent_body is not None and not outgoing.unended:

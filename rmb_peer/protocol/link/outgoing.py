@@ -3,37 +3,57 @@
 from collections.abc import Callable, Iterable
 from typing import Generic, TypeVar
 
+from rmb_peer.protocol.link.flows import Flow
+from rmb_peer.protocol.link.fragments import PART_BYTES, PART_BYTES_MAX, Conversation, Place
 from rmb_peer.protocol.link.outcomes import FIRST_WINDOW, IS_SAFE, LinkBroken, LinkOutcome, Run, Window
-from rmb_peer.protocol.link.parts import PART_BYTES, UNORDERED_BYTES_MIN, Conversation, PartQueue
+from rmb_peer.protocol.link.scheduler import Scheduler, Waiting
 
 Entry = TypeVar("Entry")
+
+UNSCHEDULED_BYTES_MAX = 2 * PART_BYTES_MAX
+"""Bytes that may be queued past the scheduler, however fast the link seems: it may just have slowed."""
+
+CARRIED_ROOM_BYTES = 8 * 1024
+"""How much of the socket's measured capacity still counts after a frame. It saves a system call per small frame."""
+
+_SHARED_BODY = "shared body"
+"""The mark that keeps envelopes with shared bodies in order, because the peer caches only one body."""
 
 
 class LinkSender(Generic[Entry]):
     """The send state of one connection: queued and unacknowledged envelopes. Sequence numbers start at 1."""
 
     def __init__(
-        self, conversation: Conversation | None = None, is_unordered: Callable[[bytes], bool] | None = None
+        self,
+        conversation: Conversation | None = None,
+        is_unordered: Callable[[bytes], bool] | None = None,
+        *,
+        socket_capacity: Callable[[], int] | None = None,
+        body_of: Callable[[Entry], bytes] | None = None,
     ) -> None:
         """Create the sending state for a new connection.
 
         The flow control limits are `FIRST_WINDOW` until the peer announces its own.
 
         Args:
-            conversation: returns an ordering key for an envelope. Envelopes with the same key keep their order. An
-                envelope with another key may overtake a large envelope that is sent in fragments (see `parts`). With
-                `None`, all envelopes keep their order and none is fragmented.
-            is_unordered: returns whether an envelope may be overtaken even by later envelopes with the same key.
+            conversation: returns an envelope's flow. With `None`, all envelopes keep their order and none is split.
+            is_unordered: returns whether an envelope may be overtaken, if `conversation` returns plain keys.
+            socket_capacity, body_of: see `Link`.
         """
         self.window = FIRST_WINDOW
         self.takes_parts = False
         """Whether the peer can reassemble a large envelope that is split over several frames."""
-        self._parts: PartQueue[Entry] | None = None if conversation is None else PartQueue(conversation, is_unordered)
-        self._whole_bytes_max = PART_BYTES if is_unordered is None else min(PART_BYTES, UNORDERED_BYTES_MIN)
+        self._conversation = conversation
+        self._is_unordered = is_unordered or (lambda _: False)
+        self._socket_capacity = socket_capacity
+        self._body_of = body_of
+        self._scheduler: Scheduler[Entry] | None = None  # only while envelopes wait, so that idle links stay small
+        self._room_bytes = 0
+        self._delayed = 0
+        self._places: dict[int, Place] = {}
+        """The original order of the unacknowledged envelopes that have passed the scheduler, by sequence number."""
         self.in_parts = 0
-        """The number of queued envelopes that have no sequence number yet: large envelopes that are sent in fragments,
-        and the envelopes that must not overtake them.
-        """
+        """The number of envelopes that wait in the scheduler. They have no sequence number yet."""
         self.joined = 0
         """Sequence number of the fragmented envelope whose final fragment is queued for sending, or 0 if there is none.
 
@@ -72,7 +92,8 @@ class LinkSender(Generic[Entry]):
         """
         size_bytes = len(data)
         self.unended_bytes += size_bytes
-        if (self.in_parts or size_bytes > self._whole_bytes_max) and self._defer(entry, data):
+        self._room_bytes -= size_bytes
+        if (self._room_bytes < 0 or size_bytes > PART_BYTES) and self._schedule(entry, data):
             return
         self._last = number = self._last + 1
         self._unended[number] = entry
@@ -84,6 +105,7 @@ class LinkSender(Generic[Entry]):
 
         Return the sequence number of the first, and the serialised envelopes.
         """
+        self._room_bytes = min(self._room_bytes, CARRIED_ROOM_BYTES)
         first = self._last - len(self.queued) + 1
         queue = self.queued
         if len(queue) <= messages_max and self.unended_bytes <= bytes_max:
@@ -103,46 +125,69 @@ class LinkSender(Generic[Entry]):
     @property
     def sends_unordered(self) -> bool:
         """Whether the envelope that is being sent in fragments lets later ones of its conversation overtake it."""
-        return self._parts is not None and self._parts.sends_unordered
+        split = None if self._scheduler is None else self._scheduler.split
+        return split is not None and self._is_unordered(split.data)
 
     def entry_of(self, number: int) -> Entry:
         """Return the caller's handle, as passed to `put`, for the unacknowledged envelope with this sequence number."""
         return self._unended[number]
 
-    def take_part(self, is_short: Callable[[Entry], bool] | None = None, bytes_max: int | None = None) -> bytes:
-        """Return the next fragment of the large envelope that is being sent, or empty bytes if only the last is left.
+    def turn_bytes(self) -> int:
+        """Return how many bytes may leave the scheduler now."""
+        if not self.takes_parts and self.window is FIRST_WINDOW:
+            return 0  # the peer's first frame will tell whether it takes parts
+        return PART_BYTES if self._socket_capacity is None else min(self._socket_capacity(), PART_BYTES_MAX)
 
-        The last fragment moves to the normal send queue, followed by the envelopes that were waiting behind it.
+    def take_part(self, is_short: Callable[[Entry], bool] | None = None, bytes_max: int | None = None) -> bytes:
+        """Give the scheduler a turn. Return a part, or empty bytes if envelopes or a last part moved to `queued`.
 
         Args:
             is_short: returns whether an envelope needs no splitting. That is so if the peer has cached most of its
                 bytes from an earlier envelope (see `bodies`).
-            bytes_max: a limit on the fragment's size, below the usual one.
+            bytes_max: the size of the turn.
         """
-        parts = self._parts
-        assert parts is not None
-        if self.joined:
+        if self.joined or self._scheduler is None:
             return b""
-        whole = parts.next_whole
-        at_once = is_short is not None and whole is not None and is_short(whole)
-        part = b"" if at_once else parts.next_part(bytes_max)
-        if not part:
-            self.joined = 0 if whole is not None else self._last + 1
-            for entry, size_bytes, place, data in parts.released():
-                self._last += 1
-                self._unended[self._last] = entry
-                self._sizes[self._last] = size_bytes
-                self.queued.append(data)
-                parts.late[self._last] = place
-                self.in_parts -= 1
-        return part
+        room_bytes = (bytes_max or PART_BYTES) if self.takes_parts else self.unended_bytes
+        taken = self._scheduler.take(room_bytes, is_short or (lambda _: False))
+        if not isinstance(taken, list):
+            return taken
+        for item in taken:
+            self._last = number = self._last + 1
+            self._unended[number] = item.entry
+            self._sizes[number] = len(item.data)
+            self._places[number] = item.place
+            self.queued.append(item.data[item.sent_bytes :])
+        self.joined = self._last if taken[-1].sent_bytes else 0
+        self.in_parts -= len(taken)
+        if not self.in_parts:
+            self._scheduler = None
+        return b""
 
-    def _defer(self, entry: Entry, data: bytes) -> bool:
-        parts = self._parts
-        if parts is None or not self.takes_parts or not parts.put(entry, data, self._last):
+    def _schedule(self, entry: Entry, data: bytes) -> bool:
+        """Put an envelope into the scheduler if it must wait, and return whether it must."""
+        if self._conversation is None or (self._scheduler is None and self._fits(len(data))):
             return False
+        flow = self._conversation(data)
+        if not isinstance(flow, Flow):
+            is_unordered = self._is_unordered(data)
+            flow = Flow(flow, is_unordered, () if is_unordered else (flow,), (flow,))
+        if self._body_of is not None and self._body_of(entry):
+            flow = Flow(flow.site, flow.name, (*flow.marks, _SHARED_BODY), (*flow.follows, _SHARED_BODY))
+        self._room_bytes = -1  # later envelopes come here too
+        self._delayed += 1
         self.in_parts += 1
+        self._scheduler = self._scheduler or Scheduler()
+        self._scheduler.put(Waiting(entry, data, (self._last, self._delayed), flow))
         return True
+
+    def _fits(self, size_bytes: int) -> bool:
+        """Measure the socket's capacity, and return whether an envelope can go whole after those in `queued`."""
+        if self._socket_capacity is None:
+            return size_bytes <= PART_BYTES or not self.takes_parts
+        capacity_bytes = min(self._socket_capacity(), UNSCHEDULED_BYTES_MAX)
+        self._room_bytes = capacity_bytes - sum(map(len, self.queued)) - size_bytes
+        return self._room_bytes >= 0 and size_bytes <= PART_BYTES_MAX
 
     def end(self, runs: Iterable[Run], safe: int) -> list[tuple[Entry, LinkOutcome]]:
         """Apply the peer's acknowledgements atomically, and return each completed entry with its outcome.
@@ -174,9 +219,9 @@ class LinkSender(Generic[Entry]):
                 break
             if number not in ends:
                 ends[number] = IS_SAFE
-        if self._parts is not None and self._parts.late:
+        if self._places:
             for number in ends:
-                self._parts.late.pop(number, None)
+                self._places.pop(number, None)
         self.unended_bytes -= sum(map(self._sizes.pop, ends))
         return [*zip(map(unended.pop, ends), ends.values(), strict=False)]
 
@@ -185,18 +230,17 @@ class LinkSender(Generic[Entry]):
 
         Call after the connection has closed, to resend them on the next one.
         """
-        parts = self._parts
-        if parts is None or not (parts.late or self.in_parts):
-            entries = list(self._unended.values())
-        else:
-            numbered = [(entry, (number, 0)) for number, entry in self._unended.items()]
-            entries = parts.in_order(numbered)
-            self.in_parts = self.joined = 0
+        placed = {self._places.get(number, (number, 0)): entry for number, entry in self._unended.items()}
+        if self._scheduler is not None:
+            placed |= {item.place: item.entry for item in self._scheduler.waiting()}
+        self._scheduler = None
+        self.in_parts = self.joined = 0
+        self._places.clear()
         self._unended.clear()
         self._sizes.clear()
         self.unended_bytes = 0
         self.queued.clear()
-        return entries
+        return [placed[place] for place in sorted(placed)]
 
 
 def announced(messages: int, size_bytes: int) -> Window:

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from rmb_peer.protocol.link import outgoing, parts
+from rmb_peer.protocol.link import outgoing
 from rmb_peer.protocol.link.link import FrameContents, Link
 from rmb_peer.protocol.link.outcomes import IS_SAFE, LinkBroken, Window
 from rmb_peer.protocol.pb import link_pb2 as pb
@@ -19,7 +19,6 @@ WIDE = Window(1000, 1_000_000)
 def small_parts() -> Iterator[None]:
     """Parts of a size that tests can look at."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(parts, "PART_BYTES", PART)
         patch.setattr(outgoing, "PART_BYTES", PART)
         yield
 

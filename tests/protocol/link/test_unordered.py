@@ -5,7 +5,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from rmb_peer.protocol.envelope import Envelope
-from rmb_peer.protocol.large_envelope import destination_twin
+from rmb_peer.protocol.link.flows import flow_by_destination
 from rmb_peer.protocol.link.link import CAPACITY_CHECK_S, Link
 from rmb_peer.protocol.link.outcomes import IS_SAFE, Window
 
@@ -23,8 +23,8 @@ class Wire:
 
     def __init__(self) -> None:
         self.capacity = 10_000
-        self.sender: Link[bytes] = Link(WIDE, destination_twin, socket_capacity=lambda: self.capacity)
-        self.receiver: Link[bytes] = Link(WIDE, destination_twin)
+        self.sender: Link[bytes] = Link(WIDE, flow_by_destination, socket_capacity=lambda: self.capacity)
+        self.receiver: Link[bytes] = Link(WIDE, flow_by_destination)
         self.came: list[bytes] = []
         self.acknowledge()
         self.move()
@@ -45,7 +45,7 @@ class Wire:
             self.sender.received(frame)
 
 
-def test_later_envelopes_pass_while_the_socket_is_full() -> None:
+def test_later_envelopes_pass_once_the_socket_has_room() -> None:
     wire = Wire()
     large = envelope(0, 900_000, unordered=True)
     later = [envelope(1, 10), envelope(2, 200_000), envelope(3, 20_000, unordered=True)]
@@ -54,8 +54,6 @@ def test_later_envelopes_pass_while_the_socket_is_full() -> None:
     wire.capacity = 0
     assert (wire.sender.take_frame(), wire.sender.wait_s(0.0)) == (None, CAPACITY_CHECK_S)
     wire.put(*later)
-    wire.move()
-    assert wire.came == later
     wire.capacity = 10_000
     wire.move()
     assert wire.came == [*later, large]
@@ -69,9 +67,8 @@ def test_a_part_grows_with_the_capacity_up_to_a_frame(size: int, frames: int) ->
     assert len(list(iter(wire.sender.take_frame, None))) == frames
 
 
-def test_an_ordered_envelope_neither_waits_for_room_nor_is_overtaken() -> None:
+def test_an_ordered_envelope_is_not_overtaken() -> None:
     wire = Wire()
-    wire.capacity = 0
     sent = [envelope(0, 300_000), envelope(1, 10)]
     wire.put(*sent)
     wire.move()

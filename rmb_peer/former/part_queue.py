@@ -1,53 +1,22 @@
-"""Fragmentation of large envelopes, so that they do not block unrelated ones on the same connection.
-
-An envelope larger than `PART_BYTES` is deferred, and every second frame carries one part of it. It gets its sequence
-number with its last part, so numbers follow arrival order. Later envelopes of the same conversation wait behind it, to
-preserve their order, unless it is marked as unordered. Only one envelope at a time is sent in parts.
-
-No I/O. A conversation is a set of envelopes that must stay in order; the caller supplies its key.
-"""
+"""The queue that links used before `protocol/link/scheduler.py`; `runtime/former_names.txt` redirects here."""
 
 from collections import deque
 from collections.abc import Callable, Hashable
 from typing import Generic, TypeVar
 
-from rmb_peer.protocol.link.outcomes import LinkBroken
+from rmb_peer.protocol.link.fragments import (
+    OVERTAKING_BYTES_MAX,
+    PART_BYTES,
+    PART_BYTES_MAX,
+    UNORDERED_BYTES_MIN,
+    Conversation,
+    Place,
+)
 
 Entry = TypeVar("Entry")
-Conversation = Callable[[bytes], Hashable]
-"""A function that returns a serialised envelope's ordering key: envelopes with equal keys must stay in order.
-
-It is called only while a large envelope is being sent in fragments.
-"""
-
-PART_BYTES = 128 * 1024
-"""Size of each fragment of a large envelope; an envelope up to this size is sent whole.
-
-Sending this much takes 10 ms at 100 Mbit/s, and under a millisecond per process on loopback.
-"""
-
-UNORDERED_PART_BYTES_MAX = 256 * 1024
-"""Size up to which a part of an unordered envelope follows the socket's capacity. A connection's frame fits whole."""
-
-UNORDERED_BYTES_MIN = 16 * 1024
-"""Size above which an unordered envelope is sent in parts. Sending this much takes half a second at 250 kbit/s."""
-
-OVERTAKING_BYTES_MAX = 1024 * 1024
-"""Maximum size of an envelope that may overtake a large unordered envelope, which is being sent in parts.
-
-The overtaking envelope is sent whole. A larger one waits, because sending it whole would block all conversations for
-too long.
-"""
 
 _UNORDERED = object()
 """Placeholder for the ordering key of an unordered envelope, which any later envelope may overtake."""
-
-Place = tuple[int, int]
-"""A sort key that restores the order in which envelopes were submitted.
-
-That order changes when envelopes are delayed in a `PartQueue`. The key is a pair: the highest sequence number assigned
-when the envelope was submitted, and the number of envelopes delayed so far.
-"""
 
 
 class PartQueue(Generic[Entry]):
@@ -122,7 +91,7 @@ class PartQueue(Generic[Entry]):
         """
         data = self._waiting[0][1]
         begin = self._sent_bytes
-        part_bytes = PART_BYTES if bytes_max is None else min(bytes_max, UNORDERED_PART_BYTES_MAX)
+        part_bytes = PART_BYTES if bytes_max is None else min(bytes_max, PART_BYTES_MAX)
         if len(data) - begin <= part_bytes:
             return b""
         self._sent_bytes += part_bytes
@@ -170,45 +139,3 @@ class PartQueue(Generic[Entry]):
         self._held[conversation] -= 1
         if not self._held[conversation]:
             del self._held[conversation]
-
-
-Aside = PartQueue  # former name
-
-
-class PartAssembler:
-    """The reassembly buffer for an envelope that arrives in parts."""
-
-    def __init__(self, envelope_bytes_max: int) -> None:
-        """Create an empty buffer for reassembling an envelope that arrives in parts.
-
-        Args:
-            envelope_bytes_max: the size limit for an envelope. Once it is exceeded, further parts are discarded. The
-                receiver then rejects the envelope as too large, and the link stays up.
-        """
-        self._bytes_max = envelope_bytes_max
-        self._parts: list[bytes] = []
-        self._bytes = 0
-
-    def add(self, part: bytes) -> None:
-        """Append a received part, unless the size limit is already exceeded."""
-        if self._bytes <= self._bytes_max:
-            self._parts.append(part)
-            self._bytes += len(part)
-
-    def join(self, end: bytes) -> bytes:
-        """Append the last part and return the reassembled envelope.
-
-        Raises:
-            LinkBroken: no earlier part was received.
-        """
-        if not self._parts:
-            raise LinkBroken("received the last part of an envelope without any earlier part")
-        self.add(end)
-        whole = b"".join(self._parts)
-        self._parts = []
-        self._bytes = 0
-        return whole
-
-
-Joining = PartAssembler
-"""Deprecated alias of `PartAssembler`."""
