@@ -4,6 +4,7 @@ The keys, environment variables and rules are the same as in rhio. These keys ar
 
 - `relay`: messages go through relays instead of links between `nodes`.
 - `direct_listen`: adds direct links when `relay` is set.
+- `direct_address`: the public address of those links, behind a forwarded port.
 - `iroh_relay`: reaches nodes that cannot be dialled.
 - `readers`, in a publication: restricts who may read it. By default every peer may, as in rhio.
 - `data`: the data directory.
@@ -34,7 +35,7 @@ from rmb_peer.bridges.settings import (
     check_stream,
 )
 from rmb_peer.direct.core.peers import peer_of_key
-from rmb_peer.runtime.address import parse_address
+from rmb_peer.runtime.address import default_listen, parse_address, public_address
 from rmb_peer.runtime.copied_text import parse_copied, parse_toml
 from rmb_peer.runtime.relay_values import distinct_relays, relay_url
 from rmb_peer.runtime.setting_values import plain
@@ -49,6 +50,7 @@ PREFIX = "RHIO_"
 VARIABLES = (
     "bind_port", "http_bind_port", "network_id", "private_key_path", "log_level", "nodes", "nats", "s3", "publish",
     "subscribe", "protocol", "discovery", "relay", "registry", "direct_listen", "iroh_relay", "relay_bytes",
+    "direct_address",
     "data",
 )  # fmt: skip
 PLAIN_VARIABLES = ("bind_port", "http_bind_port", "network_id", "private_key_path", "log_level")
@@ -232,14 +234,18 @@ def read(values: Mapping[str, Any], lines: Mapping[str, int]) -> tuple[BridgeSet
 def _direct(top: Fields, *, has_relays: bool) -> DirectLinks | None:
     """Return the settings for direct (relay-free) links from rhio's configuration, or `None` if such links are off.
 
-    If `has_relays`, the keys `bind_port` and `nodes` are ignored, and only `direct_listen` or `iroh_relay` enables
-    direct links.
+    If `has_relays`, the keys `bind_port` and `nodes` are ignored, and only `direct_listen`, `direct_address` or
+    `iroh_relay` enables direct links.
     """
     port = top.number("bind_port", NODE_PORT, most=65535)
     listen = top.checked("direct_listen", check_listen) if "direct_listen" in top else None
     iroh_relays = top.all_checked("iroh_relay", check_iroh_relay)
+    public = top.checked("direct_address", public_address) if "direct_address" in top else None
     if has_relays:
-        return DirectLinks(listen or ":0", iroh_relays=iroh_relays) if listen or iroh_relays else None
+        links = DirectLinks(listen or default_listen(public), iroh_relays=iroh_relays, public=public)
+        return links if listen or iroh_relays or public else None
+    if public:
+        raise top.wrong("direct_address", "needs `relay`; without one, list this address in the others' `nodes`")
     nodes = tuple((node.checked("public_key", check_author), _endpoints(node)) for node in top.tables("nodes"))
     return DirectLinks(listen or f":{port}", listen is None, iroh_relays, nodes)
 

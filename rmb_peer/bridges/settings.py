@@ -72,12 +72,14 @@ class DirectLinks:
         or_anywhere: whether to use any free port if the port in `listen` is in use.
         iroh_relays: URLs of relay servers of the iroh QUIC library, which reach peers that cannot be dialled.
         nodes: public keys and `HOST:PORT` addresses of other bridges; used when there are no RMB relays.
+        public: the `IP:PORT` that is forwarded to `listen`.
     """
 
     listen: str = ":0"
     or_anywhere: bool = False
     iroh_relays: tuple[str, ...] = ()
     nodes: tuple[tuple[bytes, tuple[str, ...]], ...] = ()
+    public: str | None = None
 
 
 @dataclass(frozen=True)

@@ -13,7 +13,8 @@
     subject = "plant.*.energy"
     stream = "PLANT"
 
-`direct-listen` and `iroh-relay` in `[bridge]` configure direct links. The bridge shares the gateway's top-level
+`direct-listen`, `direct-address` and `iroh-relay` in `[bridge]` configure direct links.
+The bridge shares the gateway's top-level
 settings `relay`, `relay-ticket-file`, `registry`, `redis`, `data`, `sealed-only`, `least-format`, `most-format`,
 `relay-pin`, `ca-file`, `metered`, `follow-names` and `configured-relays-only`.
 The caller adds `allow` and `deny` as `BridgeSettings.rules`.
@@ -45,6 +46,7 @@ from rmb_peer.bridges.settings import (
 )
 from rmb_peer.bridges.subscription import CopyOptions, Publication, parse_start
 from rmb_peer.protocol.live_sets import LiveSet, TwinSet
+from rmb_peer.runtime.address import default_listen, public_address
 from rmb_peer.runtime.relay_values import distinct_relays, relay_url
 from rmb_peer.store.replica_setting import REPLICAS_MAX, with_replicas
 
@@ -105,9 +107,12 @@ def _redis(top: Fields) -> str | None:
 
 def _direct(bridge: Fields) -> DirectLinks | None:
     iroh_relays = bridge.all_checked("iroh-relay", check_iroh_relay)
+    public = bridge.checked("direct-address", public_address) if "direct-address" in bridge else None
     if "direct-listen" in bridge:
-        return DirectLinks(bridge.checked("direct-listen", check_listen), iroh_relays=iroh_relays)
-    return DirectLinks(iroh_relays=iroh_relays) if iroh_relays else None
+        return DirectLinks(bridge.checked("direct-listen", check_listen), iroh_relays=iroh_relays, public=public)
+    return (
+        DirectLinks(default_listen(public), iroh_relays=iroh_relays, public=public) if iroh_relays or public else None
+    )
 
 
 def _publication(entry: Fields) -> Publication:

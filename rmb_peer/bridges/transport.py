@@ -134,8 +134,11 @@ async def open_carrier(
         if direct is not None:
             # A node is identified by its key. A twin announces a random key, which third parties cannot link to it.
             seed = os.urandom(32) if settings.relays else identity.mini
+            metered = settings.metered and bool(settings.relays)  # a node has no other path to use meanwhile
             try:
-                socket = await stack.enter_async_context(open_socket(seed, direct.listen, direct.iroh_relays))
+                socket = await stack.enter_async_context(
+                    open_socket(seed, direct.listen, direct.iroh_relays, public=direct.public, metered=metered)
+                )
             except CannotListen as error:
                 if not direct.or_anywhere:
                     raise

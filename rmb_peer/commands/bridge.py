@@ -104,6 +104,11 @@ def build_parser(command: str | None = None) -> argparse.ArgumentParser:
         "`pip install '.[direct]'` in the checkout",
     )
     parser.add_argument(
+        "--direct-address",
+        metavar="IP:PORT",
+        help="public address of the port for direct links, if a router or cloud forwards it (default: none)",
+    )
+    parser.add_argument(
         "--iroh-relay",
         action="append",
         metavar="URL",

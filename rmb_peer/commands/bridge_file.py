@@ -27,7 +27,7 @@ from rmb_peer.runtime.site_files import with_resolved_paths, with_service_data
 from rmb_peer.store.url import DATA_DEFAULT
 
 _OF_GATEWAY = ("metered", "data", "redis_replicas")
-_OF_BRIDGE = ("http", "direct_listen", "iroh_relay", "relay_bytes", "compression", "standby")
+_OF_BRIDGE = ("http", "direct_listen", "direct_address", "iroh_relay", "relay_bytes", "compression", "standby")
 
 
 class BridgeFile:

@@ -23,12 +23,13 @@ from typing import NamedTuple
 from rmb_peer.direct.core.addresses import Address
 from rmb_peer.direct.core.frames import QUESTION_BYTES_MAX, BadFrame, Question, Reply
 from rmb_peer.direct.core.peers import peer_name, peer_of_key
+from rmb_peer.direct.core.redial import RETRY_S_FIRST, Redial
+from rmb_peer.direct.core.redial import RETRY_S_MAX as RETRY_S_MAX
 from rmb_peer.direct.dispatcher import Handler, RequestDispatcher
 from rmb_peer.direct.errors import NoAnswerInTime, NoDirectLink
 from rmb_peer.direct.handshake import DIAL_S, Greeter, PeerConnection, Peers
 from rmb_peer.direct.quic import FrameWriter, Incoming, Socket, Stream
 from rmb_peer.endpoint.answers import ErrorAnswer
-from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskSet
@@ -38,10 +39,6 @@ LINK_TIMEOUT_S = 3.0
 
 After that, requests use relays until the link is up.
 """
-
-RETRY_S_FIRST = 1.0
-RETRY_S_MAX = 30.0
-"""Initial and maximum backoff after a failed attempt to dial a peer."""
 
 IDLE_S = 300.0
 """Seconds without a request after which a direct link to a peer is closed."""
@@ -56,6 +53,7 @@ interval.
 LINKS_MAX = 1024
 """Maximum number of links plus incoming handshakes in progress. Further connections are rejected."""
 
+_REMEDY = "open or forward a UDP port at one site, and set `direct-address` there"
 _LOG = get_logger("direct")
 
 
@@ -100,7 +98,7 @@ class _Attempt:
         last_error: why the last attempt failed.
     """
 
-    pauses: Backoff = field(default_factory=lambda: Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random))
+    redial: Redial = field(default_factory=lambda: Redial(random.random))
     settled: asyncio.Event = field(default_factory=asyncio.Event)
     is_running: bool = False
     not_before_s: float = 0.0
@@ -276,19 +274,29 @@ class Links:
             self._tasks.create_task(self._reach(peer, attempt, address))
         return attempt
 
+    def retry_soon(self, peer: int) -> None:
+        """Restart the backoff for a peer that has restarted: it may be reachable now."""
+        if attempt := self._attempts.get(peer):
+            attempt.redial = Redial(random.random)
+            attempt.not_before_s = min(attempt.not_before_s, self._clock() + RETRY_S_FIRST)
+
     async def _reach(self, peer: int, attempt: _Attempt, address: Address | None) -> None:
         try:
             found = address or await self._peers.find(peer)
+            if not attempt.redial.take_turn(self._socket.address(), found, self._clock()):
+                raise NoDirectLink(_unreachable(peer))
             try:
                 self._register(await self._greeter.dial(peer, found))
-            except NoDirectLink:
-                if address is not None or not await self._peers.call_back(peer):
+            except NoDirectLink as error:
+                if address is not None:
+                    raise NoDirectLink(f"{error}: {_REMEDY}") from None
+                if not await self._peers.call_back(peer):
                     raise
                 async with asyncio.timeout(DIAL_S):
                     await attempt.settled.wait()
         except (RmbError, TimeoutError) as error:
-            attempt.last_error = str(error) or f"{peer_name(peer)} cannot be dialled, and did not connect back"
-            attempt.not_before_s = self._clock() + attempt.pauses.next_s()
+            attempt.last_error = str(error) or _unreachable(peer)
+            attempt.not_before_s = self._clock() + attempt.redial.pause_s(self._socket.address())
             self.counts["not reached"] += 1
             event(_LOG, logging.DEBUG, "no direct link", peer=peer_name(peer), reason=attempt.last_error)
         finally:
@@ -330,7 +338,7 @@ class Links:
             self._tasks.create_task(self._read_frames(link, self.told))
         attempt = self._attempts.get(peer)
         if attempt is not None:
-            attempt.pauses.reset()
+            attempt.redial = Redial(random.random)
             attempt.not_before_s = 0.0
             attempt.last_error = ""
             attempt.settled.set()
@@ -399,6 +407,10 @@ class Links:
     def _end(self, link: _Link) -> None:
         link.in_flight -= 1
         link.used_s = self._clock()
+
+
+def _unreachable(peer: int) -> str:
+    return f"{peer_name(peer)} cannot be dialled, and did not connect back: {_REMEDY}"
 
 
 PATIENCE_S = LINK_TIMEOUT_S

@@ -346,8 +346,12 @@ class Socket(BaseSocket[Connection]):
 
     _connection_class = Connection
 
-    def __init__(self, endpoint: Any, relays: Sequence[str]) -> None:
+    def __init__(
+        self, endpoint: Any, relays: Sequence[str], *, public: str | None = None, metered: bool = False
+    ) -> None:
         super().__init__(endpoint, ALPN, relays)
+        self._public = (public,) if public else ()
+        self._metered = metered
 
     def address(self) -> Address:
         """Return the known addresses at which peers can dial this socket.
@@ -356,7 +360,8 @@ class Socket(BaseSocket[Connection]):
         """
         found = super().address()
         far = tuple(one for one in found.addresses if not one.startswith(_LOOPBACKS))
-        return Address(self.key, far or found.addresses, found.relay)
+        addresses = tuple(dict.fromkeys(self._public + far)) or found.addresses
+        return Address(self.key, addresses, found.relay, metered=self._metered)
 
     async def incoming(self) -> AsyncIterator[Incoming]:
         """Yield incoming connection attempts until the socket is closed."""
@@ -365,10 +370,16 @@ class Socket(BaseSocket[Connection]):
 
 
 @asynccontextmanager
-async def open_socket(seed: bytes, listen: str, relays: Sequence[str] = ()) -> AsyncIterator[Socket]:
-    """Open a socket for direct links, and close it on exit. See `open_endpoint` for the arguments."""
+async def open_socket(
+    seed: bytes, listen: str, relays: Sequence[str] = (), *, public: str | None = None, metered: bool = False
+) -> AsyncIterator[Socket]:
+    """Open a socket for direct links, and close it on exit.
+
+    Peers are told `public`, an `IP:PORT` that is forwarded to the socket, and whether this site is `metered`.
+    See `open_endpoint` for the other arguments.
+    """
     async with open_endpoint(seed, listen, relays, ALPN) as (endpoint, known):
-        yield Socket(endpoint, known)
+        yield Socket(endpoint, known, public=public, metered=metered)
 
 
 @asynccontextmanager

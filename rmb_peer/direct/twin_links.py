@@ -147,6 +147,7 @@ class TwinLinks:
         self._note_signers(peer, request.sender)
         if known != address.key:
             self.links.close(peer)  # it has restarted
+            self.links.retry_soon(peer)
         if address.call_back:
             self.links.reach(peer, address)
         return Answer(own)

@@ -7,6 +7,7 @@ on the link (the hello) proves that the key's holder claims to be that twin.
 
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 
 from rmb_peer.direct.core.addresses import Address
 from rmb_peer.direct.errors import NoDirectLink
@@ -66,7 +67,7 @@ class Twins:
 
     async def _exchange(self, peer: int, *, call_back: bool) -> Address:
         own = self._own()
-        question = Address(own.key, own.addresses, own.relay, call_back)
+        question = replace(own, call_back=call_back)
         try:
             answer = Address.from_bytes(await self._ask(peer, ADDRESSES, question.to_bytes(), EXCHANGE_S))
         except RmbError as error:

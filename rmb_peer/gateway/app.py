@@ -317,7 +317,8 @@ class Gateway:
         relays = Relays(urls, self._offers, self._tickets.of, config.message_bytes_max, config.metered, holds_lease)
         uid_key = await self._unless_stopped(queues.uid_key())
         await self._unless_stopped(self._rules.refresher.refresh(self.names))
-        async with direct_socket(config.direct_listen, config.iroh_relay) as socket, until_stopped() as tasks:
+        direct = direct_socket(config.direct_listen, config.iroh_relay, config.direct_address, metered=config.metered)
+        async with direct as socket, until_stopped() as tasks:
             endpoint = Endpoint(
                 who,
                 relays,
@@ -518,7 +519,7 @@ class Gateway:
     async def _registry(self, relays: Sequence[str]) -> AsyncIterator[Registry]:
         config = self._config
         credentials = Credentials(self._identity.signer, config.relay, self._tickets.of, config.name)
-        direct = config.direct_listen is not None or bool(config.iroh_relay)
+        direct = config.direct_listen is not None or bool(config.iroh_relay or config.direct_address)
         on_chain = config.registry_urls[0].startswith(("ws://", "wss://"))
         rarely = config.metered and (on_chain or not direct)  # direct links poll other registries for revoked keys
         registry = open_registry(*config.registry_urls, relays=relays, credentials=credentials, metered=rarely)

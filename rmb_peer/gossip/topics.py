@@ -38,6 +38,7 @@ from rmb_peer.protocol.names import TOPIC_COMMAND
 from rmb_peer.queues.base import LocalQueues
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.address import default_listen
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.tasks import TaskGroup
@@ -75,19 +76,22 @@ _LOG = get_logger("topics")
 
 
 @asynccontextmanager
-async def direct_socket(listen: str | None, iroh_relays: Sequence[str]) -> AsyncIterator["Socket | None"]:
+async def direct_socket(
+    listen: str | None, iroh_relays: Sequence[str], public: str | None = None, *, metered: bool = False
+) -> AsyncIterator["Socket | None"]:
     """Open a QUIC socket, with a new random key, on which gateways exchange topic messages without an RMB relay. Yield
-    None if neither a listen address nor an iroh relay (a server for NAT traversal) is configured.
+    None if neither a listen address, a public address nor an iroh relay (a server for NAT traversal) is configured.
 
     Raises:
         CannotListen: the socket cannot be bound.
     """
-    if listen is None and not iroh_relays:
+    if listen is None and public is None and not iroh_relays:
         yield None
         return
     from rmb_peer.direct.quic import open_socket
 
-    async with open_socket(os.urandom(32), listen or ":0", iroh_relays) as socket:
+    listen = listen or default_listen(public)
+    async with open_socket(os.urandom(32), listen, iroh_relays, public=public, metered=metered) as socket:
         own = socket.address()
         text = "topics accept direct links; requesting port forwarding from the router"
         event(_LOG, logging.INFO, text, at=" ".join(own.addresses), iroh_relay=own.relay or "none")

@@ -49,7 +49,7 @@ class TransferContext:
         if wanted.size > self.relay_bytes and not self.sources.has_direct:
             raise NotFetched(
                 f"{wanted.key} is too large for relays ({wanted.size} bytes): it waits for a direct link, "
-                "which partners never have; raise `relay-bytes` to fetch it through relays"
+                "which partners never have; set `direct-address` behind a forwarded port, or raise `relay-bytes`"
             )
 
     async def ask(

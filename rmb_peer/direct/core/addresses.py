@@ -25,11 +25,16 @@ class Address:
     addresses: tuple[str, ...] = ()
     relay: str = ""
     call_back: bool = False
+    metered: bool = False
 
     def to_bytes(self) -> bytes:
         """Encode the address as a `DirectAddress` protobuf message."""
         return DirectAddress(
-            key=self.key, addresses=self.addresses[:ADDRESSES_MAX], relay=self.relay, call_back=self.call_back
+            key=self.key,
+            addresses=self.addresses[:ADDRESSES_MAX],
+            relay=self.relay,
+            call_back=self.call_back,
+            metered=self.metered,
         ).SerializeToString()
 
     @classmethod
@@ -45,7 +50,7 @@ class Address:
             raise BadFrame("the address cannot be read") from None
         if len(said.key) != KEY_BYTES or len(said.relay) > RELAY_CHARACTERS_MAX:
             raise BadFrame(f"invalid address: expected a short relay URL and a key of {KEY_BYTES} bytes")
-        return cls(said.key, tuple(said.addresses[:ADDRESSES_MAX]), said.relay, said.call_back)
+        return cls(said.key, tuple(said.addresses[:ADDRESSES_MAX]), said.relay, said.call_back, said.metered)
 
     def dialled_from(self, own: Sequence[str], relays: Sequence[str]) -> "Address":
         """Return a copy of a peer's address data with only the IP addresses that are safe to connect to.

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.groups import is_group_word, is_guest_word
 from rmb_peer.protocol.site_names import is_site_name
-from rmb_peer.runtime.address import address_text
+from rmb_peer.runtime.address import PUBLIC_ADDRESS_FORM, address_text, public_address
 from rmb_peer.runtime.quantities import read_integer, read_size, read_whole_duration
 from rmb_peer.runtime.relay_values import distinct_relays, relay_url
 from rmb_peer.runtime.setting_values import file_path, keyword, listen_address, plain, several, switch, whole_number
@@ -181,6 +181,7 @@ _SWITCH = Kind("true or false", switch, {"action": "store_true"})
 _COUNT = Kind("a number, 0 or more", read_integer, {"action": "count"})
 _ADDRESS = Kind("HOST:PORT or PORT", _address, {})
 _UDP_ADDRESS = Kind("IP:PORT, :PORT or PORT", _udp_address, {})
+_PUBLIC_ADDRESS = Kind(PUBLIC_ADDRESS_FORM, lambda value: public_address(_text(value)), {})
 _NUMBER = _numeric("a number, 0 or more", read_integer, "N")
 _REPLICAS = Kind(
     f"a number from 0 to {REPLICAS_MAX}", read_replicas, {"type": flag_type(read_replicas), "metavar": "N"}
@@ -372,6 +373,12 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
             _UDP_ADDRESS,
             "UDP port for topic links that bypass relays; your router is asked to forward it (default: none)",
             metavar="[IP]:PORT",
+        ),
+        Setting(
+            "direct_address",
+            _PUBLIC_ADDRESS,
+            "public address of the port for direct links, if a router or cloud forwards it (default: none)",
+            metavar="IP:PORT",
         ),
         Setting("iroh_relay", _URLS, "relay for direct links between peers behind NAT"),
     ),

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x0c\x64irect.proto\x12\x03rmb\"Q\n\rDirectAddress\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x11\n\taddresses\x18\x02 \x03(\t\x12\r\n\x05relay\x18\x03 \x01(\t\x12\x11\n\tcall_back\x18\x04 \x01(\x08\"-\n\x0b\x44irectHello\x12\x0c\n\x04twin\x18\x01 \x01(\r\x12\x10\n\x08instance\x18\x02 \x01(\x0c\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x0c\x64irect.proto\x12\x03rmb\"b\n\rDirectAddress\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x11\n\taddresses\x18\x02 \x03(\t\x12\r\n\x05relay\x18\x03 \x01(\t\x12\x11\n\tcall_back\x18\x04 \x01(\x08\x12\x0f\n\x07metered\x18\x05 \x01(\x08\"-\n\x0b\x44irectHello\x12\x0c\n\x04twin\x18\x01 \x01(\r\x12\x10\n\x08instance\x18\x02 \x01(\x0c\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,7 +32,7 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'direct_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_DIRECTADDRESS']._serialized_start=21
-  _globals['_DIRECTADDRESS']._serialized_end=102
-  _globals['_DIRECTHELLO']._serialized_start=104
-  _globals['_DIRECTHELLO']._serialized_end=149
+  _globals['_DIRECTADDRESS']._serialized_end=119
+  _globals['_DIRECTHELLO']._serialized_start=121
+  _globals['_DIRECTHELLO']._serialized_end=166
 # @@protoc_insertion_point(module_scope)

@@ -241,3 +241,21 @@ async def test_handlers_begin_in_the_order_of_the_questions():
         two.links.on_request("note", note)
         await asyncio.gather(*(one.links.ask(2, "note", b"%05d" % number + bytes(5000)) for number in range(300)))
         assert seen == list(range(300))
+
+
+async def test_peers_learn_the_public_address_and_that_a_site_is_metered():
+    async with sides(1) as (one,), open_socket(bytes(32), ":0", public="203.0.113.7:1", metered=True) as socket:
+        one.others[2] = two = Side(2, one.others)
+        two.twins = Twins(2, socket.address, (), two.through_relays, lambda twin: True)
+        found = await one.twins.find(2)
+        assert (found.addresses, found.metered) == (("203.0.113.7:1",), True)
+
+
+async def test_a_restart_of_the_peer_ends_a_long_pause(monkeypatch):
+    monkeypatch.setattr(module.Redial, "pause_s", lambda self, own: NEVER_S)
+    async with sides(1) as (one,):
+        await one.links.reach(2).settled.wait()
+        async with Side(2, one.others).running():
+            assert not one.links.reach(2).is_running
+            one.links.retry_soon(2)
+            await until(lambda: one.links.reach(2) and one.links.is_open(2))
