@@ -26,7 +26,7 @@ from relay.connections.upgrade import drained, read_on, takes_no_more
 from rmb_peer.transport.frame_writer import FrameWriter
 from rmb_peer.transport.socket_capacity import socket_capacity
 from rmb_peer.transport.splitter import BINARY, PING, PONG, RAW, Splitter
-from rmb_peer.transport.tcp import abort, backlog_position, limit_unsent, silent_s
+from rmb_peer.transport.tcp import abort, backlog_position, limit_buffers, silent_s
 
 CLOSE_S_MAX = 2.0
 """Seconds to wait for the WebSocket closing handshake before aborting the connection.
@@ -174,7 +174,7 @@ class ClientSocket:
         if transport is None:
             raise ConnectionResetError("the client left during the handshake")
         await _SwitchingProtocols(request.headers[hdrs.SEC_WEBSOCKET_KEY].strip(), subprotocol).prepare(request)
-        limit_unsent(transport)
+        limit_buffers(transport)
         socket = cls(protocol, transport, message_bytes_max, envelope_bytes_max or message_bytes_max)
         read_on(protocol, socket)
         return socket

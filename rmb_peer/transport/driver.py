@@ -100,6 +100,10 @@ class ProtocolDriver(Protocol):
         """Tell the relay that deferred envelopes are sent again. By default nothing happens, as rmb.1 defers none."""
         return
 
+    def take_expired(self, unix_s: float) -> list[OutgoingEnvelope]:
+        """Remove and return the envelopes that have expired while they waited for their turn on the connection."""
+        return []
+
     def take_unended(self) -> list[OutgoingEnvelope]:
         """Remove and return all unacknowledged envelopes, in order. Call after the connection has closed."""
         ...

@@ -41,7 +41,7 @@ from rmb_peer.transport.outgoing_envelope import DeliveryState, LinkStatus, Outg
 from rmb_peer.transport.retries import Retries
 from rmb_peer.transport.rmb1 import Rmb1
 from rmb_peer.transport.rmb2 import Rmb2, frame_bytes_max
-from rmb_peer.transport.tcp import limit_unsent
+from rmb_peer.transport.tcp import limit_buffers
 
 keep_former_names(__name__)
 
@@ -292,6 +292,10 @@ class RelayLink:
         if self._driver is not None:
             self._driver.resume(destination)
 
+    def take_expired(self, unix_s: float) -> list[OutgoingEnvelope]:
+        """Remove and return the envelopes that have expired while they waited for their turn on the connection."""
+        return [] if self._driver is None else self._driver.take_expired(unix_s)
+
     def look(self) -> None:
         """Wake the keepalive task, so that it updates how long a ping has been unanswered (`unanswered_s`)."""
         if self._driver is not None:
@@ -389,7 +393,7 @@ class RelayLink:
         headers["User-Agent"] = self._agent
         connect = partial(dial, url, offered, self._frame_bytes_max, headers=headers)
         async with await current_trust().following(relay_of_url(self.url), connect) as socket:
-            limit_unsent(socket.transport)
+            limit_buffers(socket.transport)
             self._sign_in.accepted(socket.answer)
             self._compare_clocks(socket.answer)
             driver = Rmb2(socket, self._context) if socket.subprotocol else Rmb1(socket, self._context)

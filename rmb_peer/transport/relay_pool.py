@@ -411,6 +411,11 @@ class RelayPool:
     def _expire(self) -> None:
         now_s = self._wall_clock()
         for lane in self._lanes:
+            if any(parcel.expires_at_s <= now_s for parcel, _ in lane.offered.values()):
+                for parcel in lane.link.take_expired(now_s):
+                    del lane.offered[parcel.number]
+                    self._expired(parcel, lane)
+                lane.link.wake()
             if any(parcel.expires_at_s <= now_s for parcel in lane.queue):
                 parcels, lane.queue = lane.queue, deque()
                 for parcel in parcels:

@@ -129,6 +129,9 @@ class Rmb2(ProtocolDriver):
     def resume(self, destination: str) -> None:
         self._link.resume(destination)
 
+    def take_expired(self, unix_s: float) -> list[OutgoingEnvelope]:
+        return self._link.outgoing.withdraw(lambda parcel: parcel.expires_at_s <= unix_s)
+
     def take_unended(self) -> list[OutgoingEnvelope]:
         return self._link.take_unended()
 

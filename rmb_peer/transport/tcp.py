@@ -23,6 +23,9 @@ UNSENT_BYTES_MAX = 128 * 1024
 The rest stays in asyncio's write buffer, where the keepalive can see it drain and so tell a slow link from a dead one.
 """
 
+WRITE_BUFFER_BYTES = 64 * 1024
+"""Size of asyncio's write buffer at which a link's writer pauses. With TLS, the default is eight times as much."""
+
 PARTIAL_S = 0.5
 """Seconds after the last complete WebSocket frame from which received bytes count as part of a new frame.
 
@@ -107,6 +110,13 @@ def limit_unsent(transport: asyncio.Transport, bytes_max: int = UNSENT_BYTES_MAX
         tcp = transport.get_extra_info("socket")
         with contextlib.suppress(*_GONE):
             tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, bytes_max)
+
+
+def limit_buffers(transport: asyncio.Transport) -> None:
+    """Limit a link's unsent data in the kernel and in the process, whatever its speed seems to be."""
+    limit_unsent(transport)
+    if not transport.is_closing():
+        transport.set_write_buffer_limits(WRITE_BUFFER_BYTES)
 
 
 def idle_option() -> int:

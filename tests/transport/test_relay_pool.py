@@ -381,6 +381,15 @@ def test_what_waits_expires_and_what_is_on_its_way_does_not(bed: Bed) -> None:
     assert bed.pool.idle
 
 
+def test_what_expires_before_its_turn_on_the_connection_ends(bed: Bed, monkeypatch: pytest.MonkeyPatch) -> None:
+    bed.first.connect()
+    bed.send("a", expires_at_s=1005)
+    bed.first.carry()
+    monkeypatch.setattr(bed.first.link, "take_expired", lambda _: [bed.first.carried.pop()])
+    bed.pass_s(6.0)
+    assert (bed.endings.all, bed.pool.idle) == ([("a", "maybe arrived")], True)
+
+
 def test_a_copy_expires_without_a_word(bed: Bed) -> None:
     """The relay with the original still owes it an ending."""
     bed.connect_both()

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 import uvloop
 
-from rmb_peer.transport.tcp import arriving_at, limit_unsent, silent_s
+from rmb_peer.transport.tcp import arriving_at, limit_buffers, silent_s
 from tests.support.waiting import PATIENCE_S
 
 
@@ -19,12 +19,12 @@ def test_a_connection_that_is_gone_tells_nothing(new_loop: Callable[[], asyncio.
         async with await asyncio.start_server(lambda reader, writer: writer.close(), "127.0.0.1", 0) as server:
             port = server.sockets[0].getsockname()[1]
             transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, "127.0.0.1", port)
-            limit_unsent(transport)
+            limit_buffers(transport)
             assert (silent_s(transport) is not None) == (sys.platform == "linux")
             transport.abort()
             while not transport.is_closing() or silent_s(transport) is not None:
                 await asyncio.sleep(0)
-            limit_unsent(transport)
+            limit_buffers(transport)
 
     with asyncio.Runner(loop_factory=new_loop) as runner:
         runner.run(asyncio.wait_for(ask(), PATIENCE_S))

@@ -40,7 +40,7 @@ from rmb_peer.transport.driver import DriverContext
 from rmb_peer.transport.inbox import Inbox, ReceivedFrame
 from rmb_peer.transport.outgoing_envelope import DeliveryState, OutgoingEnvelope
 from rmb_peer.transport.rmb2 import Rmb2, frame_bytes_max
-from rmb_peer.transport.tcp import limit_unsent
+from rmb_peer.transport.tcp import limit_buffers
 
 DIAL_S_MAX = 10.0
 """Timeout for opening a WebSocket to another relay, which may first have to fetch this relay's public key."""
@@ -314,7 +314,7 @@ class _Connection:
         try:
             if socket.subprotocol is None:
                 raise NegotiationError(f"no {SUBPROTOCOL} was selected")
-            limit_unsent(socket.transport)
+            limit_buffers(socket.transport)
             clock = asyncio.get_running_loop().time
             around = DriverContext(
                 way.url, self._next_parcel, _arrived, _refused, _OneWay(), clock, self._rhythm, _MESSAGE_BYTES_MAX

@@ -225,6 +225,15 @@ class LinkSender(Generic[Entry]):
         self.unended_bytes -= sum(map(self._sizes.pop, ends))
         return [*zip(map(unended.pop, ends), ends.values(), strict=False)]
 
+    def withdraw(self, is_obsolete: Callable[[Entry], bool]) -> list[Entry]:
+        """Remove and return the obsolete entries that still wait whole in the scheduler."""
+        items = [] if self._scheduler is None else self._scheduler.withdraw(is_obsolete)
+        self.unended_bytes -= sum(len(item.data) for item in items)
+        self.in_parts -= len(items)
+        if not self.in_parts:
+            self._scheduler = None
+        return [item.entry for item in items]
+
     def take_unended(self) -> list[Entry]:
         """Remove and return the caller's handles for all unacknowledged envelopes, in order.
 

@@ -28,6 +28,12 @@ SMALL_SHARE = 8
 LAG_TURNS_MAX = 32
 """Turns that a site or flow may catch up after it had to wait. The others pause meanwhile."""
 
+LENT_TURNS_MAX = 16
+"""A flow that waits for the envelope in parts lends it its turns, if that ends within this many.
+
+Otherwise flows with smaller envelopes would use up their site's share meanwhile.
+"""
+
 SHORT_BYTES = 512
 """About what is sent of an envelope whose body the peer has cached."""
 
@@ -108,6 +114,27 @@ class Scheduler(Generic[Entry]):
         """Return all envelopes that have not left completely."""
         return [item for site in self._sites.values() for queue in site.queues.values() for item in queue.waiting]
 
+    def withdraw(self, is_obsolete: Callable[[Entry], bool]) -> list[Waiting[Entry]]:
+        """Remove and return the obsolete envelopes of which nothing has left. This visits all that wait."""
+        items = sorted(self.waiting(), key=lambda item: item.place)
+        obsolete = {item: None for item in items if not item.sent_bytes and is_obsolete(item.entry)}
+        if obsolete:
+            self._refill([item for item in items if item not in obsolete])
+        return list(obsolete)
+
+    def _refill(self, items: list[Waiting[Entry]]) -> None:
+        """Keep only these envelopes. Their sites and flows keep their counts."""
+        before, self._sites = self._sites, {}
+        self._lanes.clear()
+        self._marked.clear()
+        for item in items:
+            old = before[item.flow.site]
+            site = self._sites.setdefault(item.flow.site, _Site(old.served, old.clock))
+            site.queues.setdefault(item.flow.name, _Queue(old.queues[item.flow.name].served))
+            item.awaited = 0
+            item.followers.clear()
+            self.put(item)
+
     def take(self, room_bytes: int, is_short: Callable[[Entry], bool]) -> bytes | list[Waiting[Entry]]:
         """Return one part, or the envelopes that leave now. Only the last of those can have had earlier parts.
 
@@ -167,6 +194,8 @@ class Scheduler(Generic[Entry]):
                 if lane == _SMALL_LANE and self._small_credit > 0:
                     return lane, item
                 candidates.append((site.served, served, arrival, lane, item))
+            elif split is not None and rest_bytes <= LENT_TURNS_MAX * room_bytes:
+                candidates.append((site.served, served, arrival, _SPLIT_LANE, split))
         return min(candidates)[3:]
 
     def _charge(self, lane: int, size_bytes: int, room_bytes: int) -> None:
