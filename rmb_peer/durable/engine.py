@@ -1,6 +1,7 @@
 """The transfer of durable messages in both directions, connected to a gateway's endpoint."""
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any
@@ -12,6 +13,7 @@ from rmb_peer.durable.base import LocalSide, Outcome
 from rmb_peer.durable.disk import Disk
 from rmb_peer.durable.fetching import Abandon, Fetcher, waiting_reports
 from rmb_peer.durable.link import EndpointLink
+from rmb_peer.durable.pieces import CONCLUDED_S, Pieces
 from rmb_peer.durable.queue import DurableQueue
 from rmb_peer.durable.readdressing import Readdressing
 from rmb_peer.durable.receiver import Receiver, Rules
@@ -28,7 +30,7 @@ from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.service_lists import ServiceLists
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.tasks import TaskGroup, is_set_within
-from rmb_peer.runtime.ticks import until_tick_s
+from rmb_peer.runtime.ticks import next_tick, until_tick_s
 
 METERED = Timing(retry_max_s=600.0, full_max_s=600.0)
 """The timing on a metered link, which relies on hearing from a receiver that has come back or processed a request."""
@@ -103,6 +105,8 @@ class Durable:
             on_batch=lambda twin, batch: self._fetcher.heard_from(twin, batch.run),
             disk=disk,
         )
+        self.receiver.pieces = self._pieces = Pieces(endpoint.counts)
+        self.receiver.outsiders = endpoint.gate.outsiders
         self._fetcher = Fetcher(
             shared,
             self._sender.pace,
@@ -123,6 +127,9 @@ class Durable:
             tasks.create_task(self._fetcher.run())
             tasks.create_task(self._sender.run())
             tasks.create_task(self._notify_senders())
+            while True:
+                await next_tick(CONCLUDED_S)
+                self._pieces.expire(time.monotonic())
 
     def note_rollback(self) -> None:
         """Have the senders check which of their messages this gateway's Redis has lost."""

@@ -19,7 +19,7 @@ from rmb_peer.durable.departures import Departures
 from rmb_peer.durable.failed_copies import lacking
 from rmb_peer.durable.lanes import report_queue
 from rmb_peer.durable.sender import RETRIES_PER_S
-from rmb_peer.durable.transfer import Shared, batch_of, read_intact
+from rmb_peer.durable.transfer import PROBE, Shared, batch_of, read_intact
 from rmb_peer.protocol.errors import InvalidPayloadData, MessageTooLarge, RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Batch, Message, Position
 from rmb_peer.registry.errors import AnotherAccount
@@ -93,8 +93,19 @@ async def _next_reports(shared: Shared, twin: int, fetch: Batch) -> Batch:
                 if is_for_another(record, default, current)
             ]
         if not ended:
-            return batch_of(selection, records)
+            is_left_out = wire.is_divisible(records[0].message) and await _takes_pieces(shared, twin)
+            return Batch(version=wire.VERSION) if is_left_out else batch_of(selection, records)
         await shared.local.conclude(ended)
+
+
+async def _takes_pieces(shared: Shared, twin: int) -> bool:
+    """Return whether a large report can reach a twin in pieces. Those resume, unlike the response to a fetch."""
+    try:
+        result = await asyncio.wait_for(shared.link.request(twin, wire.COMMAND, PROBE), shared.timing.timeout_s / 2)
+    except TimeoutError:
+        return False
+    ack = wire.parse_ack(result, 0) if isinstance(result, bytes) else None
+    return ack is not None and ack.takes_pieces
 
 
 @dataclass(slots=True)

@@ -12,9 +12,11 @@ from rmb_peer.durable import keys, wire
 from rmb_peer.durable.base import NO_PUSH, LocalSide, Push
 from rmb_peer.durable.disk import Disk
 from rmb_peer.durable.failed_copies import lacking
+from rmb_peer.durable.pieces import PayloadId, Pieces
 from rmb_peer.durable.queue import lua_source
 from rmb_peer.durable.signers import SIGNER_BYTES, Signers
 from rmb_peer.durable.wire import UID_CHARS_MAX as UID_CHARS_MAX
+from rmb_peer.endpoint.outsiders import Outsiders
 from rmb_peer.protocol.cancellation import CANCELLED
 from rmb_peer.protocol.errors import BadRequest, CommandRefused, MessageTooLarge, UnknownBuiltin
 from rmb_peer.protocol.names import BUILTIN_PREFIX, check_command
@@ -35,6 +37,9 @@ KEY_S_MIN = 24 * 3600
 
 STATE_S = 3 * wire.KEEP_S_MAX
 """Seconds after a sender's last message until its positions expire. It allows for a wrong clock."""
+
+PARDON_BYTES = 128 * 1024
+"""The progress of an awaited report that restores an outsider's budget, which its pieces would otherwise exhaust."""
 
 _LOG = get_logger("durable")
 
@@ -75,6 +80,8 @@ class Receiver:
         is_held: returns whether a twin's messages must wait, as if their lists were full.
         is_cancelling: returns whether a twin's cancellation may be about to free a key. Its repeats then wait.
         on_fetch: returns the response to a twin's fetch of reports. Without it, a fetch is an ordinary probe.
+        pieces: holds the pieces of large messages. Without it, they must come whole.
+        outsiders: the twins that may send pieces only of an awaited report.
     """
 
     def __init__(
@@ -111,6 +118,8 @@ class Receiver:
         self.is_held: Callable[[int], bool] = lambda _source: False
         self.is_cancelling: Callable[[int], bool] = lambda _source: False
         self.on_fetch = on_fetch
+        self.pieces: Pieces | None = None
+        self.outsiders: Outsiders | None = None
         self._turns: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         self._warned: set[int] = set()
         settings = (int(LIST_ENTRIES_MAX * DURABLE_FRACTION), *limits, STATE_S, SIGNER_BYTES)
@@ -127,16 +136,18 @@ class Receiver:
             InvalidPayloadData: the payload is not a valid batch.
         """
         batch = wire.parse_batch(payload)
-        ack = Ack(magic=wire.MAGIC, bytes_max=self._bytes_max)
+        ack = Ack(magic=wire.MAGIC, bytes_max=self._bytes_max, takes_pieces=self.pieces is not None)
         self._on_batch(source, batch)
         if batch.fetch and not batch.messages and self.on_fetch is not None:
             async with self._turns.setdefault(source, asyncio.Lock()):
                 return await self.on_fetch(source, batch)
-        if batch.messages or batch.in_order:
+        if batch.messages or batch.in_order or batch.HasField("piece"):
             async with self._turns.setdefault(source, asyncio.Lock()):
                 if batch.messages:
                     await self._store_batch(source, batch, sealed, signers, ack)
-                    await self._store.call(("DEL", PROBE))  # on a full disk, Redis rejects only the next write
+                elif batch.HasField("piece"):
+                    await self._take_piece(source, batch, sealed, signers, ack)
+        if batch.messages or batch.in_order:
             await self._sync()  # after the turn, so that a window shares syncs; a probe must not overtake it
         return ack.SerializeToString()
 
@@ -157,9 +168,50 @@ class Receiver:
         async with self._turns.setdefault(source, asyncio.Lock()):
             pass
 
-    async def _store_batch(self, source: int, batch: Batch, sealed: bool, signers: Signers | None, ack: Ack) -> None:
+    async def _take_piece(self, source: int, batch: Batch, sealed: bool, signers: Signers | None, ack: Ack) -> None:
+        """Keep a piece. After the last one, add the message to `batch` and store it. An unchanged `ack` declines it."""
+        piece = batch.piece
+        if self.pieces is None or 0 < self._bytes_max < piece.size:
+            return
+        is_last = piece.offset + len(piece.data) == piece.size
+        signer = signers.current if signers else b""
+        name = PayloadId(source, batch.series, piece.message.number, piece.size, signer, sealed)
+        payload = self.pieces.payloads.get(name)
+        if payload is None:
+            rejections = await self._rejections(source, [piece.message])
+            if any(rejections) and is_last:
+                batch.messages.append(piece.message)
+                await self._store_batch(source, batch, sealed, signers, ack, rejections)
+            elif any(rejections):
+                ack.received = piece.size  # the sender skips to the last piece, which gets the result
+            elif piece.offset:
+                ack.received = 0
+            elif await self._is_wanted(source, piece.message):
+                payload = self.pieces.begin(name, time.monotonic())
+        if payload is None:
+            return
+        pardons = len(payload.data) // PARDON_BYTES
+        payload.add(piece.offset, piece.data, time.monotonic())
+        if self.outsiders is not None and source in self.outsiders and len(payload.data) // PARDON_BYTES > pardons:
+            self.outsiders.pardon(source)
+        if is_last and len(payload.data) == piece.size:
+            batch.messages.append(piece.message)
+            batch.messages[0].payload = bytes(payload.data)
+            await self._store_batch(source, batch, sealed, signers, ack)
+            payload.has_result = bool(ack.results)
+        else:
+            ack.received = len(payload.data)
+
+    async def _is_wanted(self, source: int, message: Message) -> bool:
+        if message.kind == Message.REQUEST or self.outsiders is None or source not in self.outsiders:
+            return True
+        return await self._store.call(("ZSCORE", keys.AWAITED_DEADLINES, f"{source} {message.uid}")) is not None
+
+    async def _store_batch(
+        self, source: int, batch: Batch, sealed: bool, signers: Signers | None, ack: Ack, rejected: Sequence[int] = ()
+    ) -> None:
         messages = list(batch.messages)
-        rejections = await self._rejections(source, messages)
+        rejections = list(rejected) or await self._rejections(source, messages)
         accepted = [message for message, code in zip(messages, rejections, strict=True) if not code]
         planned = iter(await self._local.pushes(source, accepted, sealed) if accepted else ())
         ack.lacking.extend(await lacking(self._store, source, accepted))
@@ -192,6 +244,7 @@ class Receiver:
             self._counts["durable deferred"] += 1
         if evicted:
             self._note_evicted(source, evicted)
+        await self._store.call(("DEL", PROBE))  # on a full disk, Redis rejects only the next write
 
     async def _has_spare_room(self, size_bytes: int) -> bool:
         return self._lists.has_spare_room(size_bytes) and await self._store.accepts_value(size_bytes)

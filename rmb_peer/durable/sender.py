@@ -383,6 +383,8 @@ class Sender:
             try:
                 return await transfer.run(), transfer.concluded
             finally:
+                if transfer.has_advanced:
+                    destination.backoff.reset()
                 destination.sending -= 1
                 self._sending.discard(added)
 
@@ -413,6 +415,7 @@ class Sender:
         if isinstance(result, bytes) and (ack := wire.parse_ack(result, 0)) is not None:
             await self._shared.queue.note_receiver(destination.twin)
             destination.limits.bytes_max = ack.bytes_max
+            destination.limits.takes_pieces = ack.takes_pieces
             destination.unsupported = 0
             destination.reached_s = time.monotonic()
             return None

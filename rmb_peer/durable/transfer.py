@@ -18,8 +18,9 @@ from rmb_peer.durable.base import LocalSide, MessageId, Outcome
 from rmb_peer.durable.lanes import site_of
 from rmb_peer.durable.link import Link, Response
 from rmb_peer.durable.queue import DurableQueue, Selection, placeholder
-from rmb_peer.durable.window import WindowSize
+from rmb_peer.durable.upload import PIECE_BYTES_MAX, Upload
 from rmb_peer.endpoint.answers import ErrorAnswer
+from rmb_peer.protocol import path_estimate
 from rmb_peer.protocol.compression import BadCompression
 from rmb_peer.protocol.discovery import one_line
 from rmb_peer.protocol.errors import MessageTooLarge, NotAllowed, OtherError, RmbError
@@ -32,6 +33,13 @@ BATCH_BYTES = 128 * 1024
 """Maximum bytes of a batch of several messages. A larger message is a batch of its own."""
 
 WINDOW_BYTES = wire.WINDOW_BATCHES_MAX * BATCH_BYTES
+PIECES_WINDOW_BYTES = wire.WINDOW_BATCHES_MAX * PIECE_BYTES_MAX
+
+WINDOW_BYTES_MIN = 32 * 1024
+"""The first and smallest window: two seconds at 128 kbit/s."""
+
+SLACK_S = 1.5
+"""Seconds of data in a window that cover the writes at both ends. They also open it within one fast round trip."""
 
 LARGE_BYTES_MAX = 32 * 2**20
 LARGE_MAX = 2
@@ -90,11 +98,13 @@ class Limits:
         bytes_max: the limit that it has announced; 0 if none.
         losses: by queue, a large message that it did not store although it was online, and how often.
         large: held while a message above `WINDOW_BYTES` is in memory for it.
+        takes_pieces: it has announced that.
     """
 
     bytes_max: int = 0
     losses: dict[str, tuple[MessageId, int]] = field(default_factory=dict)
     large: asyncio.Lock = field(default_factory=asyncio.Lock)
+    takes_pieces: bool = False
 
 
 @dataclass(slots=True)
@@ -174,8 +184,9 @@ class _Sent(NamedTuple):
     selection: Selection
     records: list[Record]
     response: Response
-    at_s: float
-    in_flight_bytes: int
+    size_bytes: int
+    flight: path_estimate.Transfer
+    piece_end: int
 
 
 class Transfer:
@@ -183,6 +194,7 @@ class Transfer:
 
     Attributes:
         concluded: the number of messages that got an outcome.
+        has_advanced: the receiver has acknowledged a piece with data.
     """
 
     def __init__(
@@ -218,7 +230,11 @@ class Transfer:
         self._twin = twin
         self._added = added
         self._window: deque[_Sent] = deque()
-        self._size = WindowSize(WINDOW_BYTES)
+        self._path = path_estimate.PathEstimate(WINDOW_BYTES_MIN, PIECES_WINDOW_BYTES, slack_s=SLACK_S)
+        self._upload: Upload | None = None
+        self._declined: MessageId | None = None
+        self._was_full = was_full
+        self.has_advanced = False
         self._batches_max = 1 if was_full else wire.WINDOW_BATCHES_MAX
         self._messages_max = 1 if was_full else wire.BATCH_MESSAGES_MAX
         self._one_by_one = False
@@ -245,32 +261,38 @@ class Transfer:
                 else:
                     self._wake(self._other_destinations)
         finally:
-            for sent in self._window:
-                sent.response.cancel()
-            self._large.close()
+            self._drop_window()
 
     async def _fill_window(self) -> None:
         shared = self._shared
         window = self._window
-        while len(window) < self._batches_max and self._window_bytes() * self._parallel() < self._size.size_bytes:
+        while self._has_room():
             if self._aliases is not None:
                 self._other_destinations = await self._aliases.of(self._twin) - {site_of(self._destination)}
             if (shared.waiting and self._batches >= TURN_BATCHES) or not self._is_current():
                 return
             self._added.clear()
-            after = window[-1].selection.ids[-1] if window else None
-            count = self._messages_max
+            after = window[-1].selection.ids[-1] if window and self._upload is None else None
+            count = 1 if self._one_by_one or self._upload else self._messages_max
             limit = self._limits.bytes_max
-            batch_bytes = min(shared.batch_bytes, limit // 2 or shared.batch_bytes, self._size.size_bytes // 4)
+            batch_bytes = min(shared.batch_bytes, limit // 2 or shared.batch_bytes, self._path.window_bytes // 4)
             selection = await shared.queue.select(
                 self._destination,
                 after,
-                1 if self._one_by_one else count,
+                count,
                 batch_bytes,
                 time.time(),
                 shared.source,
                 self._other_destinations,
             )
+            if self._upload is not None:
+                if self._upload.id in selection.ids:
+                    self._send(selection, [self._upload.record], None)
+                elif window:
+                    return
+                else:  # the message has expired, or was withdrawn
+                    self._drop_window()
+                continue
             if not selection.ids:
                 return
             if not site_of(self._destination).isdecimal():
@@ -280,16 +302,33 @@ class Transfer:
                     return
                 await self._fail_unsent(selection)
                 continue
-            if selection.size_bytes > WINDOW_BYTES:
-                if window:
-                    return  # a large message is sent alone
-                await self._reserve_large(selection.size_bytes)
-            if records := await read_intact(shared, self._twin, selection.ids):
-                in_flight_bytes = (self._window_bytes() + selection.size_bytes) * self._parallel()
-                response = self._send(selection, records, after)
-                window.append(_Sent(selection, records, response, time.monotonic(), in_flight_bytes))
-            else:
-                self._large.close()
+            if window and (selection.size_bytes > WINDOW_BYTES or self._needs_pieces(selection)):
+                return  # a large message is sent alone
+            await self._begin(selection, after)
+
+    def _has_room(self) -> bool:
+        if len(self._window) >= self._batches_max or (self._upload is not None and self._upload.waits):
+            return False
+        bytes_max = self._path.window_bytes if self._upload else min(self._path.window_bytes, WINDOW_BYTES)
+        return sum(sent.size_bytes for sent in self._window) * self._parallel() < bytes_max
+
+    def _needs_pieces(self, selection: Selection) -> bool:
+        whole_bytes_max = max(wire.WHOLE_BYTES_MAX, min(self._path.window_bytes, WINDOW_BYTES))
+        is_possible = self._limits.takes_pieces and len(selection.ids) == 1 and self._declined not in selection.ids
+        return is_possible and selection.size_bytes > whole_bytes_max
+
+    async def _begin(self, selection: Selection, after: MessageId | None) -> None:
+        """Read the selected messages, and send them, or the first piece."""
+        if selection.size_bytes > WINDOW_BYTES:
+            await self._reserve_large(selection.size_bytes)
+        records = await read_intact(self._shared, self._twin, selection.ids)
+        if not records:
+            self._large.close()
+            return
+        if after is None and self._needs_pieces(selection) and wire.is_divisible(records[0].message):
+            resumes = self._was_full or selection.end <= int(self._sent_before or 0)
+            self._upload = Upload(selection.ids[0], records[0], resumes=resumes)
+        self._send(selection, records, after)
 
     async def _fail_unsent(self, selection: Selection) -> None:
         """Fail a single message that exceeds the limit which the receiver has announced."""
@@ -303,15 +342,21 @@ class Transfer:
         error = code, wire.failure_text(reason, uncertain)
         await self._conclude([Outcome(one, record, self._twin, error, uncertain=uncertain)])
 
-    def _send(self, selection: Selection, records: Sequence[Record], after: MessageId | None) -> Response:
-        batch = batch_of(selection, records, after)
+    def _send(self, selection: Selection, records: list[Record], after: MessageId | None) -> None:
+        upload = self._upload
+        batch = batch_of(selection, [upload.head] if upload else records, after)
+        if upload is not None:
+            upload.cut(batch, self._path.window_bytes // 4)
         batch.run = self._shared.run
         batch.knows_result_2 = True
         payload = batch.SerializeToString()
         self._batches += 1
         compress = all(record.compress for record in records)
         accounts = tuple({account_of(record, self._account) for record in records} - {b""})
-        return self._shared.link.request(self._twin, wire.COMMAND, payload, compress, accounts)
+        response = self._shared.link.request(self._twin, wire.COMMAND, payload, compress, accounts)
+        size_bytes = len(payload) if upload else selection.size_bytes
+        flight = self._path.start(size_bytes * self._parallel(), time.monotonic())
+        self._window.append(_Sent(selection, records, response, size_bytes, flight, upload.offset if upload else 0))
 
     async def _next_response(self) -> Interruption | None:
         """Wait for the response to the oldest batch, and report the outcomes in it."""
@@ -319,7 +364,7 @@ class Transfer:
         result = await self._response_to(sent)
         if result is None:
             reason = "the destination does not acknowledge messages"
-            if not (self._was_overtaken and await self._gives_up(sent, reason)):
+            if not (self._was_overtaken and self._upload is None and await self._gives_up(sent, reason)):
                 return Interruption(reason)
         elif isinstance(result, AnotherAccount):
             await self._misaddressed(sent, result.twin)
@@ -331,20 +376,42 @@ class Transfer:
                 is_suspect = is_twins and result.code not in TRANSIENT_CODES
                 if not (is_suspect and await self._gives_up(sent, one_line(str(result)))):
                     return Interruption(str(result), result)
+        elif self._upload is not None and (ack := wire.parse_ack(result, 0)) is not None:
+            return await self._piece_acknowledged(self._upload, ack)
         elif (ack := wire.parse_ack(result, len(sent.records))) is None:
             return Interruption("the destination sent an invalid acknowledgement")
         else:
-            self._size.acknowledged(sent.in_flight_bytes, time.monotonic() - sent.at_s)
+            self._slide_window()
             outcomes = map(self._outcome, sent.selection.ids, sent.records, ack.results, repeat(set(ack.lacking)))
             await self._conclude(list(outcomes))
             if ack.stop == Ack.GAP:
                 return Interruption("an earlier batch has not arrived")
             if ack.stop != Ack.NONE:
                 return await self._full(sent.records[len(ack.results)].message)
-            self._acknowledged_end = self._window.popleft().selection.end
-            self._batches_max = min(self._batches_max + 1, wire.WINDOW_BATCHES_MAX)
+            self._acknowledged_end = sent.selection.end
             self._messages_max = min(2 * self._messages_max, wire.BATCH_MESSAGES_MAX)
+            if self._upload is not None:
+                self._drop_window()
         self._large.close()
+        return None
+
+    def _slide_window(self) -> None:
+        self._path.finish(self._window.popleft().flight, time.monotonic())
+        self._batches_max = min(self._batches_max + 1, wire.WINDOW_BATCHES_MAX)
+
+    async def _piece_acknowledged(self, upload: Upload, ack: Ack) -> Interruption | None:
+        """Handle a response without a result to the oldest piece."""
+        end = self._window[0].piece_end
+        self._slide_window()
+        if not ack.HasField("received"):  # the receiver has no room, or is now an older release
+            self._limits.takes_pieces = ack.takes_pieces
+            self._declined = upload.id
+            self._drop_window()
+        elif not upload.acknowledged(end, ack.received):
+            return Interruption("an earlier piece of a large message has not arrived")
+        elif end and not self.has_advanced:
+            self.has_advanced = True
+            await self._shared.queue.note(self._destination, "error", "")
         return None
 
     async def _response_to(self, sent: _Sent) -> bytes | RmbError | None:
@@ -356,7 +423,7 @@ class Transfer:
         timing = self._shared.timing
         loop = asyncio.get_running_loop()
         probes = list[Response]()
-        ahead_bytes = sent.selection.size_bytes * self._parallel()
+        ahead_bytes = sent.size_bytes * self._parallel()
         end_s = loop.time() + min(timing.timeout_s + ahead_bytes / SLOW_BYTES_PER_S, wire.LIFETIME_S)
         probe_at_s = loop.time() + timing.overdue_s
         self._was_overtaken = False
@@ -479,7 +546,11 @@ class Transfer:
 
     def _drop_window(self) -> None:
         while self._window:
-            self._window.pop().response.cancel()
+            sent = self._window.pop()
+            sent.response.cancel()
+            self._path.abandon(sent.flight)
+        self._upload = None
+        self._large.close()
 
     async def _full(self, message: Message) -> Interruption:
         """Record that the rest of the window has not arrived: its batches all depend on the message that waits."""
@@ -487,9 +558,6 @@ class Transfer:
         unread = f"too many requests for '{message.command}' are unread at the destination"
         reason = f"{unread}, too many retries wait there, or its Redis is full; later messages wait"
         return Interruption(reason, full_delay_s=len(message.payload) / BATCH_BYTES)
-
-    def _window_bytes(self) -> int:
-        return sum(sent.selection.size_bytes for sent in self._window)
 
     async def _reserve_large(self, size_bytes: int) -> None:
         """Wait until a large message may be read. A destination gets one at a time, so a slow one holds little."""

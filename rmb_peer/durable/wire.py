@@ -21,6 +21,9 @@ BATCH_MESSAGES_MAX = 256
 WINDOW_BATCHES_MAX = 8
 """Maximum unacknowledged batches of one queue."""
 
+WHOLE_BYTES_MAX = 64 * 1024
+"""Size up to which a payload is never sent in pieces."""
+
 KEEP_S_MAX = 30 * 24 * 3600
 
 LIFETIME_S = 1800
@@ -76,6 +79,11 @@ def has_content(report: Message) -> bool:
     return bool(report.payload) or report.ByteSize() > SHORT_REPORT_BYTES
 
 
+def is_divisible(message: Message) -> bool:
+    """Return whether a message suits pieces, each of which repeats all but the payload."""
+    return len(message.error_text) <= SHORT_REPORT_BYTES and len(message.payload) > WHOLE_BYTES_MAX
+
+
 def key_digest(key: bytes) -> bytes:
     """Return the hash under which an idempotency key is remembered."""
     return hashlib.blake2b(key, digest_size=16).digest()
@@ -99,8 +107,12 @@ def parse_batch(payload: bytes) -> Batch:
         raise InvalidPayloadData(f"a batch holds at most {BATCH_MESSAGES_MAX} messages")
     if any(len(uid) > UID_CHARS_MAX for uid in batch.check):
         raise InvalidPayloadData(f"a uid has at most {UID_CHARS_MAX} characters")
+    piece = batch.piece
+    has_piece = batch.HasField("piece")
+    if has_piece and (batch.messages or piece.offset + len(piece.data) > piece.size):
+        raise InvalidPayloadData("a piece must be alone in its batch, and lie within its payload")
     last = 0
-    for message in batch.messages:
+    for message in [piece.message] if has_piece else batch.messages:
         if not last < message.number <= _NUMBER_MAX:
             raise InvalidPayloadData("the numbers of a batch's messages must rise")
         last = message.number

@@ -2,24 +2,10 @@
 
 import asyncio
 
-import pytest
-
 from rmb_peer.durable import wire
-from rmb_peer.durable.transfer import PROBE, WINDOW_BYTES
-from rmb_peer.durable.window import BYTES_MIN, WindowSize
+from rmb_peer.durable.transfer import PROBE, WINDOW_BYTES_MIN
 from rmb_peer.protocol.pb.durable_pb2 import Batch
 from tests.support.durable_pair import durable_pair
-
-
-@pytest.mark.parametrize(
-    ("bytes_per_s", "round_trip_s", "least", "most"),
-    [(1000, 0.1, BYTES_MIN, 36_000), (50_000, 0.1, 100_000, 150_000), (10**7, 5, WINDOW_BYTES, WINDOW_BYTES)],
-)
-def test_the_window_holds_a_few_seconds_of_a_link(bytes_per_s, round_trip_s, least, most):
-    window = WindowSize(WINDOW_BYTES)
-    for _ in range(20):
-        window.acknowledged(window.size_bytes, round_trip_s + window.size_bytes / bytes_per_s)
-    assert least <= window.size_bytes <= most
 
 
 async def test_a_backlog_does_not_fill_a_link_of_unknown_speed(store_of_worker):
@@ -39,7 +25,7 @@ async def test_a_backlog_does_not_fill_a_link_of_unknown_speed(store_of_worker):
         await pair.add(*range(100), payload=bytes(2000))
         await pair.start_sender()
         await pair.until(overdue.is_set)
-        assert 0 < len(sent) * 2000 < 2 * BYTES_MIN
+        assert 0 < len(sent) * 2000 < 2 * WINDOW_BYTES_MIN
         released.set()
         await pair.drained()
         assert await pair.delivered() == list(map(str, range(100)))

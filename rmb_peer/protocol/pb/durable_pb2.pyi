@@ -67,8 +67,20 @@ class Position(_message.Message):
     number: int
     def __init__(self, series: _Optional[int] = ..., number: _Optional[int] = ...) -> None: ...
 
+class Piece(_message.Message):
+    __slots__ = ("message", "size", "offset", "data")
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    SIZE_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    message: Message
+    size: int
+    offset: int
+    data: bytes
+    def __init__(self, message: _Optional[_Union[Message, _Mapping]] = ..., size: _Optional[int] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...
+
 class Batch(_message.Message):
-    __slots__ = ("version", "series", "after", "messages", "in_order", "fetch", "run", "check", "unknown", "bytes_max", "knows_result_2", "lacking")
+    __slots__ = ("version", "series", "after", "messages", "in_order", "fetch", "run", "check", "unknown", "bytes_max", "knows_result_2", "lacking", "piece")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     SERIES_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
@@ -81,6 +93,7 @@ class Batch(_message.Message):
     BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     KNOWS_RESULT_2_FIELD_NUMBER: _ClassVar[int]
     LACKING_FIELD_NUMBER: _ClassVar[int]
+    PIECE_FIELD_NUMBER: _ClassVar[int]
     version: int
     series: int
     after: Position
@@ -93,10 +106,11 @@ class Batch(_message.Message):
     bytes_max: int
     knows_result_2: bool
     lacking: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, version: _Optional[int] = ..., series: _Optional[int] = ..., after: _Optional[_Union[Position, _Mapping]] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ..., in_order: _Optional[bool] = ..., fetch: _Optional[bool] = ..., run: _Optional[int] = ..., check: _Optional[_Iterable[str]] = ..., unknown: _Optional[_Iterable[str]] = ..., bytes_max: _Optional[int] = ..., knows_result_2: _Optional[bool] = ..., lacking: _Optional[_Iterable[str]] = ...) -> None: ...
+    piece: Piece
+    def __init__(self, version: _Optional[int] = ..., series: _Optional[int] = ..., after: _Optional[_Union[Position, _Mapping]] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ..., in_order: _Optional[bool] = ..., fetch: _Optional[bool] = ..., run: _Optional[int] = ..., check: _Optional[_Iterable[str]] = ..., unknown: _Optional[_Iterable[str]] = ..., bytes_max: _Optional[int] = ..., knows_result_2: _Optional[bool] = ..., lacking: _Optional[_Iterable[str]] = ..., piece: _Optional[_Union[Piece, _Mapping]] = ...) -> None: ...
 
 class Ack(_message.Message):
-    __slots__ = ("magic", "results", "stop", "bytes_max", "lacking")
+    __slots__ = ("magic", "results", "stop", "bytes_max", "lacking", "takes_pieces", "received")
     class Stop(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         NONE: _ClassVar[Ack.Stop]
@@ -110,12 +124,16 @@ class Ack(_message.Message):
     STOP_FIELD_NUMBER: _ClassVar[int]
     BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     LACKING_FIELD_NUMBER: _ClassVar[int]
+    TAKES_PIECES_FIELD_NUMBER: _ClassVar[int]
+    RECEIVED_FIELD_NUMBER: _ClassVar[int]
     magic: int
     results: _containers.RepeatedScalarFieldContainer[int]
     stop: Ack.Stop
     bytes_max: int
     lacking: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, magic: _Optional[int] = ..., results: _Optional[_Iterable[int]] = ..., stop: _Optional[_Union[Ack.Stop, str]] = ..., bytes_max: _Optional[int] = ..., lacking: _Optional[_Iterable[str]] = ...) -> None: ...
+    takes_pieces: bool
+    received: int
+    def __init__(self, magic: _Optional[int] = ..., results: _Optional[_Iterable[int]] = ..., stop: _Optional[_Union[Ack.Stop, str]] = ..., bytes_max: _Optional[int] = ..., lacking: _Optional[_Iterable[str]] = ..., takes_pieces: _Optional[bool] = ..., received: _Optional[int] = ...) -> None: ...
 
 class Record(_message.Message):
     __slots__ = ("message", "compress", "reply_to", "reference", "receipt", "wants_json", "keep_s", "destination", "duplicate", "ordering_key", "payload_differs", "account", "group", "member", "expected")
