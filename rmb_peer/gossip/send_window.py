@@ -12,16 +12,7 @@ WINDOW_BYTES_MIN = 32 * 1024
 WINDOW_BYTES_MAX = 8 * 1024 * 1024
 
 WINDOW_S_MIN = 0.25
-"""Minimum size of a peer's send window, in seconds of data at the measured rate.
-
-It is needed because a busy gateway acknowledges later than an idle one.
-"""
-
-QUEUE_S_MAX = 2.0
-"""Maximum queueing delay in seconds that a peer's send window allows, so that pings are answered in time.
-
-The window holds at most one round trip plus this many seconds of data.
-"""
+"""Seconds of data that are added to the window, because a busy gateway acknowledges later than an idle one."""
 
 ACKS_PER_WINDOW = 4
 """Number of acknowledgements that we request from a peer while sending it one full window of data.
@@ -43,7 +34,7 @@ class SendWindow:
     """
 
     def __init__(self) -> None:
-        self.path = PathEstimate(_IDLE_BYTES, WINDOW_BYTES_MAX)
+        self.path = PathEstimate(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX, slack_s=WINDOW_S_MIN, idle_bytes=_IDLE_BYTES)
         self._in_flight: deque[tuple[int, Transfer]] = deque()
         self._number = self._asked_number = self._unasked_bytes = 0
         self._asked_at_s = 0.0
@@ -51,10 +42,7 @@ class SendWindow:
     @property
     def size_bytes(self) -> int:
         """How many bytes may be in flight."""
-        rate = self.path.bytes_per_s or 0
-        rtt_s = self.path.rtt_s or 0
-        wanted_bytes = min(max(self.path.window_bytes, rate * WINDOW_S_MIN), rate * (rtt_s + QUEUE_S_MAX))
-        return max(WINDOW_BYTES_MIN, min(WINDOW_BYTES_MAX, int(wanted_bytes)))
+        return self.path.window_bytes
 
     @property
     def is_full(self) -> bool:

@@ -80,9 +80,7 @@ class PathEstimate:
         if now_s <= transfer.delivered_s:
             return
         rate = (self._delivered_bytes - transfer.delivered_bytes) / (now_s - transfer.delivered_s)
-        needed_bytes = min(self._window_bytes_max, (self.bytes_per_s or 0) * window_s(self.rtt_s or 0, 0))
-        path_was_full = 2 * (transfer.queued_bytes + transfer.size_bytes) >= max(self._idle_bytes, needed_bytes)
-        if not path_was_full and rate < (self.bytes_per_s or 0):
+        if rate < (self.bytes_per_s or 0) and not self._was_full(transfer.queued_bytes + transfer.size_bytes):
             return  # the application had too little to send; the path may be as fast as before
         oldest_s = now_s - max(_RATE_S_MIN, _RATE_ROUND_TRIPS * (self.rtt_s or 0))
         while self._rates and self._rates[0][0] < oldest_s:
@@ -90,6 +88,14 @@ class PathEstimate:
         while self._rates and self._rates[-1][1] <= rate:
             self._rates.pop()
         self._rates.append((now_s, rate))
+
+    def _was_full(self, in_flight_bytes: int) -> bool:
+        """Return whether the path limited the latest transfer: enough was in flight, or it waited in a long queue."""
+        rtt_s = self.rtt_s or 0
+        if self._latest_rtt_s > rtt_s + QUEUE_S_MAX and in_flight_bytes >= self._window_bytes_min:
+            return True
+        needed_bytes = min(self._window_bytes_max, (self.bytes_per_s or 0) * window_s(rtt_s, 0))
+        return 2 * in_flight_bytes >= max(self._idle_bytes, needed_bytes)
 
     def abandon(self, transfer: Transfer) -> None:
         """Forget a transfer that failed, or whose duration says nothing about the path, such as a long poll."""
@@ -101,6 +107,8 @@ class PathEstimate:
         A higher measurement replaces the estimate only if the path was `idle` and the estimate is older than `_RTT_S`.
         """
         if self.rtt_s is None or rtt_s <= self.rtt_s or (idle and now_s - self._rtt_at_s > _RTT_S):
+            if rtt_s > (self.rtt_s or 0) + QUEUE_S_MAX:
+                self._rates.clear()  # the path has slowed: its old rate with this round trip would give a huge window
             self.rtt_s = rtt_s
             self._rtt_at_s = now_s
 

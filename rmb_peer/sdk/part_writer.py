@@ -3,7 +3,6 @@
 import asyncio
 import logging
 import time
-from collections import Counter
 from collections.abc import Callable, Coroutine
 from typing import Any
 
@@ -16,7 +15,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.sdk.errors import FAILED, STOPPED, TOOK_TOO_LONG, ServiceError
 from rmb_peer.sdk.handling import HandlerResult
-from rmb_peer.sdk.part_sizes import PartSizes
+from rmb_peer.sdk.part_sizes import part_bytes
 from rmb_peer.sdk.payloads import Payload
 from rmb_peer.sdk.reconnect import RedisRetryBackoff
 from rmb_peer.sdk.stream_handlers import CLOSE_S_MAX
@@ -38,17 +37,12 @@ _LOG = get_logger("serve")
 
 
 class StreamConnections:
-    """The Redis connections that the streams of one service share. They are opened on first use.
-
-    Attributes:
-        bulk_streams: by twin, the number of open streams with bulk output.
-    """
+    """The Redis connections that the streams of one service share. They are opened on first use."""
 
     def __init__(self, url: str, address: StoreAddress, pushes: StoreClient | None = None) -> None:
         self.url = url
         self.pushes = pushes or StoreClient(address)
         self.pops = PopConnections(address)
-        self.bulk_streams: Counter[str] = Counter()
 
     async def close(self) -> None:
         """Close the connections."""
@@ -82,7 +76,8 @@ class PartWriter:
         self._stopping = stopping
         self._unix_time = unix_time
         self._bytes = 0
-        self._sizes = PartSizes(redis.bulk_streams, entry.return_to.source)
+        self._bulk_start: tuple[int, float] | None = None
+        """`count` and the time at the first piece of bulk output."""
         self._credit = entry.credit
         self._credit_changed = asyncio.Event()
         self._ended = asyncio.Event()
@@ -105,7 +100,6 @@ class PartWriter:
             try:
                 await _cancel_once(handler)
             finally:
-                self._sizes.close()
                 await end_tasks([handler, *self._watchers])
 
     async def open(self) -> None:
@@ -134,12 +128,13 @@ class PartWriter:
         self._bytes += size
 
     async def send_bulk(self, payload: Payload) -> None:
-        """Push a piece of bulk output as one part, or as several if the stream shares a link that may be slow."""
-        self._sizes.begin(self._credit, time.monotonic())
+        """Push a piece of bulk output as one part, or as several if the link may be slow."""
+        self._bulk_start = self._bulk_start or (self.count, time.monotonic())
+        earlier_parts, start_s = self._bulk_start
         rest = payload.data
         while rest:
             await self._wait_for_credit()
-            size_bytes = self._sizes.next_bytes(self._credit, time.monotonic())
+            size_bytes = part_bytes(self._entry.credit, self._credit, time.monotonic() - start_s, earlier_parts)
             await self.send(Payload(rest[:size_bytes], payload.schema))
             rest = rest[size_bytes:]
 

@@ -8,10 +8,12 @@ from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Protocol
+from weakref import WeakValueDictionary
 
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND
 from rmb_peer.protocol.errors import MessageTooLarge, NotAllowed, PeerError, RmbError
+from rmb_peer.protocol.path_estimate import PathEstimate
 from rmb_peer.protocol.pb.stream_pb2 import StreamAck, StreamPart
 from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.queues.dequeue import entry_order
@@ -21,7 +23,7 @@ from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.tasks import is_set_within
 from rmb_peer.streaming.core import limits
-from rmb_peer.streaming.core.sending import CALLER_CLOSED, Saved, Sending
+from rmb_peer.streaming.core.sending import CALLER_CLOSED, Saved, Sending, new_path
 from rmb_peer.streaming.store import StreamStore, stream_id
 from rmb_peer.streaming.wire import Wire
 
@@ -63,8 +65,6 @@ class _Stream:
     woken: SingleWaiterEvent = field(default_factory=SingleWaiterEvent)
     unsent_bytes: int = 0
     """The size of the frames that no relay has accepted yet."""
-    is_busy: bool = False
-    """Whether it is counted among its twin's busy streams."""
 
 
 class ServiceSide:
@@ -87,7 +87,8 @@ class ServiceSide:
         self._journal = journal
         self._open: dict[tuple[Address, str], _Stream] = {}
         self._by_share: Counter[int] = Counter()
-        self._busy_by_twin: Counter[int] = Counter()
+        self._paths: WeakValueDictionary[int, PathEstimate] = WeakValueDictionary()
+        """By twin, while it has a stream."""
         self._callers: dict[tuple[int, str], set[Address]] = {}
         """The keys of `_open`, by twin and uid."""
         self._ended: Lru[str, bool] = Lru(ENDED_MAX)
@@ -181,7 +182,8 @@ class ServiceSide:
         return self._ended.get(stream_id(caller, uid)) is not None
 
     def _start(self, caller: Address, uid: str, saved: Saved, work: Callable[[_Stream], Awaitable[None]]) -> _Stream:
-        core = Sending(saved, 1 + secrets.randbits(62), time.monotonic())
+        path = self._paths.setdefault(caller.twin, new_path())
+        core = Sending(saved, 1 + secrets.randbits(62), time.monotonic(), path)
         stream = self._open[caller, uid] = _Stream(stream_id(caller, uid), caller, uid, core, self._share(caller.twin))
         self._by_share[stream.share] += 1
         self._callers.setdefault((caller.twin, uid), set()).add(caller)
@@ -200,7 +202,6 @@ class ServiceSide:
         if others := self._callers.pop((stream.caller.twin, stream.uid)) - {stream.caller}:
             self._callers[stream.caller.twin, stream.uid] = others
         self._by_share -= Counter({stream.share: 1})
-        self._busy_by_twin -= Counter({stream.caller.twin: int(stream.is_busy)})
         self._ended.put(stream.id, stream.core.credit.error == CALLER_CLOSED)
         self._ended_uids.put(hash(stream.uid), True)
         self._note_end(stream)
@@ -243,9 +244,7 @@ class ServiceSide:
                 await self._store.save_sent(stream.id, stream.caller, stream.uid, saved, command=stream.command)
             if entries:
                 self._outbox.acknowledge(entries)
-            self._busy_by_twin[stream.caller.twin] += core.is_busy - stream.is_busy
-            stream.is_busy = core.is_busy
-            room_bytes = core.room_bytes(self._busy_by_twin[stream.caller.twin])
+            room_bytes = core.room_bytes(self._by_share[stream.share])
             for frame in core.frames(time.monotonic(), min(room_bytes, window_bytes - stream.unsent_bytes)):
                 data = frame.SerializeToString()
                 stream.unsent_bytes += len(data)

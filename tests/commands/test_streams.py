@@ -13,7 +13,7 @@ from redis.asyncio import Redis
 from rmb_peer.cli import main
 from rmb_peer.commands.call_stream import TerminalText
 from rmb_peer.commands.serving.handler import ProgramHandler
-from rmb_peer.commands.serving.streamed_output import PART_BYTES_MAX
+from rmb_peer.commands.serving.streamed_output import PART_BYTES_MAX, StreamedOutput
 from rmb_peer.queues import keys
 from rmb_peer.queues.stream_credit import Credit, credit_json
 from rmb_peer.sdk import Answer, Request, Service
@@ -72,6 +72,13 @@ async def test_a_program_blocks_while_there_is_no_credit(redis_url: str, redis: 
         await redis.lpush(CREDITS, credit_json(Credit(10**6, 10**9)))
         payloads, error = await received(redis)
     assert (b"".join(payloads) == bytes(size), error) == (True, None)
+
+
+async def test_the_start_of_bulk_output_may_be_cut_too() -> None:
+    output = StreamedOutput(PART_BYTES_MAX)
+    output.write(bytes(60_000))
+    asyncio.get_running_loop().call_soon(output.write, bytes(PART_BYTES_MAX))
+    assert (len(await output.read()), output.is_bulk) == (60_000, True)
 
 
 @pytest.mark.parametrize(("script", "is_bulk"), [("cat /dev/zero", True), ("head -c 20000 /dev/zero", False)])

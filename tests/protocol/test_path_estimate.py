@@ -63,3 +63,18 @@ def test_small_transfers_do_not_lower_the_bandwidth():
         link.path.finish(link.path.start(100, second), second + 0.05)
     assert link.path.in_flight_bytes == 0
     assert link.path.bytes_per_s == pytest.approx(1e6, rel=0.1)
+
+
+@pytest.mark.parametrize("took_s", [4, 32])
+def test_a_long_queue_lowers_the_bandwidth_even_if_the_window_was_not_used(took_s):
+    path = PathEstimate(UNIT, 64 << 20, slack_s=1)
+    path.finish(path.start(8 << 20, 0), 0.2)
+    path.finish(path.start(1 << 20, 1), 1 + took_s)
+    assert path.bytes_per_s == (1 << 20) / took_s
+
+
+@pytest.mark.parametrize(("rtt_s", "window_s"), [(0.5, 2.25), (8, 11)])
+def test_the_window_has_the_slack_and_a_limited_queue(rtt_s, window_s):
+    path = PathEstimate(0, 64 << 20, slack_s=1)
+    path.finish(path.start(int(rtt_s * UNIT), 0), rtt_s)
+    assert path.window_bytes == window_s * UNIT

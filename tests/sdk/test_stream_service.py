@@ -226,26 +226,16 @@ async def test_a_malformed_credit_ends_the_stream(redis_url: str, redis: Redis) 
         assert "credit" in (await answered(redis))["err"]["message"]
 
 
-@pytest.mark.parametrize(
-    ("kind", "other_source", "parts"), [(BulkOutput, "7:cli", 8), (BulkOutput, "8", 1), (Payload, "7:cli", 1)]
-)
-async def test_only_bulk_output_beside_another_stream_to_its_caller_is_cut(
-    redis_url: str, redis: Redis, kind: type[Payload], other_source: str, parts: int
-) -> None:
+@pytest.mark.parametrize(("kind", "parts"), [(BulkOutput, 8), (Payload, 1)])
+async def test_only_bulk_output_is_cut(redis_url: str, redis: Redis, kind: type[Payload], parts: int) -> None:
     data = random.Random(0).randbytes(2**16)
     service = Service(redis_url)
 
-    @service.command("x", concurrency=2)
+    @service.command("x")
     async def download(request: Request) -> AsyncIterator[Payload]:
         yield kind(data)
-        if request.uid == "other":
-            yield kind(data)
 
     async with serving(service):
-        other = entry(ref="other", src=other_source, stream=True, credit={"list": "other", "parts": 1, "bytes": 1})
-        await redis.lpush(keys.command_list("x"), other)
-        await answered(redis)
         await request_stream(redis)
         payloads, error = await received(redis)
-        await redis.lpush("other", credit_json(Credit(0, 0, (499, "cancelled"))))
     assert (b"".join(payloads) == data, len(payloads), error) == (True, parts + 1, None)

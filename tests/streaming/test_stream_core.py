@@ -11,7 +11,7 @@ from rmb_peer.protocol.credit import CREDIT_SILENCE_S, FIRST_CREDIT, PART_BYTES_
 from rmb_peer.protocol.pb.stream_pb2 import StreamAck, StreamPart, StreamParts
 from rmb_peer.streaming.core.limits import READER_IDLE_S, WINDOW_BYTES, WINDOW_PARTS
 from rmb_peer.streaming.core.receiving import Receiving, closed_frame
-from rmb_peer.streaming.core.sending import CALLER_SILENT, Saved, Sending
+from rmb_peer.streaming.core.sending import CALLER_SILENT, Saved, Sending, new_path
 
 WINDOW = FIRST_CREDIT.bytes
 TIMEOUT_S = 600
@@ -132,7 +132,8 @@ def test_nothing_is_resent_without_faults():
 
 def download(bytes_per_s, round_trip_s, streams, parts):
     """Send parts of 16 KiB through one bottleneck. Return the duration, and the longest wait in its queue."""
-    senders = [Sending(Saved(credit=FIRST_CREDIT._replace(bytes=WINDOW_BYTES)), 1, 0.0) for _ in range(streams)]
+    path = new_path()
+    senders = [Sending(Saved(credit=FIRST_CREDIT._replace(bytes=WINDOW_BYTES)), 1, 0.0, path) for _ in range(streams)]
     part = StreamPart(more=True)
     for sender in senders:
         for number in range(parts):
@@ -160,12 +161,20 @@ def test_streams_fill_a_link_but_leave_its_queue_short(bytes_per_s, round_trip_s
     assert longest_s < 12
 
 
-def sender_with(parts):
-    sender = Sending(Saved(), 1, 0.0)
+def sender_with(parts, path=None):
+    sender = Sending(Saved(), 1, 0.0, path)
     for number in range(parts):
         sender.add(str(number), (number + 1, 0), StreamPart(payload=b"x", more=True), number)
     sender.frames(0.0, WINDOW)
     return sender
+
+
+@pytest.mark.parametrize("ack", [StreamAck(stored=3), StreamAck(closed=True), StreamAck(gap_round=1)])
+def test_delivered_and_lost_frames_leave_the_path_to_other_streams(ack):
+    sender = sender_with(3, path := new_path())
+    assert path.in_flight_bytes
+    sender.on_ack(ack, 1.0)
+    assert not path.in_flight_bytes
 
 
 def test_a_caller_that_acknowledges_nothing_frees_the_outbox():

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from rmb_peer.bridges.core.parts import GROUP_BYTES, piece_bytes
 from rmb_peer.protocol.compression import link_gains
-from rmb_peer.protocol.path_estimate import WINDOW_GAIN, PathEstimate, Transfer
+from rmb_peer.protocol.path_estimate import WINDOW_GAIN, PathEstimate, Transfer, window_s
 
 WINDOW_BYTES_MIN = 2 * GROUP_BYTES
 WINDOW_BYTES_MAX = 6 * 1024 * 1024
@@ -191,8 +191,8 @@ class FetchWindow:
 
     @property
     def _span_s(self) -> float:
-        round_trips_s = WINDOW_GAIN * max(self._rtts_s.values(), default=0)
-        return round_trips_s + min(self._stall_s, round_trips_s) + PROCESSING_S
+        rtt_s = max(self._rtts_s.values(), default=0)
+        return window_s(rtt_s, PROCESSING_S + min(self._stall_s, WINDOW_GAIN * rtt_s))
 
     @property
     def _wire_bytes(self) -> float:

@@ -1,17 +1,15 @@
 """Adapts the number, size and timing of requests for a stream's messages to the connection (spec bridge 4.1).
 
 Each response uses up one request. The replacement request reaches the publisher one round trip after that response
-left. So the subscriber counts the responses of the last round trip, and keeps a multiple of that number in flight:
-
-- Twice as many while there is a backlog. That is two bandwidth-delay products.
-- Three times as many once it has caught up. A request is then waiting at the publisher even while a lost packet holds
-  up later requests.
+left. So the subscriber counts the responses of the last round trip, and keeps a window (`window_s`) of requests in
+flight at that rate. Once it has caught up, it adds half a round trip. A request is then waiting at the publisher even
+while a lost packet holds up later requests.
 """
 
 from collections import deque
 
 from rmb_peer.bridges.core.requests import ANSWER_BYTES, GAP_S_MAX, MessagesRequest
-from rmb_peer.protocol.path_estimate import PathEstimate
+from rmb_peer.protocol.path_estimate import PathEstimate, window_s
 
 REQUESTS_MAX = 24
 """Maximum number of requests in flight for one stream."""
@@ -77,8 +75,10 @@ class Pacing:
 
         The result is 0 for an idle stream.
         """
-        since_s = now_s - (self._path.rtt_s or 0)
-        return min(REQUESTS_MAX, (2 if has_backlog else 3) * sum(at_s >= since_s for at_s in self._arrivals_s))
+        if not (rtt_s := self._path.rtt_s):
+            return 0
+        per_s = sum(at_s >= now_s - rtt_s for at_s in self._arrivals_s) / rtt_s
+        return min(REQUESTS_MAX, round(per_s * window_s(rtt_s, 0 if has_backlog else rtt_s / 2)))
 
     @property
     def gap_s(self) -> float:

@@ -2,11 +2,17 @@
 
 import asyncio
 
+from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.sdk.part_sizes import SMALL_PART_BYTES
+
 PART_BYTES_MAX = 64 * 1024
 """Maximum size of one part, which must cross a slow link within the caller's timeout: it takes 17 s at 32 kbit/s.
 
 The program's pipe is not read while this much output is waiting to be sent.
 """
+
+_FILL_S = 0.02
+"""Seconds that a large part waits to see whether it is the start of bulk output, which may be cut."""
 
 
 class StreamedOutput:
@@ -21,6 +27,7 @@ class StreamedOutput:
         self._part_bytes_max = min(part_bytes_max, PART_BYTES_MAX)
         self._buffer = bytearray()
         self._changed = asyncio.Event()
+        self._full_or_ended = asyncio.Event()
         self._pipe: asyncio.ReadTransport | None = None
         self._ended = False
 
@@ -34,12 +41,14 @@ class StreamedOutput:
         self._changed.set()
         if len(self._buffer) >= PART_BYTES_MAX:
             self.is_bulk = True
+            self._full_or_ended.set()
             if self._pipe is not None:
                 self._pipe.pause_reading()
 
     def end(self) -> None:
         """Record that no more output follows."""
         self._ended = True
+        self._full_or_ended.set()
         self._changed.set()
 
     async def read(self) -> bytes:
@@ -51,4 +60,6 @@ class StreamedOutput:
         del self._buffer[: self._part_bytes_max]
         if self._pipe is not None and len(self._buffer) < PART_BYTES_MAX:
             self._pipe.resume_reading()
+        if len(part) > SMALL_PART_BYTES and not self.is_bulk:
+            await is_set_within(self._full_or_ended, _FILL_S)
         return part

@@ -9,10 +9,6 @@ _SLACK_S = 3 * limits.ACK_DELAY_S
 """Added to the window's duration, because on a short path the delays in the programs exceed the round trip."""
 
 
-def _with_slack(path: PathEstimate) -> int:
-    return path.window_bytes + int(_SLACK_S * (path.bytes_per_s or 0))
-
-
 class RecentPaths:
     """The estimates for peers without a connection, so that the next one need not start slowly."""
 
@@ -80,8 +76,8 @@ class PeerBudget:
 
     def __init__(self, total: Usage, shared: Usage | None = None, path: PathEstimate | None = None) -> None:
         """The budgets of one partner's sites have the same `shared`, and count as one peer."""
-        self.path = path or PathEstimate(limits.PATH_BYTES_MIN, limits.PATH_BYTES_MAX)
-        self.small_parts = PathEstimate(limits.SMALL_PARTS_MIN, limits.SMALL_PARTS_MAX)
+        self.path = path or PathEstimate(limits.PATH_BYTES_MIN, limits.PATH_BYTES_MAX, slack_s=_SLACK_S)
+        self.small_parts = PathEstimate(limits.SMALL_PARTS_MIN, limits.SMALL_PARTS_MAX, slack_s=_SLACK_S)
         """The same path, measured in small parts: each has the size 1."""
         self._own = Usage()
         self._shared = shared or Usage()
@@ -120,14 +116,9 @@ class PeerBudget:
         return self._shared.spilled > limits.PEER_BYTES
 
     @property
-    def path_bytes(self) -> int:
-        """How many bytes may be in flight."""
-        return min(limits.PATH_BYTES_MAX, _with_slack(self.path))
-
-    @property
     def part_bytes(self) -> int:
         """The size of the next part: small enough that a slow path acknowledges several in each round trip."""
-        return max(limits.PART_BYTES_MIN, min(limits.PART_BYTES_MAX, self.path_bytes // 4))
+        return max(limits.PART_BYTES_MIN, min(limits.PART_BYTES_MAX, self.path.window_bytes // 4))
 
     @property
     def may_send(self) -> bool:
@@ -136,12 +127,12 @@ class PeerBudget:
             return not self._own.unacknowledged  # one part, since only a twin's own acknowledgement wakes its writers
         is_crowded = self._total.unacknowledged >= limits.TOTAL_BYTES
         has_memory = self._own.unacknowledged < (limits.PATH_BYTES_MIN if is_crowded else limits.PEER_BYTES)
-        return has_memory and self.path.in_flight_bytes < self.path_bytes
+        return has_memory and self.path.in_flight_bytes < self.path.window_bytes
 
     def may_send_small(self, *, is_first: bool = True) -> bool:
         """Return whether the path has room for another small part. `is_first`: its connection has none in flight."""
         count = self.small_parts.in_flight_bytes
-        return (is_first and count < limits.SMALL_PARTS_FIRST) or count < _with_slack(self.small_parts)
+        return (is_first and count < limits.SMALL_PARTS_FIRST) or count < self.small_parts.window_bytes
 
     @property
     def is_overrun(self) -> bool:

@@ -8,15 +8,12 @@ WINDOW_PARTS = FIRST_CREDIT.parts
 WINDOW_BYTES = 8 * 2**20
 """Maximum payload bytes of one stream that are in transit or unread. It allows 53 MiB/s at a round trip of 150 ms."""
 
-TRANSIT_S = 4.0
-"""The seconds of data, at the acknowledged rate, that a stream has in transit. Other messages wait behind them."""
+TRANSIT_SLACK_S = 1.5
+"""Seconds of data that are added to the path's window. They cover both Redis servers, and let it grow quickly."""
 
 TRANSIT_BYTES_MIN = 32 * 1024
-TRANSIT_GROWTH_MAX = 8
-"""The first and lowest limit on a stream's bytes in transit, and the largest factor by which a round trip raises it."""
-
 SHARED_TRANSIT_BYTES_MIN = 8 * 1024
-"""The busy streams to one twin share `TRANSIT_BYTES_MIN`, but each gets at least this much."""
+"""The first and lowest limit on the bytes in transit to one twin, and the least share of each stream."""
 
 TWIN_BYTES = 32 * 2**20
 """The bytes that the windows of all streams to one twin share."""
@@ -36,8 +33,9 @@ QUEUED_FACTOR = 2
 Queued requests cannot count against the limits, because most of them get a single response and open no stream.
 """
 
+FRAME_BYTES_MIN = 16 * 1024
 FRAME_BYTES = 192 * 1024
-"""Size up to which parts share a frame. It stays below the size from which envelopes take the path for large ones."""
+"""Range of the size up to which parts share a frame: small on a slow path, and never that of a large envelope."""
 
 TEXT_CHARS_MAX = 1024
 """Maximum length of a part's content type, and length at which the text of an error is cut."""

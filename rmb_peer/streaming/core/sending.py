@@ -7,16 +7,18 @@ from typing import NamedTuple
 
 from rmb_peer.protocol.credit import CREDIT_SILENCE_S, FIRST_CREDIT, PART_BYTES_MAX, Credit
 from rmb_peer.protocol.lifetime import LIFETIME_S_DEFAULT, LIFETIME_S_MAX
+from rmb_peer.protocol.path_estimate import PathEstimate, Transfer
 from rmb_peer.protocol.pb.stream_pb2 import StreamAck, StreamError, StreamFrame, StreamPart
 from rmb_peer.streaming.core.limits import (
     FRAME_BYTES,
+    FRAME_BYTES_MIN,
     PROBE_S_FIRST,
     PROBE_S_MAX,
     SHARED_TRANSIT_BYTES_MIN,
     TEXT_CHARS_MAX,
     TRANSIT_BYTES_MIN,
-    TRANSIT_GROWTH_MAX,
-    TRANSIT_S,
+    TRANSIT_SLACK_S,
+    TWIN_BYTES,
     WINDOW_PARTS,
 )
 
@@ -57,6 +59,11 @@ class _Held(NamedTuple):
     """At least the serialised size. Asking the part for it would copy the payload."""
 
 
+def new_path() -> PathEstimate:
+    """Return an estimate for the streams to one twin to share. Alone, each would take the queue for the round trip."""
+    return PathEstimate(TRANSIT_BYTES_MIN, TWIN_BYTES, slack_s=TRANSIT_SLACK_S, idle_bytes=1)
+
+
 class Sending:
     """The state of one stream at the service's gateway.
 
@@ -70,16 +77,17 @@ class Sending:
         retransmitted: the number of parts that had to be sent again.
     """
 
-    def __init__(self, saved: Saved, first_round: int, now_s: float) -> None:
+    def __init__(self, saved: Saved, first_round: int, now_s: float, path: PathEstimate | None = None) -> None:
         """Start or resume a stream. `first_round` is positive, and far from the rounds of any earlier run."""
         self.acknowledged, self.credit, self._timeout_s = saved
         self.ended = False
         self.retransmitted = 0
         self._added = self.acknowledged
         self._held: deque[_Held] = deque()
-        self._in_transit: deque[tuple[Position, int, float]] = deque()
-        """For each part in transit: its end, the bytes that were then in transit, and when it was sent."""
-        self._transit_bytes_max = 0
+        self._path = path or new_path()
+        self._in_transit: deque[tuple[int, Transfer]] = deque()
+        """The frames in transit, each with the number of parts up to its end."""
+        self._transit_bytes = 0
         self._finished_entries: list[str] = []
         self._has_last = False
         self._sent = self._stored = self._stored_before_round = self.acknowledged.parts
@@ -101,20 +109,21 @@ class Sending:
         silent_s = self._heard_s + self._timeout_s + CREDIT_SILENCE_S
         return min(silent_s, self._probe_at_s) if self._awaits_ack else silent_s
 
-    @property
-    def is_busy(self) -> bool:
-        """Whether parts are waiting to be sent or acknowledged."""
-        return bool(self._held)
+    def room_bytes(self, streams: int = 1) -> int:
+        """Return how many more bytes may be sent now without a long queue on the path that `streams` share.
 
-    def room_bytes(self, busy_streams: int = 1) -> int:
-        """Return how many more bytes may be sent now without a long queue at the link that `busy_streams` share."""
-        share_bytes = max(SHARED_TRANSIT_BYTES_MIN, TRANSIT_BYTES_MIN // max(1, busy_streams))
-        sent = self._in_transit[-1][0] if self._in_transit else self.acknowledged
-        return max(share_bytes, self._transit_bytes_max) - (sent.bytes - self.acknowledged.bytes)
+        A stream may use its equal share of the window, or what the others leave, and always one part.
+        """
+        window_bytes = self._path.window_bytes
+        share_bytes = max(SHARED_TRANSIT_BYTES_MIN, window_bytes // streams)
+        room_bytes = max(share_bytes - self._transit_bytes, window_bytes - self._path.in_flight_bytes)
+        if (unsent := self._sent - self.acknowledged.parts) < len(self._held):
+            room_bytes -= self._held[unsent].size_bytes // 2  # rounds to whole parts
+        return room_bytes if self._in_transit else max(1, room_bytes)
 
     @property
     def _awaits_ack(self) -> bool:
-        return self.is_busy or not self._has_heard or self.credit.error is not None
+        return bool(self._held) or not self._has_heard or self.credit.error is not None
 
     def add(
         self, entry: str, order: tuple[int, int], part: StreamPart, number: int | None, *, kept_bytes: int = 0
@@ -157,6 +166,7 @@ class Sending:
             self.credit = Credit(0, 0, (code, text[:TEXT_CHARS_MAX]))
             self._finished_entries += (held.entry for held in self._held)
             self._held.clear()
+            self._abandon_transit()
             self._probe_at_s = float("-inf")
 
     def close(self, code: int, text: str) -> None:
@@ -173,10 +183,10 @@ class Sending:
             self._probe_after_s = PROBE_S_FIRST
             self._probe_at_s = now_s + self._probe_after_s
             self._release()
-        while self._in_transit and self._in_transit[0][0].parts <= self._stored:
-            _, size_bytes, sent_s = self._in_transit.popleft()
-            took_s = max(now_s - sent_s, TRANSIT_S / TRANSIT_GROWTH_MAX)
-            self._transit_bytes_max = int(size_bytes * TRANSIT_S / took_s)
+        while self._in_transit and self._in_transit[0][0] <= self._stored:
+            transfer = self._in_transit.popleft()[1]
+            self._transit_bytes -= transfer.size_bytes
+            self._path.finish(transfer, now_s)
         if ack.closed:
             self.close(*CALLER_CLOSED)
             return
@@ -190,7 +200,12 @@ class Sending:
             self._stored_before_round = self._stored
             self.retransmitted += self._sent - self.acknowledged.parts
             self._sent = self.acknowledged.parts
-            self._in_transit.clear()
+            self._abandon_transit()
+
+    def _abandon_transit(self) -> None:
+        self._transit_bytes = 0
+        while self._in_transit:
+            self._path.abandon(self._in_transit.pop()[1])
 
     def _release(self) -> None:
         while self._held and self._held[0].after.parts <= self._stored:
@@ -228,19 +243,21 @@ class Sending:
 
     def _unsent(self, now_s: float, bytes_max: int) -> list[StreamFrame]:
         frames: list[StreamFrame] = []
-        frame_bytes = total_bytes = 0
+        sizes: list[int] = []
+        frame_bytes_max = max(FRAME_BYTES_MIN, min(FRAME_BYTES, bytes_max // 4))
         for held in islice(self._held, self._sent - self.acknowledged.parts, None):
-            if total_bytes >= bytes_max:
+            if bytes_max <= 0:
                 break
-            size_bytes = held.size_bytes
-            if not frames or frame_bytes + size_bytes > FRAME_BYTES:
+            if not frames or sizes[-1] + held.size_bytes > frame_bytes_max:
                 frames.append(self._probe())
-                frame_bytes = 0
+                sizes.append(0)
             frames[-1].parts.parts.append(held.part)
-            frame_bytes = frame_bytes + size_bytes
-            total_bytes = total_bytes + size_bytes
+            sizes[-1] += held.size_bytes
+            bytes_max -= held.size_bytes
             self._sent += 1
-            self._in_transit.append((held.after, held.after.bytes - self.acknowledged.bytes, now_s))
+        for frame, size_bytes in zip(frames, sizes, strict=True):
+            self._in_transit.append((frame.parts.first + len(frame.parts.parts), self._path.start(size_bytes, now_s)))
+            self._transit_bytes += size_bytes
         return frames
 
     def _probe(self) -> StreamFrame:
