@@ -9,12 +9,11 @@ from relay.delivery.delivery import PACE_S_MAX
 from relay.federation.address_policy import AddressForbidden
 from relay.federation.outbound.candidates import Candidates, Tried
 from relay.federation.outbound.destination_quota import DestinationQuota
-from relay.federation.outbound.fair_queue import Flow
 from relay.federation.outbound.known_relays import KnownRelays
 from relay.federation.outbound.mailbox_migration import MailboxMigrator
 from relay.federation.outbound.outbox import HELD_BYTES_MAX, LIFETIME_S_MAX, Outboxes
 from relay.federation.outbound.outbox_records import OutboxFailed, OutboxFull
-from relay.federation.outbound.partner_shares import PartnerShares
+from relay.federation.outbound.partner_shares import PartnerShares, flow_counter, flow_counter_of
 from relay.federation.settings import FederationSettings
 from relay.routing_rules import RETRY_STORE_MS, Refusal, is_foreign
 from rmb_peer.protocol.envelope import Envelope
@@ -209,7 +208,7 @@ class Federation:
         self.relays.size_bytes += len(data)
         count_max, bytes_max = self.outbox_limits
         if max(self.relays.count / count_max, self.relays.size_bytes / bytes_max) > COUNTED_FRACTION:
-            counter = Flow.of(for_routing(data)).counter if self._is_guest(twin) else f">{twin.id}"
+            counter = flow_counter_of(for_routing(data)) if self._is_guest(twin) else f">{twin.id}"
             payers = f"{payers} {'' if has_room else '! '}{counter}".lstrip()
         put = self._outboxes.put(name, data, expires_at_s, tried, payers)
         put.add_done_callback(partial(self._on_put, name, len(data)))
@@ -283,7 +282,7 @@ class Federation:
         count = view.count
         size = view.size_bytes if view.count else 0
         if parts > 1 and count and source:
-            count, size = await self._outboxes.charged(name, Flow(False, source, twin.id).counter)
+            count, size = await self._outboxes.charged(name, flow_counter(source, twin.id))
         elif parts > 1 and count:
             own, own_size = await self._outboxes.charged(name, f">{twin.id}")
             count = own + (count - own) // parts

@@ -8,7 +8,7 @@ arrived already. rmb-peer gateways deduplicate them; other gateways get them twi
 lost (spec rmb 6.8).
 
 When the remote relay defers an envelope, it also defers later ones for the same twin on that connection
-(`link_policy`), to preserve order. The next batch uses a new connection.
+(`link_policy`), to preserve order. The batches in flight end, and the next one uses a new connection.
 """
 
 import asyncio
@@ -34,7 +34,7 @@ from rmb_peer.protocol.link.flows import flow_by_source
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, Allowance, LinkBroken, LinkOutcome
 from rmb_peer.runtime.http_response import one_line
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.transport.client_socket import ClientSocket, read_response
+from rmb_peer.transport.client_socket import read_response
 from rmb_peer.transport.dialling import Connect, dial
 from rmb_peer.transport.driver import DriverContext
 from rmb_peer.transport.inbox import Inbox, ReceivedFrame
@@ -149,6 +149,10 @@ class RelayLinkTransport(RelayTransport):
         """Whether the WebSocket to the remote relay is open or being opened."""
         return self._connection is not None and self._connection.open
 
+    @property
+    def can_overlap(self) -> bool:
+        return self._connection is not None and self._connection.can_overlap
+
     async def deliver(self, batch: Sequence[QueuedEnvelope]) -> Sequence[PostResult]:
         """Send envelopes over the WebSocket to the remote relay; return for each whether it was accepted, rejected or
         must be retried.
@@ -173,10 +177,15 @@ class RelayLinkTransport(RelayTransport):
         except BaseException:
             connection.end()  # the caller is gone: drop the batch in flight
             raise
+        finally:
+            connection.runs.remove(run)
         outcomes = run.outcomes(failure)
         if allowance := connection.allowance:
             outcomes = [one if isinstance(one, TryAgain) else replace(one, allowance=allowance) for one in outcomes]
-        if any(isinstance(outcome, TryAgain) for outcome in outcomes):
+        connection.has_gap |= any(isinstance(outcome, TryAgain) for outcome in outcomes)
+        if connection.runs:
+            return outcomes
+        if connection.has_gap:
             await self._drop()
         else:
             self._idle = asyncio.get_running_loop().call_later(self._idle_s, connection.end)
@@ -223,6 +232,8 @@ class _Connection:
     Attributes:
         failure: why the connection ended.
         refused: set if the remote relay or the address policy rejected the connection.
+        runs: the batches in flight, oldest first. All but the last are wholly on the link.
+        has_gap: whether an envelope must be resent, so that no further batch may use this connection.
     """
 
     def __init__(
@@ -234,12 +245,12 @@ class _Connection:
         self._resolve_target = find_way
         self._make_headers = make_headers
         self._rhythm = rhythm
-        self._socket: ClientSocket | None = None
         self._rmb2: Rmb2 | None = None
-        self._run: _BatchState | None = None
+        self.runs: list[_BatchState] = []
+        self.has_gap = False
         self._ending = False
         self._task = asyncio.create_task(self._hold())
-        self._task.add_done_callback(lambda _: self._wake_run())
+        self._task.add_done_callback(lambda _: self._wake_runs())
 
     @property
     def open(self) -> bool:
@@ -247,9 +258,15 @@ class _Connection:
         return not self._ending and not self._task.done()
 
     @property
+    def can_overlap(self) -> bool:
+        """Whether the connection works, and its window has had room for all batches so far."""
+        works = self.open and self._rmb2 is not None and self._rmb2.understood and not self.has_gap
+        return works and all(run.is_on_link for run in self.runs)
+
+    @property
     def draining(self) -> bool:
-        """Whether the socket's write buffer holds unsent bytes; the acknowledgement timeout is ignored meanwhile."""
-        return self._socket is not None and self._socket.transport.get_write_buffer_size() > 0
+        """Whether envelopes wait for the socket or in it; the acknowledgement timeout is ignored meanwhile."""
+        return self._rmb2 is not None and self._rmb2.is_sending
 
     @property
     def allowance(self) -> Allowance | None:
@@ -257,8 +274,8 @@ class _Connection:
         return None if self._rmb2 is None else self._rmb2.allowance
 
     def begin(self, run: "_BatchState") -> None:
-        """Start sending the batch of envelopes `run` to the remote relay. The previous batch must be complete."""
-        self._run = run
+        """Start sending the batch of envelopes `run` to the remote relay."""
+        self.runs.append(run)
         if self._rmb2 is not None:
             self._rmb2.wake()
 
@@ -275,16 +292,12 @@ class _Connection:
         if not self._task.cancelled():
             self._task.result()
 
-    def _wake_run(self) -> None:
-        if self._run is not None:
-            self._run.changed.set()
+    def _wake_runs(self) -> None:
+        for run in self.runs:
+            run.changed.set()
 
     def _next_parcel(self) -> OutgoingEnvelope | None:
-        run = self._run
-        rmb2 = self._rmb2
-        if run is None or rmb2 is None:
-            return None
-        return run.next_parcel(rmb2.has_room)
+        return self.runs[-1].next_parcel(self._rmb2.has_room) if self.runs and self._rmb2 is not None else None
 
     async def _hold(self) -> None:
         try:
@@ -302,7 +315,7 @@ class _Connection:
         way = await self._resolve_target()
         if not (way.addresses or way.connect):
             raise OSError("it has no address")
-        socket = self._socket = await dial(
+        socket = await dial(
             way.url,
             [SUBPROTOCOL],
             frame_bytes_max(_MESSAGE_BYTES_MAX),
@@ -369,6 +382,11 @@ class _BatchState:
     def ended(self) -> bool:
         """Whether the batch is finished: every sent envelope has a result, and no more will be sent."""
         return self._on_link == 0 and (self._all_deferred or self._next == len(self._batch))
+
+    @property
+    def is_on_link(self) -> bool:
+        """Whether the link has taken every envelope, and none was deferred."""
+        return self._next == len(self._batch) and not self._deferred
 
     def next_parcel(self, has_room: Callable[[int], bool]) -> OutgoingEnvelope | None:
         """Return the batch's next envelope to send, or `None` if none is left or `has_room` rejects its size.

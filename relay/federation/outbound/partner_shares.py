@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 from relay.federation.outbound.known_relays import KnownRelays
 from relay.federation.outbound.outbox_records import OutboxFull
 from relay.federation.settings import FederationSettings
+from rmb_peer.protocol.envelope import Envelope, is_fail_fast
 
 if TYPE_CHECKING:
     from relay.directory.border import Border
@@ -20,6 +21,16 @@ CROWDED_FRACTION = 0.9
 """The part of a working partner's room that floods may fill. The rest is for flows of which little waits."""
 
 _ALL = ""
+
+
+def flow_counter(source: int, destination: int, is_frame: bool = False) -> str:
+    """Return the name under which an outbox counts two twins' frames of connections, or their other envelopes."""
+    return f">{is_frame:d}{source:010}{destination:010}"
+
+
+def flow_counter_of(envelope: Envelope) -> str:
+    """Return the name under which an outbox counts an envelope; see `shares.lua`."""
+    return flow_counter(envelope.source.twin, envelope.destination.twin, envelope.unordered and is_fail_fast(envelope))
 
 
 class PartnerShares:

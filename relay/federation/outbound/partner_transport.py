@@ -57,6 +57,10 @@ class PartnerTransport(RelayTransport):
         self._attempted: Lru[str, bool] = Lru(KEPT_MAX)
         """Outbox entries that were sent. A partner must not get to report another error after each retry."""
 
+    @property
+    def can_overlap(self) -> bool:
+        return (transport := self._opened(self._border.relay_of(self._outbox))) is not None and transport.can_overlap
+
     async def deliver(self, batch: Sequence[QueuedEnvelope]) -> Sequence[PostResult]:
         border = self._border
         try:
@@ -96,13 +100,15 @@ class PartnerTransport(RelayTransport):
             border.note_allowance(relay.partner, "out", allowance)
         return results
 
+    def _opened(self, relay: PartnerRelay | None) -> RelayTransport | None:
+        """Return the current transport, unless the relay has moved since."""
+        if self._current is None or relay is None or not _same_place(self._current[0].relay, relay):
+            return None
+        return self._current[1] if self._current[0].is_private == self._border.address_of(relay).is_private else None
+
     async def _transport_to(self, relay: PartnerRelay) -> tuple[PartnerAddress, RelayTransport]:
-        address = self._border.address_of(relay)
-        if (
-            self._current is None
-            or not _same_place(self._current[0].relay, relay)
-            or self._current[0].is_private != address.is_private
-        ):
+        if self._current is None or self._opened(relay) is None:
+            address = self._border.address_of(relay)
             await self.close()
             opening = self._open_transport(relay, _PartnerPolicy(address))
             self._current = address, await self._stack.enter_async_context(opening)

@@ -1,16 +1,19 @@
-"""The two ways to take batches from an outbox: oldest first, or, for a partner, in turns."""
+"""Takes batches from an outbox, in the order of a `Scheduler`.
+
+The link's own scheduler shares out its bandwidth. This one shares out the link's window and a partner's rate.
+"""
 
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+
+from rmb_peer.protocol.link.flows import flow_by_source
+from rmb_peer.protocol.link.scheduler import Scheduler, Waiting
 
 from relay.directory.partner_rate import batch_cost_max, cost_of
-from relay.federation.outbound.fair_queue import FairQueue, Flow, Waiting
 from relay.federation.outbound.outbox import PAGE_BYTES_MAX, PAGE_ENTRIES_MAX, START, Outboxes
 from relay.federation.outbound.outbox_records import OutboxPage
 from relay.federation.outbound.transport import QueuedEnvelope
-from rmb_peer.protocol.errors import InvalidPayloadData
-from rmb_peer.protocol.large_envelope import for_routing
 from rmb_peer.protocol.link.outcomes import Allowance
 
 KEPT_BYTES_MAX = 4 * PAGE_BYTES_MAX
@@ -19,94 +22,93 @@ KEPT_BYTES_MAX = 4 * PAGE_BYTES_MAX
 PAGES_AHEAD_MAX = 32
 """Maximum number of pages that a `FairReader` reads between two batches."""
 
+_BYTES_PER_COST = 16
+"""The scheduler counts bytes, so it gets a placeholder for each entry, whose length stands for the entry's cost."""
 
-class OutboxReader:
-    """Returns each entry of an outbox once, oldest first.
+
+def _cost(entries: list[QueuedEnvelope]) -> float:
+    return cost_of(len(entries), sum(len(queued.data) for queued in entries))
+
+
+class FairReader:
+    """Returns each entry of an outbox once. If entries must wait, it reads ahead, so that all senders get their share.
+
+    A partner reads in order of arrival. So a batch holds only what the partner will read without a long pause.
 
     Attributes:
         all_read: whether the outbox has no new entries. The caller resets it.
     """
 
-    def __init__(self, outboxes: Outboxes, name: str) -> None:
+    def __init__(
+        self, outboxes: Outboxes, name: str, clock: Callable[[], float] = time.monotonic, *, is_partner: bool = True
+    ) -> None:
         self._outboxes = outboxes
         self._name = name
+        self._clock = clock
+        self._is_partner = is_partner
+        self._allowance: Allowance | None = None
+        self._allowed_s = 0.0
+        self._flying = self._spent = 0.0  # the cost in flight, and the part of it that is ahead of the rate
         self.rewind()
 
     def rewind(self) -> None:
         """Start again with all entries that are still in the outbox."""
         self._cursor = START
         self.all_read = False
-
-    def allow(self, allowance: Allowance | None) -> None:
-        """Take note of what the remote relay has just said about its rate limit."""
-
-    async def read(self) -> OutboxPage | None:
-        """Return the next batch, if any. After `OutboxFailed`, call `rewind`."""
-        if self.all_read:
-            return None
-        page = await self._outboxes.read(self._name, self._cursor)
-        if page.last == self._cursor:
-            return None
-        self._cursor = page.last
-        self.all_read = page.complete
-        return page
-
-
-class FairReader(OutboxReader):
-    """Reads ahead to the end of the outbox, and returns its entries in the order of a `FairQueue`.
-
-    Nothing overtakes a batch that has left. So a batch holds only what the partner will read without a long pause.
-    """
-
-    def __init__(self, outboxes: Outboxes, name: str, clock: Callable[[], float] = time.monotonic) -> None:
-        super().__init__(outboxes, name)
-        self._clock = clock
-        self.allow(None)
-
-    def rewind(self) -> None:
-        super().rewind()
-        self._queue = FairQueue()
-        self._kept: dict[str, QueuedEnvelope] = {}
+        self._scheduler = Scheduler[str]()
+        self._waiting: dict[str, QueuedEnvelope | None] = {}
         self._kept_bytes = 0
 
-    def allow(self, allowance: Allowance | None) -> None:
+    def allow(self, allowance: Allowance | None, ended: list[QueuedEnvelope]) -> None:
+        """Take note of what the remote relay has said about its rate limit, after it had counted `ended`."""
+        earned = 0.0 if allowance is None else allowance.per_s * (self._clock() - self._allowed_s)
+        self._flying -= _cost(ended)
+        self._spent = max(0.0, min(self._spent - earned, self._flying))
         self._allowance = allowance
         self._allowed_s = self._clock()
 
-    async def read(self) -> OutboxPage | None:
-        damaged = []
+    async def read(self, in_flight: Collection[str] = ()) -> OutboxPage | None:
+        """Return the next batch, if any, without the ids `in_flight`. After `OutboxFailed`, call `rewind`."""
+        if not in_flight:
+            self._flying = self._spent = 0.0
+        cost_max = batch_cost_max(self._allowance, self._clock() - self._allowed_s) if self._allowance else math.inf
+        if (page := await self._read(in_flight, cost_max - self._spent)) is not None:
+            self._spent += (cost := _cost(page.entries))
+            self._flying += cost
+        return page
+
+    async def _read(self, in_flight: Collection[str], cost_max: float) -> OutboxPage | None:
+        damaged: list[str] = []
+        shares = self._is_partner or bool(in_flight)
         for _ in range(PAGES_AHEAD_MAX):
-            if (page := await super().read()) is None:
+            if self.all_read or (self._waiting and not shares):
                 break
+            page = await self._outboxes.read(self._name, self._cursor)
+            self.all_read = page.complete or page.last == self._cursor
+            self._cursor = page.last
             damaged += page.damaged
-            for queued in page.entries:
+            entries = [queued for queued in page.entries if queued.id not in in_flight]
+            if not self._waiting and (self.all_read or not shares) and _cost(entries) <= cost_max:
+                return OutboxPage(entries, self._cursor, damaged)
+            for queued in entries:
                 self._add(queued)
-        if not (self._queue or damaged):
-            return None
-        ids = self._next_ids()
-        found = {one: self._kept.pop(one) for one in ids if one in self._kept}
-        self._kept_bytes -= sum(len(queued.data) for queued in found.values())
-        if missing := [one for one in ids if one not in found]:
-            found |= {queued.id: queued for queued in await self._outboxes.pick(self._name, missing)}
-        entries = [found[one] for one in ids if one in found]
-        return OutboxPage(entries, self._cursor, damaged, self.all_read and not self._queue)
+        return OutboxPage(await self._take(cost_max), self._cursor, damaged) if self._waiting or damaged else None
 
     def _add(self, queued: QueuedEnvelope) -> None:
-        try:
-            flow = Flow.of(for_routing(queued.data))
-        except InvalidPayloadData:  # the sender removes it
-            flow = Flow(False, 0, 0)
-        if not self._queue or self._kept_bytes + len(queued.data) <= KEPT_BYTES_MAX:
-            self._kept[queued.id] = queued
-            self._kept_bytes += len(queued.data)
-        self._queue.add(Waiting(queued.id, flow, cost_of(1, len(queued.data))))
+        is_kept = not self._waiting or self._kept_bytes + len(queued.data) <= KEPT_BYTES_MAX
+        self._waiting[queued.id] = queued if is_kept else None
+        self._kept_bytes += len(queued.data) * is_kept
+        placeholder = bytes(int(cost_of(1, len(queued.data)) * _BYTES_PER_COST))
+        self._scheduler.put(Waiting(queued.id, placeholder, (0, 0), flow_by_source(queued.data)))
 
-    def _next_ids(self) -> list[str]:
-        cost_max = batch_cost_max(self._allowance, self._clock() - self._allowed_s) if self._allowance else math.inf
-        ids = list[str]()
-        cost = 0.0
-        while self._queue and len(ids) < PAGE_ENTRIES_MAX and cost < min(cost_max, cost_of(len(ids), PAGE_BYTES_MAX)):
-            entry = self._queue.pop()
-            ids.append(entry.id)
-            cost += entry.cost
-        return ids
+    async def _take(self, cost_max: float) -> list[QueuedEnvelope]:
+        if cost_max <= 0:
+            return []
+        room = math.ceil(min(cost_max, PAGE_ENTRIES_MAX)) * _BYTES_PER_COST
+        while not isinstance(taken := self._scheduler.take(room, lambda _: False), list):
+            pass  # a costly entry needs several turns
+        found = {item.entry: self._waiting.pop(item.entry) for item in taken}
+        self._kept_bytes -= sum(len(queued.data) for queued in found.values() if queued)
+        if missing := [one for one, queued in found.items() if queued is None]:
+            found |= {queued.id: queued for queued in await self._outboxes.pick(self._name, missing)}
+        return [queued for queued in found.values() if queued]

@@ -11,6 +11,7 @@ import logging
 import math
 from collections.abc import Callable, Sequence
 
+from relay.federation.outbound.batches import Batches
 from relay.federation.outbound.certificate import SELF_SIGNED
 from relay.federation.outbound.fallbacks import Fallbacks
 from relay.federation.outbound.health import RETRY_AFTER_S_MAX, BackoffRange, BreakerState, RelayHealth
@@ -18,7 +19,7 @@ from relay.federation.outbound.known_relays import MAILBOX_FULL, KnownRelays
 from relay.federation.outbound.outbox import START, Outboxes
 from relay.federation.outbound.outbox_records import OperatorFlags, OutboxFailed
 from relay.federation.outbound.post_transport import twin_of
-from relay.federation.outbound.readers import FairReader, OutboxReader
+from relay.federation.outbound.readers import FairReader
 from relay.federation.outbound.transport import (
     Accepted,
     PostResult,
@@ -68,8 +69,10 @@ ONE_DESTINATION = frozenset({"failing", "garbage"})
 _LOG = get_logger("federation")
 
 
-def _is_mailbox_full(trouble: TryAgain) -> bool:
-    return trouble.reason in ONE_DESTINATION and MAILBOX_FULL in trouble.text
+def _are_mailboxes_full(troubles: Sequence[tuple[QueuedEnvelope, TryAgain]]) -> bool:
+    """Return whether each envelope has met a full mailbox, or was deferred behind one that has."""
+    full = {twin_of(queued.data) for queued, trouble in troubles if MAILBOX_FULL in trouble.text}
+    return all(trouble.reason in ONE_DESTINATION and twin_of(queued.data) in full for queued, trouble in troubles)
 
 
 class RelaySender:
@@ -110,12 +113,12 @@ class RelaySender:
             leased: returns whether this process certainly still holds the lock that lets it send from the outbox.
             random: returns numbers in [0, 1).
             now_s: returns Unix seconds.
-            is_partner: whether the relay is a partner's, so that the sites take turns.
+            is_partner: whether the relay is a partner's, whose rate limit the sites share.
         """
         self.name = name
         self.health = health
         self._outboxes = outboxes
-        self._speaker = speaker
+        self._batches = Batches(speaker)
         self._fallbacks = fallbacks
         self._relays = relays
         self._pause = BackoffRange(settings.retry_s_first, settings.retry_s_max)
@@ -125,7 +128,7 @@ class RelaySender:
         self._now_s = now_s
         self._orders = OperatorFlags()
         self._executed_at_s = -math.inf
-        self._reader = (FairReader if is_partner else OutboxReader)(outboxes, name)
+        self._reader = FairReader(outboxes, name, is_partner=is_partner)
         self._swept = START
         self._expires_at_s = math.inf
         self._last_failure: TryAgain | None = None
@@ -166,7 +169,7 @@ class RelaySender:
             self._wake.set()
 
     def finish(self) -> None:
-        """Ask `run` to stop forwarding, once it has finished the batch of envelopes that it is sending."""
+        """Ask `run` to stop forwarding, once it has finished the batches of envelopes that it is sending."""
         self._stopping = True
         self._wake.set()
 
@@ -179,12 +182,24 @@ class RelaySender:
                     self._reader.all_read = False
                 try:
                     await self._step()
+                    await self._collect()
                 except OutboxFailed as error:
                     event(_LOG, logging.WARNING, "cannot process an outbox", relay=self.name, reason=str(error))
                     self._rewind()  # entries already read may be unprocessed
                     await asyncio.sleep(STORE_RETRY_S)
         finally:
-            await self._speaker.close()
+            await self._batches.close()
+
+    async def _collect(self) -> None:
+        """Handle results until another batch may start. A stop and the operator's commands wait for all results."""
+        while self._batches.ids:
+            results, has_unsent = await self._batches.collect()
+            if has_unsent:
+                self._rewind()
+            if results:
+                await self._handle_results(results)
+            if self._batches.has_room and not (self._stopping or self._orders.paused or self._orders.drain):
+                return
 
     async def _step(self) -> None:
         """Execute the operator's pending commands for the outbox, then forward one batch of envelopes, or wait."""
@@ -225,7 +240,7 @@ class RelaySender:
         self._end_holds(now_s)
         if now_s >= self._expires_at_s:
             self._rewind()
-        if (page := await self._reader.read()) is None:
+        if (page := await self._reader.read(self._batches.ids)) is None:
             await self._sleep(min(self._expires_at_s, self._next_hold_s()))
             return
         gone = list(page.damaged)
@@ -251,7 +266,7 @@ class RelaySender:
         if not batch:
             return
         if self._leased() and not self._is_stale:
-            await self._handle_results(batch, await self._speaker.deliver(batch))
+            self._batches.start(batch)
         else:
             self._rewind()
 
@@ -275,12 +290,12 @@ class RelaySender:
         ids = {queued.id for queued in chosen}
         return [queued for queued in batch if queued.id in ids]
 
-    async def _handle_results(self, batch: Sequence[QueuedEnvelope], outcomes: Sequence[PostResult]) -> None:
-        self._reader.allow(allowance_in(outcomes))
+    async def _handle_results(self, results: Sequence[tuple[QueuedEnvelope, PostResult]]) -> None:
+        self._reader.allow(allowance_in([outcome for _, outcome in reversed(results)]), [one for one, _ in results])
         gone: list[str] = []
         troubles: list[tuple[QueuedEnvelope, TryAgain]] = []
         accepted = refused = 0
-        for queued, outcome in zip(batch, outcomes, strict=True):
+        for queued, outcome in results:
             if isinstance(outcome, Accepted):
                 accepted += 1
                 gone.append(queued.id)
@@ -291,7 +306,7 @@ class RelaySender:
         if accepted:
             self._relays.accepted(self.name, accepted)
         await self._remove(gone)
-        for queued, outcome in zip(batch, outcomes, strict=True):
+        for queued, outcome in results:
             if not isinstance(outcome, Rejected):
                 continue
             refused += 1
@@ -308,7 +323,7 @@ class RelaySender:
             whole = troubles[0][1]
         if whole is None:
             await self._set_health(self.health.succeeded())
-        elif len(self._held) < HELD_MAX and all(_is_mailbox_full(trouble) for _, trouble in troubles):
+        elif len(self._held) < HELD_MAX and _are_mailboxes_full(troubles):
             # It counts as a failure, for quotas and the status. But envelopes for other twins must not wait.
             health = self.health.failed(self._now_s(), whole.reason, whole.text, self._pause, self._random)
             await self._set_health(health.at_once())
@@ -437,7 +452,7 @@ class RelaySender:
     async def _sleep(self, until_s: float) -> None:
         """Sleep until `until_s` (Unix seconds) or a call of `wake`, for at most `SLEEP_S_MAX`."""
         pause_s = min(until_s - self._now_s(), SLEEP_S_MAX)
-        if pause_s <= 0 or self._stopping:
+        if pause_s <= 0 or self._stopping or self._batches.ids:  # `_collect` waits for batches
             return
         try:
             async with asyncio.timeout(pause_s):

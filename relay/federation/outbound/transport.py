@@ -81,7 +81,12 @@ def allowance_in(results: Sequence[PostResult]) -> Allowance | None:
 
 
 class RelayTransport(Protocol):
-    """Interface for sending envelopes to one remote relay, by WebSocket or HTTP POST; used by one task at a time."""
+    """Interface for sending envelopes to one remote relay, by WebSocket or HTTP POST."""
+
+    @property
+    def can_overlap(self) -> bool:
+        """Whether `deliver` may be called now although earlier calls have not ended. Each flow then keeps its order."""
+        return False
 
     async def deliver(self, batch: Sequence[QueuedEnvelope]) -> Sequence[PostResult]:
         """Send a non-empty batch of envelopes, oldest first, and return one result per envelope, in order.

@@ -99,6 +99,10 @@ class LinkOrPosts(RelayTransport):
         self._refetch_at_s = clock()
         self._by_link = False
 
+    @property
+    def can_overlap(self) -> bool:
+        return self._link.can_overlap
+
     async def deliver(self, batch: Sequence[QueuedEnvelope]) -> Sequence[PostResult]:
         if not self._by_link and self._clock() >= self._refetch_at_s:
             card = await self._fetch_card()
@@ -133,6 +137,10 @@ class _WithinNetwork(RelayTransport):
         self._transport = transport
         self._places = places
         self._relays = relays
+
+    @property
+    def can_overlap(self) -> bool:
+        return self._transport.can_overlap
 
     async def deliver(self, batch: Sequence[QueuedEnvelope]) -> Sequence[PostResult]:
         try:

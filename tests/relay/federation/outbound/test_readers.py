@@ -1,66 +1,51 @@
 """Turns on a partner's link, in simulated time."""
 
-import random
-from collections import Counter, defaultdict
-from itertools import islice
+from collections import Counter
 
 import pytest
 
 from relay.directory.partner_rate import PAUSE_S_MIN, cost_of, is_at_limit
-from relay.federation.outbound.fair_queue import FairQueue, Flow, Waiting
-from relay.federation.outbound.outbox import PAGE_ENTRIES_MAX, START
-from relay.federation.outbound.outbox_records import OutboxPage
+from relay.federation.outbound.outbox import PAGE_ENTRIES_MAX
 from relay.federation.outbound.readers import FairReader
-from relay.federation.outbound.transport import QueuedEnvelope
+from rmb_peer.protocol.large_envelope import source_twin
 from rmb_peer.protocol.link.outcomes import Allowance
+from rmb_peer.protocol.names import STREAM_UID_PREFIX
 from rmb_peer.runtime.token_bucket import Bucket, Rate
 from tests.support.relay import request
+from tests.support.relay_sender import Outbox
 
 
-def test_each_flow_keeps_its_order():
-    chance, queue, waiting = random.Random(1), FairQueue(), defaultdict(list)
-    for number in range(6000):
-        if number < 3000 and chance.random() < 0.55:
-            flow = Flow(chance.random() < 0.5, chance.randrange(3), chance.randrange(3))
-            queue.add(entry := Waiting(str(number), flow, chance.choice([1, 9])))
-            waiting[flow].append(entry)
-        elif queue:
-            entry = queue.pop()
-            assert entry is waiting[entry.flow].pop(0)
-    assert not queue and not any(waiting.values())
+async def test_shares_do_not_depend_on_sizes_or_the_number_of_flows():
+    reader, used = FairReader(outbox := Outbox(), ""), Counter()
+    for number in range(500):
+        outbox.put(request(1, 10 + number).SerializeToString())
+        outbox.put(request(2, 9, payload=bytes(65536)).SerializeToString())
+        outbox.put(request(3, 9, f"{STREAM_UID_PREFIX}{number}").SerializeToString())
+    while used.total() < 900:
+        for queued in (await reader.read()).entries:
+            used[source_twin(queued.data)] += cost_of(1, len(queued.data))
+    assert len(used) == 3 and max(used.values()) - min(used.values()) < 9
 
 
-def test_shares_do_not_depend_on_sizes_or_the_number_of_receivers_and_frames_get_a_quarter():
-    queue, used = FairQueue(), Counter()
-    for number in range(1000):
-        for flow, cost in ((Flow(False, 1, number), 1), (Flow(False, 2, 9), 9), (Flow(True, 3, 9), 1)):
-            queue.add(Waiting("", flow, cost))
-    while used.total() < 800:
-        entry = queue.pop()
-        used[entry.flow.source] += entry.cost
-    assert used == pytest.approx({1: 300, 2: 300, 3: 200}, abs=9)
+@pytest.mark.parametrize("uids", [("plain", STREAM_UID_PREFIX), (STREAM_UID_PREFIX, "plain")])
+async def test_neither_kind_waits_for_a_backlog_of_the_other_between_the_same_sites(uids):
+    reader = FairReader(outbox := Outbox(), "")
+    for uid in [uids[0]] * 100 + [uids[1]]:
+        last = outbox.put(request(1, 9, uid).SerializeToString())
+    assert last in (await reader.read()).entries[:2]
 
 
-@pytest.mark.parametrize("is_frame", [True, False])
-def test_neither_kind_waits_for_a_backlog_of_the_other_between_the_same_sites(is_frame):
-    queue = FairQueue()
-    for _ in range(100):
-        queue.add(Waiting("backlog", Flow(not is_frame, 1, 9), 1))
-    queue.add(Waiting("last", Flow(is_frame, 1, 9), 1))
-    assert "last" in (queue.pop().id, queue.pop().id)
-
-
-class Outbox(list):
-    def put(self, data):
-        self.append(QueuedEnvelope(str(len(self) + 1), data, 0))
-        return self[-1]
-
-    async def read(self, name, after):
-        page = list(islice(self, 0 if after == START else int(after), None))[:PAGE_ENTRIES_MAX]
-        return OutboxPage(page, page[-1].id if page else after, [], len(page) < PAGE_ENTRIES_MAX)
-
-    async def pick(self, name, ids):
-        return [self[int(one) - 1] for one in ids]
+@pytest.mark.parametrize("size", [20, 128 * 1024])
+async def test_overlapping_batches_keep_to_the_rate(size):
+    link, flying, sent = FloodedLink(200, 0.2, size), [], 0
+    link.reader.allow(Allowance(200, 0), [])
+    while link.now_s < 5:
+        link.now_s += 0.02
+        if len(flying) == 10 and (ended := flying.pop(0)):
+            link.reader.allow(Allowance(200, 0), ended)
+        flying.append((await link.reader.read({one.id for batch in flying for one in batch})).entries)
+        sent += sum(cost_of(1, len(one.data)) for one in flying[-1])
+    assert 750 < sent < 1050
 
 
 class FloodedLink:
@@ -80,7 +65,7 @@ class FloodedLink:
         self.bucket.spend(cost_of(len(batch), sum(len(one.data) for one in batch)), self.now_s)
         self.now_s += self.round_trip_s / 2
         self.allowance = Allowance(self.per_s, max(0, int(self.bucket.tokens)))
-        self.reader.allow(self.allowance)
+        self.reader.allow(self.allowance, batch)
         return batch
 
 
