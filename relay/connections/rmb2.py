@@ -160,7 +160,7 @@ class Rmb2(LinkProtocol):
                 blocks.apply(heard.block, time.monotonic())
             if heard.ended:
                 self._handover.settled(heard.ended)
-                if self._handover.waiting or self._closing:
+                if self._handover.waiting or self._closing or self._frames.link.outgoing.in_parts:
                     self._frames.wake()
         if self._closing:
             self._frames.leave(len(heard.envelopes))

@@ -281,23 +281,23 @@ class Handover:
         self._wake()
 
     def pump(self) -> None:
-        """Send queued items while the client's receive window has space.
+        """Pass queued items to the link while it accepts them.
 
         Ping replies go first, then envelopes that bypass the mailbox, then mailbox entries, which are newer.
         """
         link = self._outgoing
-        while self._pongs and link.has_room(len(self._pongs[0].data)):
+        while self._pongs and link.accepts(len(self._pongs[0].data)):
             pong = self._pongs.pop(0)
             self._put(None, pong.data)
             pong.sender.settle(pong.number, IS_AT_PEER)
-        while self._waiting and link.has_room(len(self._waiting[0].data)):
+        while self._waiting and link.accepts(len(self._waiting[0].data)):
             envelope = self._waiting.pop(0)
             self._waiting_bytes -= len(envelope.data)
             self._put(envelope, envelope.data)
             self._metrics.written.add(int((self._loop.time() - envelope.came_s) * 1000))
         if self._waiting or not self._entries:
             return
-        while self._entries and link.has_room(len(self._entries[0].data)):
+        while self._entries and link.accepts(len(self._entries[0].data)):
             entry = self._entries.pop(0)
             self._put(entry.id, entry.data)
             self._metrics.written.add(int(self._now_s() * 1000) - entry.id[0])

@@ -31,6 +31,7 @@ from rmb_peer.transport.keepalive import KeepaliveDriver
 from rmb_peer.transport.link_writer import LinkWriter
 from rmb_peer.transport.outgoing_envelope import DeliveryState, OutgoingEnvelope
 from rmb_peer.transport.socket_capacity import socket_capacity
+from rmb_peer.transport.tcp import backlog_position
 
 WINDOW = Window(1024, 32 * 1024 * 1024)
 """The most messages and bytes that a relay may send to the gateway without acknowledgement (the receive window).
@@ -101,6 +102,12 @@ class Rmb2(ProtocolDriver):
     def allowance(self) -> Allowance | None:
         """What the peer has last said about its rate limit."""
         return self._link.peer_allowance
+
+    @property
+    def is_sending(self) -> bool:
+        """Whether envelopes wait for the socket, or in it."""
+        transport = self._socket.transport
+        return bool(self._link.outgoing.in_parts or transport.get_write_buffer_size() or backlog_position(transport))
 
     @property
     def is_receiving(self) -> bool:

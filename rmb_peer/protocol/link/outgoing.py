@@ -16,6 +16,9 @@ UNSCHEDULED_BYTES_MAX = 2 * PART_BYTES_MAX
 CARRIED_ROOM_BYTES = 8 * 1024
 """How much of the socket's measured capacity still counts after a frame. It saves a system call per small frame."""
 
+WAITING_MAX = 10_000
+"""Envelopes that may wait for a busy socket, as many as a mailbox holds by default."""
+
 _SHARED_BODY = "shared body"
 """The mark that keeps envelopes with shared bodies in order, because the peer caches only one body."""
 
@@ -85,8 +88,20 @@ class LinkSender(Generic[Entry]):
         messages = len(self._unended) + self.in_parts
         return messages < window.messages and (not messages or self.unended_bytes + size_bytes <= window.size_bytes)
 
+    def accepts(self, size_bytes: int) -> bool:
+        """Like `has_room`, but while the socket is busy, more envelopes may wait for it than the peer's window counts.
+
+        Otherwise one flow's small envelopes would keep all others from the scheduler.
+        """
+        return self.has_room(size_bytes) or (
+            0 < self.in_parts < WAITING_MAX
+            and self.unended_bytes + size_bytes <= self.window.size_bytes
+            and self._socket_capacity is not None
+            and not self._socket_capacity()
+        )
+
     def put(self, entry: Entry, data: bytes) -> None:
-        """Queue the serialised envelope `data` for sending; call `has_room` first.
+        """Queue the serialised envelope `data` for sending; call `has_room` or `accepts` first.
 
         `entry` is the caller's handle for the envelope, and is returned with its outcome.
         """
@@ -134,6 +149,8 @@ class LinkSender(Generic[Entry]):
 
     def turn_bytes(self) -> int:
         """Return how many bytes may leave the scheduler now."""
+        if len(self._unended) >= self.window.messages:
+            return 0
         if not self.takes_parts and self.window is FIRST_WINDOW:
             return 0  # the peer's first frame will tell whether it takes parts
         return PART_BYTES if self._socket_capacity is None else min(self._socket_capacity(), PART_BYTES_MAX)
@@ -149,7 +166,8 @@ class LinkSender(Generic[Entry]):
         if self.joined or self._scheduler is None:
             return b""
         room_bytes = (bytes_max or PART_BYTES) if self.takes_parts else self.unended_bytes
-        taken = self._scheduler.take(room_bytes, is_short or (lambda _: False))
+        count_max = max(1, self.window.messages - len(self._unended))
+        taken = self._scheduler.take(room_bytes, is_short or (lambda _: False), count_max)
         if not isinstance(taken, list):
             return taken
         for item in taken:

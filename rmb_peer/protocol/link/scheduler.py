@@ -7,6 +7,7 @@ The peer reassembles one envelope at a time, so a large envelope may have to wai
 without a search, flows wait in *lanes*, by the size of their next envelope. A turn looks at the first of each lane.
 """
 
+import sys
 from collections import deque
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
@@ -135,16 +136,19 @@ class Scheduler(Generic[Entry]):
             item.followers.clear()
             self.put(item)
 
-    def take(self, room_bytes: int, is_short: Callable[[Entry], bool]) -> bytes | list[Waiting[Entry]]:
+    def take(
+        self, room_bytes: int, is_short: Callable[[Entry], bool], count_max: int = sys.maxsize
+    ) -> bytes | list[Waiting[Entry]]:
         """Return one part, or the envelopes that leave now. Only the last of those can have had earlier parts.
 
         Args:
             room_bytes: the size of a part, and about the total of the envelopes.
             is_short: returns whether an envelope needs no splitting, whatever its size.
+            count_max: the most envelopes that may leave.
         """
         leaving: list[Waiting[Entry]] = []
         left_bytes = room_bytes
-        while self._lanes and left_bytes > 0:
+        while self._lanes and left_bytes > 0 and len(leaving) < count_max:
             lane, item = self._choose(room_bytes, is_short)
             size_bytes = len(item.data) - item.sent_bytes
             if not item.sent_bytes and is_short(item.entry):

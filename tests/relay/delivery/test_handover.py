@@ -13,7 +13,7 @@ from relay.delivery.handover import WAITING_BYTES_MAX, WAITING_MAX, DirectEnvelo
 from relay.delivery.presence import Alone
 from relay.delivery.sender_epochs import UNKNOWN
 from relay.delivery.sessions import Session, Sessions
-from relay.mailboxes.base import ENTRIES_MAX, EntryId, MailboxFailed, Page, Receipt
+from relay.mailboxes.base import ENTRIES_MAX, EntryId, MailboxFailed, Page, Receipt, StoredEnvelope
 from relay.monitoring.metrics import Metrics
 from relay.routing.exchange import Exchange
 from relay.routing.fair_scheduler import SHORT_TURN
@@ -84,7 +84,7 @@ class Client:
     """A connected session: its handover, fed by its mailbox, and the other end of its link."""
 
     def __init__(self, bench: "Bench", window: Window, patience_s: float) -> None:
-        self.link: Link[OnLink] = Link(Window(10, 10_000))
+        self.link: Link[OnLink] = bench.new_link()
         self.far: Link[None] = Link(window)
         self.feed = Feed(bench.read)
         self.handover = Handover(
@@ -129,6 +129,7 @@ class Bench:
         self.mailboxes, self.sessions, self.metrics = HeldMailboxes(), Sessions(10), Metrics()
         self.delivery = Delivery(self.mailboxes, self.sessions, self.metrics)
         self.ear = Ear()
+        self.new_link = lambda: Link(Window(10, 10_000))
         self.number = 0
         self.clients: list[Client] = []
 
@@ -513,3 +514,19 @@ async def test_everything_is_stored_before_a_page_is_read() -> None:
         assert await bench.mailboxes.stored() == [b"0", b"1", b"2"]
     finally:
         await client.end()
+
+
+async def test_on_a_busy_socket_an_entry_passes_a_backlog_that_is_longer_than_the_window() -> None:
+    capacity = 0
+    async with Bench() as bench:
+        bench.new_link = lambda: Link(Window(10, 10_000), lambda data: data[0], socket_capacity=lambda: capacity)
+        client = await bench.connect(Window(4, 10**7))
+        backlog = [b"backlog %d" % number for number in range(39)]
+        client.handover.add([StoredEnvelope((1, n), data) for n, data in enumerate([*backlog, b"call"])])
+        assert not client.data
+        capacity = 8192
+        assert b"call" in client.data
+        for number in range(1, 37):
+            assert len(client.data) == number + 3
+            client.settle(number)
+        assert [data for data in client.data if data != b"call"] == backlog
