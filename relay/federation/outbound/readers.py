@@ -89,10 +89,12 @@ class FairReader:
             damaged += page.damaged
             entries = [queued for queued in page.entries if queued.id not in in_flight]
             if not self._waiting and (self.all_read or not shares) and _cost(entries) <= cost_max:
-                return OutboxPage(entries, self._cursor, damaged)
+                return OutboxPage(entries, self._cursor, damaged, self.all_read)
             for queued in entries:
                 self._add(queued)
-        return OutboxPage(await self._take(cost_max), self._cursor, damaged) if self._waiting or damaged else None
+        if not (self._waiting or damaged):
+            return None
+        return OutboxPage(await self._take(cost_max), self._cursor, damaged, self.all_read and not self._waiting)
 
     def _add(self, queued: QueuedEnvelope) -> None:
         is_kept = not self._waiting or self._kept_bytes + len(queued.data) <= KEPT_BYTES_MAX
