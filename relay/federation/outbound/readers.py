@@ -7,14 +7,13 @@ import math
 import time
 from collections.abc import Callable, Collection
 
-from rmb_peer.protocol.link.flows import flow_by_source
-from rmb_peer.protocol.link.scheduler import Scheduler, Waiting
-
 from relay.directory.partner_rate import batch_cost_max, cost_of
 from relay.federation.outbound.outbox import PAGE_BYTES_MAX, PAGE_ENTRIES_MAX, START, Outboxes
 from relay.federation.outbound.outbox_records import OutboxPage
 from relay.federation.outbound.transport import QueuedEnvelope
+from rmb_peer.protocol.link.flows import flow_by_source
 from rmb_peer.protocol.link.outcomes import Allowance
+from rmb_peer.protocol.link.scheduler import Scheduler, Waiting
 
 KEPT_BYTES_MAX = 4 * PAGE_BYTES_MAX
 """The bytes of waiting envelopes that a `FairReader` keeps in memory. It reads the others again at their turn."""

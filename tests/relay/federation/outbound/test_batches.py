@@ -38,13 +38,13 @@ async def sending():
 
 
 async def test_a_call_passes_a_backlog_and_nothing_in_flight_is_read_again():
-    async with sending() as (far, outbox, sender, put):
+    async with sending() as (far, _, sender, put):
         for number in range(1000):
             put(f"slow{number}")
         await far.until_got(1)
         for uid in ("first", "second"):
             put(uid, source=2)
-            await until(lambda: len(outbox.waiting) == 1000)
+            await far.until(lambda uid=uid: uid in far.got)
             sender.recheck()
         assert len(set(far.got)) == len(far.got)
 
