@@ -81,11 +81,11 @@ async def test_no_batch_overtakes_a_failed_one_on_a_new_connection():
 
 async def test_waiting_for_the_socket_is_no_missing_acknowledgement(monkeypatch):
     checks = []
-    monkeypatch.setattr(rmb2, "socket_capacity", lambda *_: checks.append(0) or 0)
     async with far_relay() as far:
         link = RelayLinkTransport("far.test", far.way, dict)
         await link.deliver([QueuedEnvelope("1", request(1, 9).SerializeToString(), 2**40)])
         link._ack_timeout_s = 0.01
+        monkeypatch.setattr(rmb2, "socket_capacity", lambda *_: checks.append(0) or 0)
         photo = QueuedEnvelope("2", request(1, 9, payload=bytes(500_000)).SerializeToString(), 2**40)
         delivering = asyncio.create_task(link.deliver([photo]))
         await until(lambda: len(checks) > 20 or delivering.done())
