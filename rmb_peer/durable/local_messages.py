@@ -1,10 +1,14 @@
 """Conversions between the records of durable messages and the JSON of local programs. No I/O."""
 
+from contextlib import suppress
 from typing import Any
 
 import orjson
 
+from rmb_peer.durable.wire import UID_PREFIX
+from rmb_peer.protocol.cancellation import read_cancel_request
 from rmb_peer.protocol.errors import BadRequest, NoAnswer, RequestExpired
+from rmb_peer.protocol.forgery import safe_uid
 from rmb_peer.protocol.lifetime import cap
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.protocol.trace_context import traceparent_of
@@ -25,6 +29,17 @@ def durable_uid(uid: str) -> str:
 def may_be_durable(uid: str) -> bool:
     """Return whether a uid has the form of a durable message's. Other responses then need no lookup in Redis."""
     return uid[_VERSION_AT : _VERSION_AT + 1] == "8"
+
+
+def cancellation_uid(uid: str, payload: bytes) -> str:
+    """Return the uid of an `rmb.cancel`. For a durable message it is like a batch's, so links keep their order.
+
+    Otherwise a new message with the same idempotency key could arrive first, and count as a duplicate.
+    """
+    with suppress(BadRequest):  # the receiver reports that
+        if may_be_durable(read_cancel_request(payload).uid):
+            return safe_uid(f"{UID_PREFIX}cancel-", bytes.fromhex(uid.replace("-", "")))
+    return uid
 
 
 def request_record(request: OutgoingRequest, uid: str, payload: bytes) -> Record:

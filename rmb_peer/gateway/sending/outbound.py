@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
+from rmb_peer.durable.local_messages import cancellation_uid
 from rmb_peer.endpoint.drafts import SharedPayload
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.gateway.sending.deadlines import GRACE_S
@@ -32,6 +33,7 @@ from rmb_peer.gateway.sending.outgoing import Outgoing, note_taken
 from rmb_peer.gateway.sending.pending import PendingRequests
 from rmb_peer.gateway.sending.send_outcomes import TOLD_MARK_TTL_S as TOLD_MARK_TTL_S
 from rmb_peer.gateway.sending.send_outcomes import Copy, SendOutcomes
+from rmb_peer.protocol.cancellation import CANCEL_COMMAND
 from rmb_peer.protocol.errors import BadRequest, MessageTooLarge, OtherError, RequestExpired, RmbError
 from rmb_peer.protocol.ids import once_id, request_uid
 from rmb_peer.protocol.names import check_command
@@ -357,6 +359,8 @@ class Outbound:
             else:
                 self.durable.add_request(taken, uid, request, large)
             return None
+        if request.command == CANCEL_COMMAND:
+            uid = cancellation_uid(uid, request.payload)
         if _LOG.isEnabledFor(logging.DEBUG):
             event(
                 _LOG,
