@@ -63,6 +63,10 @@ class Pieces:
         self.payloads = {
             one: payload for one, payload in self.payloads.items() if one.source != new.source or not payload.has_result
         }
+        for one in list(self.payloads):
+            if one.number < new.number and one._replace(number=new.number, size_bytes=new.size_bytes) == new:
+                del self.payloads[one]  # its queue has moved on, so it was cancelled or has expired
+                self._counts[DROPPED] += 1
         if not self._fits(new):
             self.expire(now_s, IDLE_S_MIN, 0)
         if not self._fits(new):

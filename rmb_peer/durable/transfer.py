@@ -45,6 +45,9 @@ LARGE_BYTES_MAX = 32 * 2**20
 LARGE_MAX = 2
 """The memory for messages above `WINDOW_BYTES` to all destinations, and how many messages may exceed it."""
 
+PASSING_BYTES_MAX = 16 * 2**20
+"""Further memory for those that travel beside another one to their destination: half of its room for pieces."""
+
 SLOW_BYTES_PER_S = 1024
 """The rate of the slowest link for which the timeout of a batch allows. Probes find a loss much sooner."""
 
@@ -97,7 +100,7 @@ class Limits:
     Attributes:
         bytes_max: the limit that it has announced; 0 if none.
         losses: by queue, a large message that it did not store although it was online, and how often.
-        large: held while a message above `WINDOW_BYTES` is in memory for it.
+        large: held while a message above `WINDOW_BYTES` is in memory for it, except those that pass.
         takes_pieces: it has announced that.
     """
 
@@ -115,6 +118,7 @@ class Shared:
         batch_bytes: the size limit of a batch of several messages.
         waiting: the number of destinations that wait for their turn.
         large_sizes: the sizes of the messages that count against `LARGE_BYTES_MAX`.
+        passing_sizes: the same for `PASSING_BYTES_MAX`.
         on_delivered: called with a twin that has stored requests, and so owes reports, and with the uids of those
             that it may have had for some time.
         run: see `Batch.run`.
@@ -131,6 +135,7 @@ class Shared:
     waiting: int = 0
     large: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(LARGE_MAX))
     large_sizes: list[int] = field(default_factory=list, kw_only=True)
+    passing_sizes: list[int] = field(default_factory=list, kw_only=True)
     on_delivered: Callable[[int, Sequence[str]], None] = field(default=lambda _twin, _resent: None, kw_only=True)
     run: int = field(default_factory=new_run, kw_only=True)
     accounts: Accounts | None = field(default=None, kw_only=True)
@@ -560,12 +565,18 @@ class Transfer:
         return Interruption(reason, full_delay_s=len(message.payload) / BATCH_BYTES)
 
     async def _reserve_large(self, size_bytes: int) -> None:
-        """Wait until a large message may be read. A destination gets one at a time, so a slow one holds little."""
+        """Wait until a large message may be read. A slow destination holds only one, and those that pass it."""
+        may_pass = self._limits.takes_pieces and self._limits.large.locked()
+        if may_pass and self._reserve(self._shared.passing_sizes, size_bytes, PASSING_BYTES_MAX):
+            return
         await self._limits.large.acquire()
         self._large.callback(self._limits.large.release)
-        if sum(sizes := self._shared.large_sizes) + size_bytes <= LARGE_BYTES_MAX:
-            sizes.append(size_bytes)
-            self._large.callback(sizes.remove, size_bytes)
-        else:
+        if not self._reserve(self._shared.large_sizes, size_bytes, LARGE_BYTES_MAX):
             await self._shared.large.acquire()
             self._large.callback(self._shared.large.release)
+
+    def _reserve(self, sizes: list[int], size_bytes: int, bytes_max: int) -> bool:
+        if fits := sum(sizes) + size_bytes <= bytes_max:
+            sizes.append(size_bytes)
+            self._large.callback(sizes.remove, size_bytes)
+        return fits

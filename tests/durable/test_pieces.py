@@ -151,6 +151,35 @@ async def test_another_ordering_key_passes_between_the_pieces(pair):
     assert await pair.delivered() == ["order", "photo", "next"]
 
 
+async def test_large_messages_pass_a_larger_one_if_memory_allows(pair, monkeypatch):
+    monkeypatch.setattr("tests.support.durable_pair.FAST", FAST._replace(timeout_s=3600, overdue_s=3600))
+    monkeypatch.setattr("rmb_peer.durable.transfer.WINDOW_BYTES", wire.WHOLE_BYTES_MAX)
+    monkeypatch.setattr("rmb_peer.durable.transfer.PASSING_BYTES_MAX", 100_000)
+    begun = set()
+
+    async def route(command, payload):
+        begun.add(uid := Batch.FromString(payload).piece.message.uid)
+        return None if uid == "photo" else await pair.deliver(command, payload)
+
+    pair.route = route
+    await pair.add("photo", payload=PHOTO)
+    await pair.start_sender()
+    await pair.until(lambda: "photo" in begun)
+    await pair.add("video", to=f"{TWIN}/1", payload=PHOTO)
+    await pair.add("a", "b", to=f"{TWIN}/2", payload=bytes(80_000))
+    await pair.until(lambda: "b" in begun)
+    assert "video" not in begun
+
+
+def test_an_abandoned_payload_makes_room_for_the_next_of_its_queue():
+    kept = Pieces(counts := Counter())
+    first = PayloadId(1, 1, 1, 100, b"", True)
+    others = {first._replace(source=2), first._replace(series=2), first._replace(signer=b"x"), first._replace(number=9)}
+    for one in (*others, first, second := first._replace(number=2, size_bytes=200)):
+        kept.begin(one, 0)
+    assert (set(kept.payloads), counts) == ({*others, second}, {pieces.DROPPED: 1})
+
+
 async def test_a_denied_message_is_neither_kept_nor_sent_to_its_end(pair):
     await pair.add("photo", command="secret", payload=PHOTO)
     await pair.start_sender()
@@ -196,7 +225,7 @@ def test_what_is_kept_is_bounded_and_what_is_dropped_is_counted():
     kept = Pieces(counts)
 
     def begin(source, number, now_s=0):
-        return kept.begin(PayloadId(source, 1, number, 16 * 2**20, b"", True), now_s)
+        return kept.begin(PayloadId(source, number, 1, 16 * 2**20, b"", True), now_s)
 
     assert [bool(begin(1, number)) for number in range(3)] == [True, True, False]
     active, concluded, *others = (begin(source, 1) for source in range(2, 9))
