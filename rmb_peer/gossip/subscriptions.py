@@ -84,6 +84,7 @@ class Subscriptions:
         self._ended: set[tuple[str, str]] = set()
         self._expired: set[tuple[str, str]] = set()
         self._filling: TaskSet[asyncio.Task[None]] = TaskSet()
+        self._had_requests = True
         self.caught_up = asyncio.Event()
         """Set once the requests that waited for the gateway's start are processed."""
 
@@ -91,6 +92,10 @@ class Subscriptions:
     def counts(self) -> Counter[str]:
         """Number of pushes to subscribers' lists, by outcome."""
         return self._lists.counts
+
+    async def note_start(self) -> None:
+        """Note whether requests have waited for the gateway. Call this first, because it already counts as ready."""
+        self._had_requests = bool(await self._store.subscriptions.take(wait=False))
 
     async def recall(self) -> None:
         """Restore the subscriptions stored in Redis. Their lifetimes restart, because the clock may have changed."""
@@ -179,7 +184,7 @@ class Subscriptions:
 
     async def _process_requests(self) -> None:
         while batch := await self._store.subscriptions.take(wait=False):
-            await self._process(batch, has_waited=True)
+            await self._process(batch, has_waited=self._had_requests)
         self.caught_up.set()
         while True:
             await self._process(await self._store.subscriptions.take(), has_waited=False)

@@ -219,6 +219,7 @@ class Topics:
     async def run(self) -> None:
         """Restore the state from Redis and serve topics until cancelled; then leave all topics."""
         try:
+            await self._subscriptions.note_start()
             await self._publisher.begin()
             await self._membership.recall()
             await self._gaps.recall()

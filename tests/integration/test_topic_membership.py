@@ -1,5 +1,6 @@
 """Who takes part in a topic, among real gateways: coming, going, coming back, and topics that are closed."""
 
+import asyncio
 import json
 import os
 import signal
@@ -9,12 +10,17 @@ import pytest
 import pytest_asyncio
 
 from rmb_peer.commands import topic as topic_command
+from rmb_peer.gateway.app import Gateway
+from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gossip.membership import TOPICS_MAX
+from rmb_peer.gossip.publisher import Publisher
 from rmb_peer.queues import keys
 from rmb_peer.queues.topic_messages import Subscription, read_publication, write_subscription
 from rmb_peer.sdk import Client
+from tests.support.gateways import new_identity
 from tests.support.processes import run_here
 from tests.support.programs import network
+from tests.support.services import valkey
 from tests.support.topics import HTTP, LIST, counted, heard, joined, publish, subscribe, until_counted
 from tests.support.waiting import until
 
@@ -178,6 +184,21 @@ async def test_a_durable_subscription_that_waited_for_the_gateway_is_warned(site
     await b.redis.lpush(keys.SUBSCRIPTIONS, write_subscription(wants._replace(list_name="later")))
     await subscribe(b, "early", "last")
     assert not await b.redis.exists("renewed", "confirmed", "later")
+
+
+async def test_a_subscription_is_not_warned_while_a_ready_gateway_loads_its_topics(sites, tmp_path, monkeypatch):
+    async def subscribe_meanwhile(publisher):
+        for reference, name in [(None, "meanwhile"), ("begun", "last")]:
+            await redis.lpush(keys.SUBSCRIPTIONS, write_subscription(Subscription(reference, "t", name, durable=True)))
+
+    monkeypatch.setattr(Publisher, "recall", subscribe_meanwhile)
+    async with valkey(tmp_path, port=0) as (store, redis), asyncio.TaskGroup() as tasks:
+        relay = (await sites[0].redis.hget(keys.STATUS, "relays")).decode()
+        gateway = Gateway(GatewayConfig(key_type="ed25519", redis=store.url, relay=(relay,)), new_identity())
+        tasks.create_task(gateway.run())
+        await until(lambda: redis.exists("last"))
+        gateway.stop()
+        assert not await redis.exists("meanwhile")
 
 
 async def test_publishing_to_many_topics_leaves_room_for_subscriptions(tmp_path):
