@@ -34,6 +34,7 @@ from rmb_peer.protocol.directory.partner_facts import Partner
 from rmb_peer.registry.errors import RegistryUnavailable
 from tests.support.directory import key_of
 from tests.support.named_network import named_relay
+from tests.support.named_tests import missing
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
@@ -151,6 +152,14 @@ CAUSES = {
     "partner_more_problems": partner(contact_s=1, times=11),
 }
 
+ELSEWHERE = {
+    "embedded_data_unused": (
+        "relay/network/test_lost_data.py",
+        "test_embedded_data_that_is_left_behind_is_reported_until_it_is_renamed",
+    ),
+}
+"""For a code, the test in another file that causes it by a real event, and sees it end."""
+
 
 def documented():
     section = (ROOT / "docs/reference/problems.md").read_text().partition("\n## Relay\n")[2].partition("\n## ")[0]
@@ -196,7 +205,8 @@ async def assert_everywhere(relay, code, tmp_path, capsys):
 async def test_each_code_has_a_cause_and_a_row_in_the_docs():
     source = "".join(path.read_text() for path in ROOT.glob("relay/**/*.py"))
     codes = set(re.findall(r'\bnotice\(\s*"(\w+)"', source)) | {"disk_low", "disk_exhausted"}
-    assert codes == CAUSES.keys() == documented().keys() - {"network_problem", "embedded_data_unused"}
+    assert codes <= CAUSES.keys() | ELSEWHERE.keys() == documented().keys() - {"network_problem"}
+    assert not missing(ELSEWHERE.values())
     of_network = "".join(path.read_text() for path in ROOT.glob("relay/network/**/*.py"))
     assert not re.findall(r'\bnotice\(\s*"(?!network_|partner_)\w+', of_network), "strangers would see this code"
 
