@@ -297,6 +297,11 @@ SEEN_FROM_OUTSIDE = {
     "gateway_stale": {"stale": True},
     "tunnels_not_loaded": {},
 }
+ELSEWHERE = {
+    "chain_unavailable": "integration/test_tfchain.py",
+}
+"""For each code, the `file.py::test` that causes it by a real event, and sees it end."""
+
 DOCTORS_WORDS = {"disk_not_persistent": "crash loses all writes", "store_unsuitable": "may evict"}
 
 
@@ -379,6 +384,6 @@ async def test_every_code_is_tested_and_documented():
     arguments = re.findall(r'\bProblem\(\s*("[^,]+),', "".join(path.read_text() for path in paths))
     assert (
         set(re.findall(r'"(\w+)"', " ".join(arguments)))
-        == {*CAUSES, *SEEN_FROM_OUTSIDE, "standby_blocked", "embedded_data_unused", "logins_not_served"}
+        == {*CAUSES, *ELSEWHERE, *SEEN_FROM_OUTSIDE, "standby_blocked", "embedded_data_unused", "logins_not_served"}
         == set(SEVERITIES)
     )

@@ -3,35 +3,23 @@
 import asyncio
 import base64
 import json
-import os
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 
 import pytest
 
-from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.bridges.standby_check import BridgeRelayCheck
-from rmb_peer.bridges.transport import open_carrier
 from rmb_peer.commands import twin
-from rmb_peer.commands.shared.registry_connection import site_registry
 from rmb_peer.endpoint import relay_follower
 from rmb_peer.gateway.app import Gateway
-from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.monitoring import status
-from rmb_peer.inspection.health import gateway_problems
-from rmb_peer.protocol.identity import Identity
 from rmb_peer.queues import keys
 from rmb_peer.registry.base import RegistryUnavailable
-from rmb_peer.registry.urls import network_url
-from rmb_peer.runtime.tasks import Stopped, until_stopped
-from rmb_peer.sdk.direct import DirectClient
 from tests.support.gateways import request_json
-from tests.support.named_network import relay_on
+from tests.support.network import Network
 from tests.support.ports import server_port
 from tests.support.processes import run_here
-from tests.support.programs import new_secret
-from tests.support.services import valkey
-from tests.support.waiting import PATIENCE_S, until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -41,125 +29,6 @@ def short_times(monkeypatch):
     for name, seconds in {"LOOK_S": 0.05, "UNREACHABLE_S": 0.5, "LINGER_S": 1, "QUIET_S": 0.3}.items():
         monkeypatch.setattr(relay_follower, name, seconds)
     monkeypatch.setattr(status, "PUBLISH_EVERY_S", 0.2)
-
-
-class Relay:
-    """A relay that can be stopped, and started again at any port."""
-
-    def __init__(self, folder, server, redis):
-        self._place, self._stack, self.port = (redis, server.url, folder), AsyncExitStack(), server_port()
-
-    async def start(self, *flags):
-        self.now = await self._stack.enter_async_context(relay_on(*self._place, "--tls=own", *flags, port=self.port))
-        self.name, self.url = self.now.name, self.now.url
-
-    async def stop(self):
-        await self._stack.aclose()
-
-
-class Site:
-    """A gateway whose settings name only the primary."""
-
-    def __init__(self, config, redis):
-        self.config, self.redis, self._secret, self._task = config, redis, new_secret(), None
-        self.identity = Identity.from_secret(self._secret, "ed25519", os.urandom)
-
-    async def start(self, **changes):
-        self.gateway = Gateway(replace(self.config, **changes), self.identity)
-        self._task = asyncio.create_task(self.gateway.run())
-        await until(lambda: self._task.done() or self.gateway.twin)
-        self.id = self.gateway.twin.id
-
-    async def stop(self):
-        self.gateway.stop()
-        await asyncio.wait_for(self._task, PATIENCE_S)
-
-    async def live(self):
-        return json.loads(await self.redis.get(keys.STATUS_LIVE) or "{}")
-
-    async def uses(self, *relays):
-        """Wait until the status shows exactly these relays, all connected."""
-
-        async def links():
-            return {link["url"]: link["connected"] for link in (await self.live()).get("relays", ())}
-
-        await until(links, equals={relay.url: True for relay in relays})
-
-    async def record(self):
-        async with site_registry(self.config, self.identity) as registry:
-            return await registry.get_by_account(self.identity.account)
-
-    async def is_listed(self, *relays):
-        async def listed():
-            return set((await self.record()).relays)
-
-        await until(listed, equals={relay.name for relay in relays})
-
-    async def problems(self):
-        return " ".join(problem.cause for problem in gateway_problems(await self.live(), None))
-
-    def flags(self, folder):
-        """Write the site's settings to a file, and return the flags with which a command acts as the site."""
-        names = ("key_type", "redis", "relay", "relay_pin", "registry")
-        lines = (f"{name.replace('_', '-')} = {json.dumps(getattr(self.config, name))}\n" for name in names)
-        (folder / "gateway.toml").write_text("".join(lines))
-        return "--config", str(folder / "gateway.toml"), "--mnemonic", self._secret
-
-    def bridge_settings(self):
-        config = self.config
-        return BridgeSettings(
-            relays=config.relay, registry=config.registry, relay_pin=config.relay_pin, redis=config.redis
-        )
-
-    @asynccontextmanager
-    async def bridge(self):
-        async with open_carrier(self.bridge_settings(), self.identity, None, bool) as carrier, until_stopped() as tasks:
-            await carrier.connect(tasks)
-            yield carrier
-            raise Stopped
-
-    def client(self, **options):
-        config = self.config
-        return DirectClient(
-            self.identity, config.relay, registry=config.registry, relay_pin=config.relay_pin, **options
-        )
-
-
-class Network:
-    def __init__(self, folder, stack):
-        self._folder, self._stack, self.primary = folder, stack, None
-
-    async def _store(self, name):
-        (self._folder / name).mkdir()
-        return await self._stack.enter_async_context(valkey(self._folder / name))
-
-    async def relay(self, name):
-        relay = Relay(self._folder / name, *await self._store(name))
-        self._stack.push_async_callback(relay.stop)
-        if self.primary is None:
-            self.primary = relay
-            await relay.start("--network=acme")
-        else:
-            await relay.start("--join", (await self.primary.now.invite("--relay")).text())
-        return relay
-
-    async def site(self, name, folder=None, **settings):
-        server, redis = await self._store(folder := folder or name)
-        invitation = await self.primary.now.invite("--for", name, "--once")
-        (ticket := self._folder / folder / "ticket").write_text(invitation.ticket)
-        config = GatewayConfig(
-            key_type="ed25519",
-            redis=server.url,
-            relay=(self.primary.url,),
-            relay_ticket_file=ticket,
-            relay_pin=(f"{self.primary.name}={invitation.tls_pin}",),
-            registry=network_url(invitation.network_key),
-            **settings,
-        )
-        site = Site(config, redis)
-        self._stack.push_async_callback(site.stop)
-        await site.start()
-        return site
 
 
 @pytest.fixture
