@@ -17,6 +17,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.error_wording import searches
+
 ROOT = Path(__file__).parents[1]
 PACKAGES = ("rmb_peer", "relay")
 
@@ -114,6 +116,36 @@ COMPUTED_IMPORTS = {
     "relay.cli": "relay.commands.",
     "rmb_peer.runtime.former_names": "",  # whatever another program asks for
 }
+
+CLASSIFIERS = (
+    "rmb_peer.protocol.causes",
+    "rmb_peer.registry.tfchain.refusals",
+    "rmb_peer.runtime.nats_causes",
+    "rmb_peer.runtime.status_causes",
+    "rmb_peer.store.advice",
+    "rmb_peer.store.errors",
+    "rmb_peer.transport.close_reasons",
+    "relay.federation.outbound.post_responses",
+)
+"""The modules that turn the text of an error into a cause. The others decide by that cause, or by a class or code."""
+
+SINGLE_SEARCHES = {
+    "rmb_peer.bridges.objects.subscriber_db": "",  # the condition of an index in users' databases
+    "rmb_peer.bridges.s3.store": "_upload",  # S3 servers share no code for a missing checksum
+    "rmb_peer.protocol.forgery": "make_safe_to_sign",  # about the signed bytes, not their meaning
+    "rmb_peer.runtime.logs": "_is_about_an_ended_connection",  # asyncio's log records
+    "relay.network.peer_state": "is_displaced",  # a stored text
+    "relay.network.peers.client": "request",  # only adds an explanation
+}
+"""Modules that may have one search, and its function."""
+
+
+def searched_errors(module: str, tree: ast.Module) -> list[str]:
+    """One sentence for every search in the text of an error that the module must leave to `CLASSIFIERS`."""
+    found = [] if module in CLASSIFIERS else list(searches(tree))
+    if [function for function, _ in found] == [SINGLE_SEARCHES.get(module)]:
+        return []
+    return [f"{module}, line {line}: searches the text of an error: decide by its cause" for _, line in found]
 
 
 def below(name: str, *packages: str) -> bool:
@@ -268,10 +300,11 @@ def module_name(path: Path) -> str:
 @pytest.fixture(scope="module")
 def faults() -> dict[str, list[str]]:
     """The violations in all modules, each of which is parsed once."""
-    found = {"imports": [], "docstrings": []}
+    found = {"imports": [], "docstrings": [], "wording": []}
     for path in FILES:
         tree = ast.parse(path.read_text(encoding="utf-8"))
         found["imports"] += turned_arrows(module_name(path), tree, path.name == "__init__.py")
+        found["wording"] += searched_errors(module_name(path), tree)
         if "_pb2" not in path.name and not (ast.get_docstring(tree) or "").strip():
             found["docstrings"].append(f"{path} has no docstring")
     return found
@@ -280,6 +313,10 @@ def faults() -> dict[str, list[str]]:
 def test_imports_point_the_right_way(faults: dict[str, list[str]]) -> None:
     """No import turns an arrow."""
     assert not faults["imports"], "\n" + "\n".join(faults["imports"])
+
+
+def test_nothing_decides_by_the_wording_of_an_error(faults: dict[str, list[str]]) -> None:
+    assert not faults["wording"], "\n" + "\n".join(faults["wording"])
 
 
 def test_the_relay_has_no_circle_of_imports() -> None:
@@ -318,7 +355,7 @@ def test_the_rules_are_about_rooms_that_exist() -> None:
     planned = {"rmb_peer.px"}
     named = {f"{package}.{room}" for package, text in LAYERS.items() for room in text.split()}
     assert named - planned <= present
-    assert {PROTOCOL, *SHARED, *APPS, *COMPUTED_IMPORTS} <= present
+    assert {PROTOCOL, *SHARED, *APPS, *COMPUTED_IMPORTS, *CLASSIFIERS, *SINGLE_SEARCHES} <= present
 
 
 def test_every_module_has_a_layer() -> None:
@@ -508,3 +545,29 @@ ALLOWED = {
 def test_right_arrows_are_left_alone(module: str, source: str) -> None:
     """What the design draws is not reported."""
     assert turned_arrows(module, ast.parse(source)) == []
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "'offline' in str(error).lower()",
+        "OFFLINE not in refusal.text",
+        "trouble.startswith('no answer')",
+        "str(status['store_problem'] or '').startswith('refuses')",
+        "'twin not found' in str(one.get('last_error'))",
+        "answer.error.message == 'message has expired'",
+        "refused.text.partition(NOT_LISTED)",
+        "text = without_wire_prefix(str(error)).rstrip('.')\n_NOT_SENT.search(text)",
+        "try: f()\nexcept OSError as e: re.match('full', e.args[0])",
+        "query = 'SELECT 1 WHERE reason LIKE ?'",
+    ],
+)
+def test_a_search_in_an_error_is_noticed(source: str) -> None:
+    assert len(searched_errors("rmb_peer.http.proxy.errors", ast.parse(source))) == 1
+    assert len(searched_errors("rmb_peer.runtime.logs", ast.parse(source))) == 1
+    assert searched_errors("rmb_peer.protocol.causes", ast.parse(source)) == []
+
+
+@pytest.mark.parametrize("source", ["error.code in CODES", "name in errors", "':' in text", "reason == 'offline'"])
+def test_other_searches_are_left_alone(source: str) -> None:
+    assert searched_errors("rmb_peer.http.proxy.errors", ast.parse(source)) == []

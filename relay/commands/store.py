@@ -10,7 +10,7 @@ from redis.exceptions import ResponseError
 
 from relay.commands.common import complain
 from relay.commands.relay_locator import add_locator_flags
-from relay.directory.store import KEY_REPLACED
+from relay.directory.store import KEY_REPLACED, KeyReplaced
 from relay.registry.errors import NoAgreement
 from relay.store.client import STORE_ERRORS, Store, connect, detect_cluster
 from relay.store.keys import REPLICAS
@@ -79,7 +79,7 @@ def no_store(flags: argparse.Namespace, reason: object) -> str:
     """Return the error message for a Redis that cannot be used, or for its px cluster."""
     if isinstance(reason, NoAgreement):
         return f"{reason.detail}. See `rmb-peer px status`"
-    if KEY_REPLACED in str(reason):
+    if isinstance(reason, KeyReplaced):
         return f"{KEY_REPLACED}. Use the primary relay; `rmb-relay status` here says what this one needs"
     if flags.redis:
         return f"cannot use the Redis given by --redis{' or --config' if flags.config else ''} ({reason})"

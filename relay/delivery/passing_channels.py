@@ -31,7 +31,7 @@ from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import pack
-from rmb_peer.store.errors import reason_of
+from rmb_peer.store.errors import StoreCause, reason_of, store_cause
 from rmb_peer.store.routed import RoutedClient
 from rmb_peer.store.slots import SLOTS, Node, slot_of
 
@@ -220,7 +220,7 @@ async def _is_sharded(client: StoreClient, channel: str) -> bool:
     try:
         await client.call(("SPUBLISH", channel, b""))
     except ResponseError as error:
-        if "unknown command" not in str(error):
+        if store_cause(error) is not StoreCause.UNKNOWN_COMMAND:
             raise
         return False
     return True

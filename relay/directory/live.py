@@ -9,7 +9,7 @@ from dataclasses import replace
 from relay.directory.alarm import note_loss
 from relay.directory.identity import NetworkIdentity, keep_network, read_network
 from relay.directory.reset import reset_directory
-from relay.directory.store import EVERY_CHANNEL, KEY_REPLACED, PAGE, DirectoryStore, Position
+from relay.directory.store import EVERY_CHANNEL, KEY_REPLACED, PAGE, DirectoryStore, KeyReplaced, Position
 from relay.directory.writer import DirectoryWriter
 from relay.store.client import Store
 from rmb_peer.protocol.directory.entry import DIGEST_MODULUS, Entry, Place
@@ -168,7 +168,7 @@ class LiveDirectory:
                 if isinstance(error, OtherRecoveryKey) and not keys.generation and await self.store.note_rival():
                     event(_LOG, logging.ERROR, RIVAL_KEY)
         if self.later is not None or keys.is_later_than(self.network.keys):
-            raise RegistryUnavailable(KEY_REPLACED)
+            raise KeyReplaced(KEY_REPLACED)
         return keys
 
     async def _note_later(self, keys: NetworkKeys, stated: Entry, entries: Sequence[Entry]) -> None:

@@ -386,7 +386,7 @@ def _generation_of(signed_by: NetworkKeys) -> bytes:
 
 def _check_signed(entries: Sequence[Entry], generation: bytes) -> None:
     if generation in (b"later", b""):
-        raise RegistryUnavailable(KEY_REPLACED)
+        raise KeyReplaced(KEY_REPLACED)
     try:
         for entry in entries:
             entry.verify(bytes.fromhex(generation[16:].decode()))
@@ -410,3 +410,7 @@ def _effect_of(fact: Fact | None) -> str:
         case Keys(recovery):
             return f"pin {recovery.hex()}"
     return ""
+
+
+class KeyReplaced(RegistryUnavailable):
+    """This relay lacks the directory of the network's new signing key."""

@@ -16,7 +16,6 @@ from relay.network import history
 from relay.network.listing import HEADS, ListedSite
 from relay.network.partners import status as partners
 from relay.network.partners.link_state import LinkStates
-from relay.network.peer_state import DISPLACED
 from relay.network.pending_withdrawals import unconfirmed_removals
 from relay.network.status import RECOVERY_ADVICE, RELAY_HEADS, UNREADABLE, ListedRelay, NetworkStatus, read_status
 from relay.store.client import Store
@@ -73,7 +72,7 @@ class NetworkMonitor:
                 self.notices = list(status.notices())
                 self.gauges = list(status.gauges())
                 self._partners = status.partners
-                self.is_displaced = status.report.problem.startswith(DISPLACED)
+                self.is_displaced = status.report.is_displaced
             await asyncio.sleep(GAUGES_S)
 
     async def store_throttling(self, border: Border) -> None:

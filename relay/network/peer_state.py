@@ -73,6 +73,11 @@ class PeerReport(NamedTuple):
     problem: str
     dropped: list[str]
 
+    @property
+    def is_displaced(self) -> bool:
+        """Whether sites and partners are sent to a copy of this relay. Only the text is stored."""
+        return self.problem.startswith(DISPLACED)
+
 
 class PeerStates:
     """Reads and writes a `PeerReport`. Any method may raise `RegistryUnavailable`."""

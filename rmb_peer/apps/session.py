@@ -7,6 +7,7 @@ from selectors import BaseSelector
 from rmb_peer.apps.command_filter import CommandFilter, read_greeting
 from rmb_peer.apps.ends import End
 from rmb_peer.apps.passwords import Account
+from rmb_peer.store.errors import StoreCause, store_cause
 
 LOGIN_S_MAX = 30.0
 LOGIN_COMMANDS_MAX = 64
@@ -143,12 +144,13 @@ class Session:
         self._replies += data
         *replies, _ = self._replies.split(b"\r\n")
         error = next((reply for reply in replies if reply != b"+OK"), b"")
+        reason = error[1:].decode(errors="replace")
         if not data:
             self.close()
-        elif error.startswith(b"-WRONGPASS") and not self._creates_user:  # Redis forgets its users at a restart
-            self._become(creates_user=True)
+        elif store_cause(reason) is StoreCause.WRONG_PASSWORD and not self._creates_user:
+            self._become(creates_user=True)  # Redis forgets its users at a restart
         elif error:
-            self._refuse(f"Redis did not accept the login: {error[1:].decode(errors='replace')}")
+            self._refuse(f"Redis did not accept the login: {reason}")
         elif replies == [b"+OK"] * (2 if self._creates_user else 1):
             self._all.created.add(self._account)
             self._filter.holds_all = False

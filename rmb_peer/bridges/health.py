@@ -5,6 +5,9 @@ from typing import Any
 from rmb_peer.bridges.problems import listed_problems
 from rmb_peer.monitoring.prometheus import Sample, family, text_of
 from rmb_peer.runtime.problems import is_healthy, problems_gauge
+from rmb_peer.runtime.status_causes import (
+    is_unchecked,
+)
 
 Status = dict[str, Any]
 """The status document that `Bridge.status` returns."""
@@ -91,7 +94,7 @@ def readiness(status: Status) -> tuple[int, dict[str, Any]]:
 
 
 def _state(error: str, checked_ms: int) -> dict[str, Any]:
-    state = "New" if error == "not asked yet" else "Inactive" if error else "Active"
+    state = "New" if is_unchecked(error) else "Inactive" if error else "Active"
     return {"status": state, "last_error": error or None, "last_check_time": checked_ms}
 
 

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Sequence
 
+from rmb_peer.protocol.causes import Cause
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.errors import NoAnswer, RelayError, RmbSdkError
 from rmb_peer.sdk.last_seen import AT_GATEWAY, SITES_MAX, add_finding
@@ -22,7 +23,7 @@ async def _verify(client: Client, error: NoAnswer, command: str) -> None:
     try:
         listed = await client.commands(error.name or error.twin or 0, timeout_s=ASK_S)
     except RelayError as refusal:
-        if "offline" in refusal.text:
+        if refusal.cause is Cause.OFFLINE:
             add_finding(error, None, command)
     except RmbSdkError:
         return

@@ -12,6 +12,9 @@ from rmb_peer.commands.shared.command_line import EXIT_OK, make_parser, print_fi
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
 from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.status_causes import (
+    rejects_writes,
+)
 
 if TYPE_CHECKING:
     from rmb_peer.inspection.store_reader import StoreReader
@@ -83,7 +86,7 @@ def _status(store: "StoreReader", arguments: argparse.Namespace) -> int:
     if not status["running"] or status["stale"]:
         refused = is_locked_out(status) or (status["running"] and status["store_problem"])
         return EXIT_STORE_REFUSES if refused else EXIT_NOT_RUNNING
-    if str(status["store_problem"] or "").startswith("refuses"):
+    if rejects_writes(status["store_problem"]):
         return EXIT_STORE_REFUSES
     if not status["connected"]:
         return EXIT_NOT_CONNECTED

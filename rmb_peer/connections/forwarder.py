@@ -16,8 +16,7 @@ from rmb_peer.connections.drain import Drain
 from rmb_peer.connections.log_line import CountedPipe, LogLine
 from rmb_peer.connections.pipes import PROTOCOL, Pipe, StandardPipe, TcpPipe, join, reset_on_close
 from rmb_peer.connections.waiting_client import GONE, LOOK_EVERY_S, ClientGone, WaitingClient
-from rmb_peer.protocol.names import OFFLINE
-from rmb_peer.queues.no_worker import is_without_worker
+from rmb_peer.protocol.causes import Cause
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.error_text import clock_hint, without_wire_prefix
 from rmb_peer.runtime.logs import event, get_logger
@@ -52,7 +51,7 @@ async def _open(connections: Connections, client: Client, target: Target, waitin
         try:
             return await attempt(target.timeout_s)
         except (RelayError, NoGateway, StoreUnavailable) as error:
-            is_offline = not isinstance(error, RelayError) or OFFLINE in error.text
+            is_offline = not isinstance(error, RelayError) or error.cause is Cause.OFFLINE
             if not (is_offline and waiting and waiting.has_finished_writing()):
                 raise
     until_s = time.monotonic() + target.timeout_s
@@ -83,9 +82,10 @@ async def _forward(
             if not code:  # a relay's errors have no code
                 code = 502
                 text = text.replace(" (code 0)", "")
-            if is_without_worker(error.code, error.text):
+            if error.cause is Cause.NO_WORKER:
                 text += ". With --wait-for-service, clients wait for a stopped service"
-            text += clock_hint(error.text, error.seconds, target.timeout_s)
+            elif error.cause is Cause.EXPIRED:
+                text += clock_hint(error.text, error.seconds, target.timeout_s)
         raise Reset(code, text) from None
     if waiting is not None and waiting.has_gone():
         connection.close(*GONE)

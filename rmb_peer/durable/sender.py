@@ -19,6 +19,7 @@ from rmb_peer.durable.transfer import PROBE, TRANSIENT_CODES, Interruption, Limi
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
+from rmb_peer.protocol.causes import Cause
 from rmb_peer.protocol.discovery import one_line
 from rmb_peer.protocol.errors import MessageTooLarge, NotShared, RequestExpired, RmbError, UnknownDestination
 from rmb_peer.queues.keys import DEPARTED
@@ -427,7 +428,7 @@ class Sender:
         if not sign:
             failure = result if isinstance(result, RmbError) else None
             reason = "the destination does not respond" if failure is None else str(failure)
-            if "offline" in reason and time.monotonic() - destination.heard_s < ONE_WAY_S:
+            if failure and failure.cause is Cause.OFFLINE and time.monotonic() - destination.heard_s < ONE_WAY_S:
                 reason = f"{reason} ({_ONE_WAY})"
             return Interruption(reason, failure)
         if await self._shared.queue.was_receiver(destination.twin):

@@ -2,6 +2,7 @@
 
 from typing import NamedTuple
 
+from rmb_peer.protocol.causes import relay_cause, site_cause
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import PeerError
 from rmb_peer.protocol.lifetime import RESPONSE_LIFETIME_S, cap
@@ -50,6 +51,7 @@ class ErrorAnswer(PeerError):
         self.from_relay = from_relay
         self.code = code
         self.text = text
+        self.cause = relay_cause(text) if from_relay else site_cause(code, text)
 
 
 class UnknownCommand(ErrorAnswer):

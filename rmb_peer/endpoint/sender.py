@@ -16,10 +16,11 @@ from rmb_peer.endpoint.drafts import SendBarrier as SendBarrier
 from rmb_peer.endpoint.drafts import SharedPayload as SharedPayload
 from rmb_peer.endpoint.large import DecodedPayload, LargePayload, LargeQueue
 from rmb_peer.endpoint.sealing.keyring import Contact, Keyring
-from rmb_peer.endpoint.sealing.negotiation import QUESTION_UID_PREFIX, Negotiation
+from rmb_peer.endpoint.sealing.negotiation import QUESTION_UID_PREFIX, Negotiation, PrekeyFailure
 from rmb_peer.endpoint.sealing.offline_receivers import OfflineReceivers
 from rmb_peer.endpoint.workers.jobs import Result
 from rmb_peer.protocol.address import Address
+from rmb_peer.protocol.causes import Cause
 from rmb_peer.protocol.compression import compress
 from rmb_peer.protocol.encryption import NONCE_BYTES
 from rmb_peer.protocol.envelope import Envelope, has_fail_fast
@@ -36,7 +37,7 @@ from rmb_peer.protocol.forgery import continues_twin_id, is_safe_to_repeat, make
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.large_envelope import LARGE_BYTES
 from rmb_peer.protocol.lifetime import stamp, ttl_s
-from rmb_peer.protocol.names import DURABLE_COMMAND, OFFLINE, STREAM_UID_PREFIX, TOPIC_COMMAND
+from rmb_peer.protocol.names import DURABLE_COMMAND, STREAM_UID_PREFIX, TOPIC_COMMAND
 from rmb_peer.protocol.sealed.messages import BOXED_BYTES_MAX, Body, seal_body, seal_message
 from rmb_peer.protocol.sealed.prekeys import KEY_BYTES
 from rmb_peer.protocol.sealed.proofs import payload_digest, proof_text
@@ -218,9 +219,9 @@ class Sender:
             answer_bytes = None if message.kind == "request" else item.payload_bytes
             negotiation.ask_prekey(contact, partial(self._choose_format, item, contact), answer_bytes)
         else:
-            self._choose_format(item, contact, "")
+            self._choose_format(item, contact, PrekeyFailure())
 
-    def _choose_format(self, item: Sending, contact: Contact, trouble: str) -> None:
+    def _choose_format(self, item: Sending, contact: Contact, trouble: PrekeyFailure) -> None:
         """Choose format 1 or 2 for an outgoing message, and queue it for encryption.
 
         Use format 2 if the receiver's prekey is known, else format 1 if that is allowed; otherwise report a failure.
@@ -231,9 +232,10 @@ class Sender:
             self._enqueue(item, contact.twin, contact)
         elif _needs_format_2(item, contact):
             reason = f"this message needs sealed format 2, and twin {contact.address} gives no prekey: {trouble}"
-            is_offline = OFFLINE in trouble or (item in self._offline.sizes and trouble.startswith("no answer"))
+            is_still_silent = item in self._offline.sizes and trouble.cause is Cause.NO_ANSWER
+            is_offline = trouble.cause is Cause.OFFLINE or is_still_silent
             if not (is_offline and self._offline.hold(item, contact)):
-                self._enqueue(item, CannotEncrypt(reason))
+                self._enqueue(item, CannotEncrypt(reason, trouble.cause))
         else:
             self._enqueue(item, contact.twin, self._negotiation.keyring.offer_for(contact, int(time.time())))
 

@@ -13,6 +13,10 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.dead_totals import CAUSES, LIMITS
 from rmb_peer.runtime.durations import span_text
 from rmb_peer.runtime.problems import Problem, Severity
+from rmb_peer.runtime.status_causes import (
+    is_unknown_site,
+    lacks_replicas,
+)
 from rmb_peer.store.advice import NOT_PERSISTENT, PERSISTENCE_ADVICE, advice_if_full
 from rmb_peer.store.handover import member_problems
 from rmb_peer.store.lease_members import Member
@@ -94,7 +98,7 @@ def site_problems(status: Mapping[str, Any], queues: Iterable[Queue], entries: I
 def is_locked_out(status: Mapping[str, Any]) -> bool:
     """Return whether too few replicas confirm, so that a gateway may be running although it cannot show that."""
     is_unseen = not status["running"] or status["stale"]
-    return is_unseen and str(status["store_problem"] or "").startswith("refuses to confirm")
+    return is_unseen and lacks_replicas(status["store_problem"])
 
 
 def gateway_problems(
@@ -218,7 +222,7 @@ def _published_problems(live: Mapping[str, Any]) -> Iterator[Problem]:
 def _advice_if_unknown(live: Mapping[str, Any]) -> str | None:
     """Return what to do if a site is cut off because its network does not know it."""
     relays = _objects(live.get("relays"))
-    is_unknown = any("twin not found" in str(one.get("last_error")) for one in relays)
+    is_unknown = any(is_unknown_site(one.get("last_error")) for one in relays)
     if (
         not live.get("network")
         or live.get("exclusion")

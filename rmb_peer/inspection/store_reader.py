@@ -23,6 +23,11 @@ from rmb_peer.queues import json_fields, keys, lenient_json
 from rmb_peer.queues.dead_totals import DeadTotals, read_totals
 from rmb_peer.runtime.durations import span_text as span_text
 from rmb_peer.runtime.former_names import keep_former_names
+from rmb_peer.runtime.status_causes import (
+    REFUSES_TO_CONFIRM,
+    REFUSES_WRITES,
+    rejects_writes,
+)
 from rmb_peer.store.advice import eviction_problem
 from rmb_peer.store.disk_alarm import DISK_FULL, is_alarm
 from rmb_peer.store.lease_members import Member, members_key, members_of
@@ -399,7 +404,7 @@ class StoreReader:
             age_s += ahead_s
         fresh = age_s is not None and abs(age_s) < STALE_TIMES * float(live.get("every_s") or 5)
         store_problem = self._write_problem(identity.get(REPLICAS_FIELD, ""))
-        cannot_publish = bool(connected) and (store_problem or "").startswith("refuses")  # `live` may be outdated
+        cannot_publish = bool(connected) and rejects_writes(store_problem)  # `live` may be outdated
         running = cannot_publish or ((fresh if connected is None else connected) and live.get("state") != "stopped")
         return {
             "running": running,
@@ -469,7 +474,7 @@ class StoreReader:
             self._redis.setrange(keys.PROBE, 0, "")
         except ResponseError as error:
             is_disk_full = is_alarm(int(self._memory_info().get("maxmemory", 0)))
-            return f"refuses writes: {DISK_FULL if is_disk_full else error}"
+            return f"{REFUSES_WRITES}: {DISK_FULL if is_disk_full else error}"
         return eviction_problem(self._memory_info())
 
     def _memory_info(self) -> dict[str, Any]:
@@ -487,9 +492,9 @@ class StoreReader:
     def _write_problem(self, replicas: str) -> str | None:
         """Return `problem`, or that fewer replicas confirm than the gateway requires."""
         problem = self.problem()
-        if replicas.isdecimal() and not (problem or "").startswith("refuses"):
+        if replicas.isdecimal() and not rejects_writes(problem):
             missing = self._replica_problem(int(replicas))
-            return f"refuses to confirm writes: {missing}" if missing else problem
+            return f"{REFUSES_TO_CONFIRM}: {missing}" if missing else problem
         return problem
 
     def _replica_problem(self, replicas: int) -> str | None:

@@ -12,6 +12,8 @@ rmb-peer extensions with their HTTP meanings.
 
 from typing import TYPE_CHECKING
 
+from rmb_peer.protocol.causes import Cause, relay_cause
+
 if TYPE_CHECKING:
     from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
@@ -22,9 +24,11 @@ class RmbError(Exception):
 
     Attributes:
         code: the number, as sent in the JSON field `err.code` or in the envelope's `Error.code`.
+        cause: what to decide by, instead of the text.
     """
 
     code: int = 500
+    cause: Cause = Cause.OTHER
 
 
 class LocalError(RmbError):
@@ -114,6 +118,7 @@ class NoAnswer(LocalError):
     """
 
     code = 504
+    cause = Cause.NO_ANSWER
 
     def __init__(self, twin: int, lifetime_s: int) -> None:
         super().__init__(f"no answer from twin {twin} within {lifetime_s} s")
@@ -124,7 +129,8 @@ class CannotEncrypt(LocalError):
 
     code = 106
 
-    def __init__(self, detail: str) -> None:
+    def __init__(self, detail: str, cause: Cause = Cause.OTHER) -> None:
+        self.cause = cause
         super().__init__(f"e2e error: {detail}")
 
 
@@ -152,6 +158,7 @@ class RefusedByRelay(LocalError):
     def __init__(self, code: int, reason: str, retry_after_ms: int = 0) -> None:
         super().__init__(reason)
         self.code = code
+        self.cause = relay_cause(reason)
         self.retry_after_ms = retry_after_ms
 
 

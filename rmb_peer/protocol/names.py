@@ -5,6 +5,7 @@ from functools import lru_cache
 from ipaddress import IPv6Address
 from urllib.parse import urlsplit
 
+from rmb_peer.protocol.causes import OFFLINE as OFFLINE
 from rmb_peer.protocol.errors import BadRequest, CommandRefused
 
 COMMAND_CHARS_MAX = 255
@@ -52,9 +53,6 @@ NEED_WORKER = "need-worker"
 
 FAIL_FAST = "fail-fast"
 """Tag that makes relays reject a message immediately if the destination is offline (spec rmb 6.6)."""
-
-OFFLINE = "destination offline"
-"""The text with which relays reject a `fail-fast` request for a twin that is not connected (spec rmb 6.6)."""
 
 
 @lru_cache(maxsize=256)

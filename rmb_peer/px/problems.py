@@ -5,6 +5,9 @@ from typing import Any
 
 from rmb_peer.px.api.removal import is_removed
 from rmb_peer.runtime.problems import Problem, Severity
+from rmb_peer.runtime.status_causes import (
+    is_about_certificate,
+)
 
 _WITH_COLON = ("clock_skew", "journal_unverified", "voter_unlisted")
 """Codes whose released text, which programs may search for, has a colon before the remedy."""
@@ -34,7 +37,7 @@ def cluster_problems(status: dict[str, Any]) -> Iterator[Problem]:
     elif not status["majority"]:
         cause = "no majority can be reached: nothing is committed until more members are back"
         remedy = "if their disks are lost: stop the survivor with the most messages, and run `px recover` there"
-        if any("certificate" in reason for reason in status["not_connected"].values()):
+        if any(map(is_about_certificate, status["not_connected"].values())):
             remedy = "check the certificates and the clocks"
         yield Problem("no_majority", Severity.CRITICAL, cause, remedy)
     if status["disk_full"]:

@@ -12,7 +12,7 @@ from redis.asyncio import Redis
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.connection import ANSWER_S_MAX
-from rmb_peer.store.errors import Refused, is_refusal, reason_of
+from rmb_peer.store.errors import Refused, StoreCause, is_refusal, reason_of, store_cause
 from rmb_peer.store.fence import Fence
 from rmb_peer.store.library import open_redis
 from rmb_peer.store.server import IN_CLUSTER_MODE, NOT_PERSISTENT, PERSISTENCE_ADVICE, ask_server, when_confirmed
@@ -53,7 +53,7 @@ async def connect(url: str, client_name: str | None = None, fence: Fence | None 
         await redis.aclose()
         if is_refusal(str(error)):
             raise Refused(f"cannot use Redis at {public_url(url)}: {reason_of(error)}") from None
-        silent = str(error) in ("", "no answer")
+        silent = store_cause(error) is StoreCause.SILENT
         raise ConnectionError("it does not respond" if silent else str(error)) from None
     await redis.aclose()
     raise OtherError(f"cannot use Redis at {public_url(url)}: {unfit}")

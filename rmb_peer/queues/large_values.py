@@ -14,6 +14,7 @@ from rmb_peer.queues.scripts import script_source
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import pack
+from rmb_peer.store.errors import StoreCause, store_cause
 from rmb_peer.store.script import Script
 
 LARGE_BYTES = 1024 * 1024
@@ -66,7 +67,7 @@ class LargeValues:
         try:
             value = await self._store.call(("LINDEX", name, 0))
         except exceptions.ResponseError as error:
-            if str(error).startswith("WRONGTYPE"):  # the key is not a list
+            if store_cause(error) is StoreCause.WRONG_TYPE:  # the key is not a list
                 return None
             raise
         return value if isinstance(value, bytes) else None

@@ -1,11 +1,8 @@
 """The error for a request that needs a worker and finds none."""
 
+from rmb_peer.protocol.causes import is_without_worker as is_without_worker
+
 NO_WORKER = 404
 """The error code for a request with the tag `need-worker` that no worker is there to take."""
 
 NO_WORKER_TEXT = "no worker for '{}': check the command, or start its service; the request was not run"
-
-
-def is_without_worker(code: int, text: str) -> bool:
-    """Return whether an error is the one for `need-worker`. Others have the same code."""
-    return code == NO_WORKER and text.startswith("no worker")

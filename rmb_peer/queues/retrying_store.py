@@ -10,11 +10,10 @@ from typing import Any, TypeVar
 from redis import exceptions
 
 from rmb_peer.protocol.backoff import Backoff
-from rmb_peer.queues import large_values
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.address import Command
 from rmb_peer.store.client import StoreClient
-from rmb_peer.store.errors import reason_of
+from rmb_peer.store.errors import StoreCause, reason_of, store_cause
 from rmb_peer.store.full import call_despite_full, call_of, pipeline_despite_full
 from rmb_peer.store.script import Script
 from rmb_peer.store.value_limit import ALWAYS_BYTES, accepts_value
@@ -24,18 +23,14 @@ RETRY_S_MAX = 2.0
 """Backoff range while Redis is unavailable; a local server restarts within a second or two."""
 
 _UNAVAILABLE = (exceptions.ConnectionError, exceptions.TimeoutError, TimeoutError)
-_TRANSIENT_ERRORS = (
-    "BUSY",
-    "CLUSTERDOWN",
-    "LOADING",
-    "MASTERDOWN",
-    "MISCONF",
-    large_values.GONE,
-    "NOREPLICAS",
-    "UNBLOCKED",
-    "WRONGTYPE",
+_TRANSIENT_CAUSES = (
+    StoreCause.BUSY,
+    StoreCause.CANNOT_SAVE,
+    StoreCause.LARGE_VALUE_GONE,
+    StoreCause.TEMPORARY,
+    StoreCause.WRONG_TYPE,
 )
-"""Prefixes of the Redis errors that are treated as transient: they are logged, and the command is retried.
+"""Causes of the Redis errors that are treated as transient: they are logged, and the command is retried.
 
 They end by themselves, or when the operator fixes the cause, such as a full disk or a key of the wrong type.
 """
@@ -127,7 +122,7 @@ class RetryingStore:
         return result
 
     def _failed(self, error: Exception) -> None:
-        if not isinstance(error, _UNAVAILABLE + _TRANSIENT_CLASSES) and not str(error).startswith(_TRANSIENT_ERRORS):
+        if not isinstance(error, _UNAVAILABLE + _TRANSIENT_CLASSES) and store_cause(error) not in _TRANSIENT_CAUSES:
             raise error
         reason = reason_of(error)
         if self.trouble is None:

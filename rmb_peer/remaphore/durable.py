@@ -25,6 +25,7 @@ from rmb_peer.remaphore.core.durations import NS_PER_S
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.core.wire import Message
 from rmb_peer.remaphore.links import Connection, Denied, LinkError, Unanswered
+from rmb_peer.runtime.nats_causes import NatsCause, nats_cause
 
 DEFAULT_RETENTION_NS = 24 * 3600 * NS_PER_S
 """Default time for which NATS stores a `--durable` message for receivers that start later: 24 hours.
@@ -90,7 +91,7 @@ async def ask(connection: Connection, call: Awaitable[T]) -> T:
         nats.js.errors.ServiceUnavailableError,
         nats.js.errors.NoStreamResponseError,
     ) as error:
-        if "maximum bytes exceeded" in str(error):  # has the code of an outage
+        if nats_cause(error) is NatsCause.STREAM_FULL:  # has the code of an outage
             raise BucketFull from None
         raise LinkError("JetStream is not available on this server: --durable, wait and lock need it") from None
     except nats.js.errors.APIError as error:

@@ -18,6 +18,7 @@ from rmb_peer.remaphore.config_file import read_file
 from rmb_peer.remaphore.core import credentials
 from rmb_peer.remaphore.core.configuration import BadConfig
 from rmb_peer.remaphore.core.subjects import redacted
+from rmb_peer.runtime.nats_causes import NatsCause, nats_cause
 from rmb_peer.transport.nats_client import CONNECT_ERRORS, UrlLoginClient, cancellable, wait_for_call
 from rmb_peer.transport.tcp import answering_address
 
@@ -98,7 +99,7 @@ class Connection:
 
     def _on_error(self, error: Exception) -> None:
         text = str(error)
-        if "permissions violation" in text.lower():
+        if nats_cause(error) is NatsCause.DENIED:
             self._denied.append(text)
         elif isinstance(error, nats.errors.SlowConsumerError):
             self._last_error = "messages were dropped, because they came faster than they were read"

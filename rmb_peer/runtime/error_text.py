@@ -18,3 +18,10 @@ def clock_hint(text: str, seconds: float, timeout_s: float) -> str:
     """Return what to add to the error of a call that has expired after far fewer `seconds` than its timeout."""
     is_early = "has expired" in text and seconds < timeout_s / 2
     return ", long before its timeout: check the clocks with `rmb-peer status` at both sites" if is_early else ""
+
+
+def with_run_warning(text: str) -> str:
+    """Append that the request may have run, unless the text already says so."""
+    return (
+        text if re.search("may have run|the (request|service) has run", text) else f"{text} The request may have run."
+    )

@@ -6,6 +6,7 @@ No I/O. `Client.send` pushes the request and passes the entries of its reply lis
 import uuid
 from dataclasses import dataclass, field
 
+from rmb_peer.protocol.causes import Cause
 from rmb_peer.queues import program_side
 from rmb_peer.queues.durable_fields import KEEP_S_MAX, KEY_BYTES_MAX, STAGES, Stage, is_key
 from rmb_peer.sdk.calls import Call
@@ -124,6 +125,8 @@ class DurableMessage:
         first = next(iter(failed.values()))
         text = f"failed for {len(failed)} of {entry.expected} members ({', '.join(failed)}), first with: {first.text}"
         error = call_error(first.source, first.code, text, None, seconds, self._name)
+        error.cause = first.cause
+        error.may_have_run = True  # at another member
         error.uid = entry.uid
         return error
 
@@ -162,9 +165,10 @@ class DurableMessage:
         return error
 
     def _failure(self, entry: program_side.Answer, code: int, text: str, seconds: float) -> CallError:
-        if entry.uid is None and entry.source == "" and "expired" in text:  # see `entry`
+        error = call_error(entry.source, code, text, self._twin, seconds, self._name)
+        if entry.uid is None and entry.source == "" and error.cause is Cause.EXPIRED:  # see `entry`
             text = "the message was not sent: the gateway on this Redis does not support durable messages; upgrade it"
             return GatewayError(text, code=NOT_SUPPORTED, twin=self._twin, name=self._name)
-        error = call_error(entry.source, code, text, self._twin, seconds, self._name)
+        error.may_have_run |= entry.uid is not None  # an earlier attempt may have arrived
         error.uid = entry.uid
         return error

@@ -20,6 +20,8 @@ Handlers raise `ServiceError` to return an error to the caller, and `RetryLater`
 import math
 from typing import ClassVar
 
+from rmb_peer.protocol.causes import Cause, cause_of
+
 EXPIRED = 102
 UNKNOWN_TWIN = 103
 """The RMB error code for a destination twin that is not in the registry (spec rmb 5.9).
@@ -110,10 +112,14 @@ class CallError(RmbSdkError):
             library.
         seconds: time until the error arrived; 0 if nothing arrived.
         uid: the message's id, for `rmb-peer where`, if it is known.
+        cause: a fixed word to decide by, such as "offline"; "other" for a service's own error.
+        may_have_run: false only if it is known that no handler got the request.
     """
 
     default_code: ClassVar[int] = FAILED
     uid: str | None = None
+    cause: Cause = Cause.OTHER
+    may_have_run: bool = True
 
     def __init__(
         self, text: str, *, code: int | None = None, twin: int | None = None, source: str = "", name: str | None = None
@@ -124,6 +130,9 @@ class CallError(RmbSdkError):
         self.name = name
         self.source = source
         self.seconds = 0.0
+        if self.cause is Cause.OTHER:  # the class does not imply one
+            self.cause = cause_of(source, self.code, text)
+        self.may_have_run = self.cause.may_have_run
         where = f"{name}: " if name else "" if twin is None else f"twin {twin}: "
         super().__init__(f"{where}{text} (code {self.code})")
 
@@ -142,6 +151,7 @@ class NoAnswer(CallError):
     """
 
     default_code = TIMED_OUT
+    cause = Cause.NO_ANSWER
     last_seen: str | None = None
     last_seen_s: float | None = None
     explanation: str | None = None
@@ -153,6 +163,8 @@ class NoAnswer(CallError):
 
 class NotTaken(NoAnswer):
     """No gateway dequeued the request in time. It has been removed from Redis and will not be sent."""
+
+    cause = Cause.NOT_STARTED
 
 
 class MessageExpired(CallError):

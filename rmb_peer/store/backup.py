@@ -22,6 +22,7 @@ from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.archive import BackupBad, Entry, Header, check_archive, entries_of, new_archive
 from rmb_peer.store.data_format import FORMAT, RELEASE, RESTORING, VERSION, check_fields, format_fields
 from rmb_peer.store.dump_payload import VERSION_OLDEST, empty_string, for_target, form_of
+from rmb_peer.store.errors import StoreCause, store_cause
 from rmb_peer.store.replicas import MARKER
 from rmb_peer.store.whole_cluster import steady_primaries
 
@@ -442,7 +443,8 @@ def _dump(redis: "Redis", keys: list[bytes], shard: bool) -> list[Entry]:
         script, declared = (_DUMP.replace("KEYS", "ARGV"), 0) if shard else (_DUMP, len(keys))
         now_ms, *replies = redis.eval_ro(script, declared, *keys)
     except exceptions.ResponseError as error:
-        if not (shard or isinstance(error, exceptions.NoPermissionError) or "unknown command" in str(error).lower()):
+        is_unknown = store_cause(error) is StoreCause.UNKNOWN_COMMAND
+        if not (shard or isinstance(error, exceptions.NoPermissionError) or is_unknown):
             raise
         now_ms, *replies = _dump_singly(redis, keys)
     found = zip(keys, replies[::2], replies[1::2], strict=True)

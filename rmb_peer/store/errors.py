@@ -1,6 +1,7 @@
 """Classification of Redis error replies, consistent across versions of Redis and Valkey. No I/O."""
 
 import re
+from enum import Enum
 from typing import Any, cast
 
 from rmb_peer.runtime.former_names import keep_former_names
@@ -36,6 +37,33 @@ _IN_SCRIPT = re.compile(
     rf"|(?={'|'.join(_NOT_ALLOWED)})"
 )
 """Pattern for the prefix that Redis 6.2 and earlier add to errors raised in a Lua script. Later versions add none."""
+
+
+class StoreCause(Enum):
+    """The cause of a Redis error that redis-py has no class for. Each value is the pattern of its texts."""
+
+    BUSY = "^BUSY"
+    CANNOT_SAVE = "^MISCONF"
+    FENCED_OUT = f"^{FENCED}"
+    TEMPORARY = "^(CLUSTERDOWN|LOADING|MASTERDOWN|NOREPLICAS|UNBLOCKED)"
+    LARGE_VALUE_GONE = "^NOPARCEL"
+    WRONG_PASSWORD = "^WRONGPASS"  # noqa: S105
+    WRONG_TYPE = "^WRONGTYPE"
+    UNKNOWN_PRIMARY = "^No such master"
+    CUT = "^(Connection closed by server|Error .*while (writing to|reading from))"
+    SILENT = "^(no answer)?$"
+    UNKNOWN_COMMAND = "(?i)unknown command"
+    NO_PERMISSION = "(?i)no permissions"
+    NO_DATABASE = "DB index is out of range"
+    OUT_OF_RANGE = "out of range"
+    CLUSTER_MODE = "cluster mode"
+    COPY_MOVED = "ELSEWHERE"
+    OTHER = ""
+
+
+def store_cause(error: BaseException | str) -> StoreCause:
+    """Classify an error of Redis, or of one of our scripts. The first cause that matches counts."""
+    return next(cause for cause in StoreCause if re.search(cause.value, str(error)))
 
 
 class Refused(ConnectionError):

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer.store import exceptions
-from rmb_peer.store.errors import FENCED, error_of
+from rmb_peer.store.errors import FENCED, StoreCause, error_of, store_cause
 
 if TYPE_CHECKING:
     from redis.asyncio import Redis
@@ -72,4 +72,4 @@ class Fence:
         try:
             await connection.read_response()
         except exceptions.ResponseError as error:
-            raise (error_of(str(error)) if str(error).startswith(FENCED) else error) from None
+            raise (error_of(str(error)) if store_cause(error) is StoreCause.FENCED_OUT else error) from None

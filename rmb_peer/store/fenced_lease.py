@@ -16,7 +16,7 @@ from redis import exceptions
 from rmb_peer import __version__
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
-from rmb_peer.store.errors import demoted, reason_of
+from rmb_peer.store.errors import StoreCause, demoted, reason_of, store_cause
 from rmb_peer.store.fence import Fence, state_key
 from rmb_peer.store.lease import LEASE_S, BaseLease
 from rmb_peer.store.lease_members import FORGET_S as FORGET_S
@@ -154,7 +154,7 @@ class FencedLease(BaseLease):
             try:
                 await self._client.call(command)
             except exceptions.ResponseError as error:
-                if isinstance(error, (*demoted(), CannotConfirm)) or str(error).startswith("BUSY"):
+                if isinstance(error, (*demoted(), CannotConfirm)) or store_cause(error) is StoreCause.BUSY:
                     raise  # not about this command
                 raise CannotFence(
                     f"--standby needs the Redis command CLIENT {command[1]}, to disconnect a process that has been "

@@ -5,7 +5,6 @@ that writes only once always gets to read it.
 """
 
 import asyncio
-import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -13,12 +12,10 @@ from redis import exceptions
 from redis.asyncio.connection import AbstractConnection
 from redis.connection import AbstractConnection as BlockingConnection
 
-from rmb_peer.store.errors import is_refusal
+from rmb_peer.store.errors import StoreCause, is_refusal, store_cause
 
 ANSWER_S_MAX = 1.0
 """Timeout of the second connection. A server that rejects it responds at once."""
-
-_CUT = re.compile(r"Connection closed by server|Error .*while (writing to|reading from)")
 
 
 class Refusal(AbstractConnection):
@@ -29,7 +26,7 @@ class Refusal(AbstractConnection):
         try:
             await super().on_connect_check_health(check_health)
         except exceptions.ConnectionError as error:
-            if _CUT.match(str(error)):
+            if store_cause(error) is StoreCause.CUT:
                 with _only_refusals():
                     await self._ask_again()
             raise
@@ -54,7 +51,7 @@ class BlockingRefusal(BlockingConnection):
         try:
             super().on_connect_check_health(check_health)
         except exceptions.ConnectionError as error:
-            if _CUT.match(str(error)):
+            if store_cause(error) is StoreCause.CUT:
                 with _only_refusals():
                     self._ask_again()
             raise

@@ -17,7 +17,7 @@ from redis import Redis, exceptions
 
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.address import Command
-from rmb_peer.store.errors import demoted
+from rmb_peer.store.errors import StoreCause, demoted, store_cause
 from rmb_peer.store.info import fields_of
 from rmb_peer.store.promotion import Replicas
 from rmb_peer.store.replica_setting import REPLICAS_FIELD as REPLICAS_FIELD
@@ -274,7 +274,7 @@ def _find_marker() -> _Steps[str | None]:
 def _check(reply: Any) -> None:
     if not isinstance(reply, exceptions.RedisError):
         return
-    if isinstance(reply, exceptions.NoPermissionError) or "unknown command" in str(reply).lower():
+    if isinstance(reply, exceptions.NoPermissionError) or store_cause(reply) is StoreCause.UNKNOWN_COMMAND:
         raise CannotConfirm(
             f"--redis-replicas needs the command WAIT and the keys {MARKER}*: allow them, or remove the setting "
             f"({str(reply).partition(', with args')[0]})"

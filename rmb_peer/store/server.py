@@ -19,6 +19,7 @@ from rmb_peer.store.advice import PERSISTENCE_ADVICE as PERSISTENCE_ADVICE
 from rmb_peer.store.advice import eviction_problem as eviction_problem
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, pack
+from rmb_peer.store.errors import StoreCause, store_cause
 from rmb_peer.store.info import fields_of
 from rmb_peer.store.info import info_of as info_of
 from rmb_peer.store.replicas import TooFewReplicas, replica_warning, setup_warnings
@@ -97,7 +98,7 @@ def blocking_server(redis: Any) -> StoreServer:
     try:
         info = redis.info()
     except exceptions.ResponseError as error:
-        return StoreServer(is_cluster="cluster mode" in str(error))  # a cluster rejects SELECT
+        return StoreServer(is_cluster=store_cause(error) is StoreCause.CLUSTER_MODE)  # a cluster rejects SELECT
     return StoreServer(str(info.get("redis_version") or ""), bool(info.get("cluster_enabled")))
 
 
@@ -141,7 +142,7 @@ async def server_when_ready(client: StoreClient) -> StoreServer:
                 return _server_of(hello, info)
             raise ready
         except exceptions.RedisError as error:
-            if not isinstance(error, _TRANSIENT) and not str(error).startswith("MISCONF"):
+            if not isinstance(error, _TRANSIENT) and store_cause(error) is not StoreCause.CANNOT_SAVE:
                 raise
             if isinstance(error, exceptions.BusyLoadingError):
                 extend_start()

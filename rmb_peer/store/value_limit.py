@@ -3,6 +3,7 @@
 from redis import exceptions
 
 from rmb_peer.store.client import StoreClient
+from rmb_peer.store.errors import StoreCause, store_cause
 
 ALWAYS_BYTES = 1024 * 1024
 """The lowest `proto-max-bulk-len` that Redis allows."""
@@ -26,5 +27,5 @@ async def accepts_value(store: StoreClient, size_bytes: int) -> bool:
     try:
         await store.call(("GETBIT", _NO_KEY, 8 * size_bytes - 1))
     except exceptions.ResponseError as error:
-        return "out of range" not in str(error)
+        return store_cause(error) is not StoreCause.OUT_OF_RANGE
     return True

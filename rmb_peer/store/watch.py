@@ -25,6 +25,7 @@ from redis.retry import Retry
 
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.address import SILENT_S as SILENT_S
+from rmb_peer.store.errors import StoreCause, store_cause
 from rmb_peer.store.info import fields_of, info_of
 from rmb_peer.store.promotion import Pace, Replicas
 from rmb_peer.store.sentinel_choice import CURRENT_S, Choice, Place, Report
@@ -409,9 +410,9 @@ def _problem(error: Exception) -> str:
         return "its login is missing or wrong: set ?sentinel_password=, and sentinel_username= if it has users"
     if isinstance(error, exceptions.TimeoutError):
         return "no response"
-    if text.startswith("No such master"):
+    if store_cause(error) is StoreCause.UNKNOWN_PRIMARY:
         return "it monitors no primary of this name"
-    if text.startswith("unknown command") or not isinstance(error, exceptions.RedisError | OSError):
+    if store_cause(error) is StoreCause.UNKNOWN_COMMAND or not isinstance(error, exceptions.RedisError | OSError):
         return "it is not a Sentinel"
     return text
 

@@ -50,6 +50,11 @@ def asked_pause_s(reason: str) -> float:
     return min(float(found[1]), ASKED_S_MAX) if found else 0.0
 
 
+def is_twin_limit(code: int, reason: str) -> bool:
+    """Return whether the twin has no session to spare. A takeover needs none: it replaces the active one."""
+    return code == TRY_AGAIN_LATER and "sessions, the most that are allowed" in reason
+
+
 class ReconnectPolicy:
     """A policy that chooses the reconnect delay after a relay closes the connection."""
 

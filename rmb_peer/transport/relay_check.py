@@ -22,7 +22,7 @@ from rmb_peer.protocol.user_agent import user_agent
 from rmb_peer.runtime.failures import why_unreachable
 from rmb_peer.transport.auth import SignIn
 from rmb_peer.transport.client_socket import ClientSocket, read_response
-from rmb_peer.transport.close_reasons import TRY_AGAIN_LATER
+from rmb_peer.transport.close_reasons import is_twin_limit
 from rmb_peer.transport.dialling import DIAL_S_MAX, dial
 from rmb_peer.transport.driver import until_one_fails
 from rmb_peer.transport.handshake_errors import TICKET_HEADER, understand
@@ -31,9 +31,6 @@ from rmb_peer.transport.negotiation import SubprotocolNegotiator
 _FRAME_BYTES_MAX = 64 * 1024
 _NO_TOKEN = frozenset({400, 401, 403})
 """HTTP statuses with which a working relay rejects a handshake that has no token."""
-
-_TWIN_LIMIT = "sessions, the most that are allowed"
-"""Part of the close reason if the twin has no session to spare. A takeover needs none: it replaces the active one."""
 
 
 class Unreachable(NamedTuple):
@@ -133,7 +130,7 @@ class RelayCheck:
                 rejection = understand(answer)
                 return Unreachable(f"{rejection.event}: {rejection.reason}", rejection.wait_s)
             except ConnectionClosed as error:
-                if error.rcvd is None or error.rcvd.code != TRY_AGAIN_LATER or _TWIN_LIMIT not in error.rcvd.reason:
+                if error.rcvd is None or not is_twin_limit(error.rcvd.code, error.rcvd.reason):
                     return Unreachable(f"relay closed the connection: {error}")
             except (OSError, WebSocketException) as error:
                 offer.failed(error, False)

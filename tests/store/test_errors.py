@@ -3,7 +3,8 @@
 import pytest
 from redis import exceptions
 
-from rmb_peer.store.errors import error_of, reason_of, unwrapped
+from rmb_peer.queues.large_values import GONE
+from rmb_peer.store.errors import StoreCause, error_of, reason_of, store_cause, unwrapped
 
 IN_SCRIPT = "ERR Error running script (call to f_f89c47): @user_script:38: "
 """What Redis 6.2 puts before an error that ends a script."""
@@ -44,3 +45,20 @@ def test_a_login_that_fails_says_what_to_change() -> None:
     )
     assert "%25" in reason_of(error_of("WRONGPASS invalid username-password pair or user is disabled."))
     assert reason_of(exceptions.ConnectionError()) == "no answer"
+
+
+@pytest.mark.parametrize(
+    ("answer", "cause"),
+    [
+        ("BUSY Redis is busy running a script", StoreCause.BUSY),
+        ("NOREPLICAS Not enough good replicas to write.", StoreCause.TEMPORARY),
+        (f"{GONE} the value is missing", StoreCause.LARGE_VALUE_GONE),
+        (f"{IN_SCRIPT}WRONGTYPE Operation", StoreCause.WRONG_TYPE),
+        ("ERR unknown command 'WAIT', with args beginning with: 'out of range'", StoreCause.UNKNOWN_COMMAND),
+        ("ERR DB index is out of range", StoreCause.NO_DATABASE),
+        ("ERR bit offset is not an integer or out of range", StoreCause.OUT_OF_RANGE),
+        ("ERR no such key: BUSY", StoreCause.OTHER),
+    ],
+)
+def test_causes(answer: str, cause: StoreCause) -> None:
+    assert store_cause(error_of(answer)) is cause

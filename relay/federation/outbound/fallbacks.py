@@ -8,10 +8,11 @@ from relay.delivery.error_replies import TellSender
 from relay.federation.outbound.candidates import Candidates, Tried
 from relay.federation.outbound.outbox import Outboxes
 from relay.federation.outbound.outbox_records import OutboxFailed
+from relay.federation.outbound.post_responses import is_unlisted
 from relay.federation.outbound.transport import QueuedEnvelope, Rejected, TryAgain
 from relay.log_lines import log_routed
 from relay.mailboxes.base import MailboxFailed
-from relay.routing_rules import EXPIRED, NOT_LISTED, OFFLINE, UNKNOWN_TWIN, uses_this_relay
+from relay.routing_rules import EXPIRED, OFFLINE, UNKNOWN_TWIN, uses_this_relay
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope, destination_of, is_fail_fast, parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
@@ -100,8 +101,7 @@ class Fallbacks:
 
         One of the two relays has yet to learn of a move or a new twin, so the envelope must wait.
         """
-        _, is_unlisted, relays = refused.text.partition(NOT_LISTED)
-        may_lack_move = is_unlisted and name not in relays.split(", ")
+        may_lack_move = is_unlisted(name, refused)
         may_lack_twin = self._is_on_chain and refused.reason == "unknown"
         if not (may_lack_move or may_lack_twin) or (envelope := _read(queued)) is None:
             return False

@@ -10,6 +10,8 @@ from relay.federation.outbound.health import BreakerState, RelayHealth, read_hea
 from relay.federation.outbound.outbox_records import OutboxView
 from relay.federation.outbound.ranker import Ranker
 from relay.federation.settings import FederationSettings
+from rmb_peer.protocol.causes import MAILBOX_FULL as MAILBOX_FULL
+from rmb_peer.protocol.causes import Cause, relay_cause
 from rmb_peer.runtime.lru import Lru
 
 NAMES_COUNTED_MAX = 99
@@ -25,9 +27,6 @@ ANSWERED_MAX = 10_000
 """Maximum number of relays remembered as having accepted an envelope."""
 
 _UNKNOWN = RelayHealth()
-
-MAILBOX_FULL = "mailbox is full"
-"""The words by which a remote relay says that only one receiver is behind."""
 
 BUSY_FAILURES_MAX = 3
 """Consecutive rejections by a full mailbox, five seconds apart, up to which its relay counts as merely busy."""
@@ -157,7 +156,7 @@ class KnownRelays:
         """Return whether a relay that worked a moment ago fails only because a receiver's mailbox is full."""
         health = self._health(name)
         is_recent = 0 < health.failures <= BUSY_FAILURES_MAX and not self._paused(name)
-        return is_recent and self.has_answered(name) and MAILBOX_FULL in health.error
+        return is_recent and self.has_answered(name) and relay_cause(health.error) is Cause.MAILBOX_FULL
 
     def works(self, name: str) -> bool:
         """Return whether relay `name` is usable.

@@ -24,8 +24,6 @@ from rmb_peer.runtime.lru import Lru
 
 OpenTransport = Callable[[PartnerRelay, AddressPolicy], AbstractAsyncContextManager[RelayTransport]]
 
-_UNKNOWN_HERE = "answered 401"
-
 
 class _PartnerPolicy(AddressPolicy):
     """The policy of the transport to one relay of a partner."""
@@ -92,9 +90,9 @@ class PartnerTransport(RelayTransport):
         except TimeoutError:
             await self.close()
             return [TryAgain("cut", f"the directory changed while sending to relay {relay.name}")] * len(batch)
-        if any(isinstance(result, Rejected) and _is_unknown(relay, result) for result in results):
+        if any(isinstance(result, Rejected) and result.is_unauthorized for result in results):
             await self.close()  # the next attempt tries a link again
-            unknown = next(one.text for one in results if isinstance(one, Rejected) and _is_unknown(relay, one))
+            unknown = next(one.text for one in results if isinstance(one, Rejected) and one.is_unauthorized)
             return [TryAgain("busy", unknown.partition(": ")[2])] * len(batch)
         if allowance := allowance_in(results):
             border.note_allowance(relay.partner, "out", allowance)
@@ -121,8 +119,3 @@ class PartnerTransport(RelayTransport):
 
 def _same_place(relay: PartnerRelay, other: PartnerRelay | None) -> bool:
     return other is not None and (relay.url, relay.tls_pin) == (other.url, other.tls_pin)
-
-
-def _is_unknown(relay: PartnerRelay, result: Rejected) -> bool:
-    """Return whether the partner's relay does not know this one. It may learn of it soon, so envelopes wait."""
-    return f"{relay.name} {_UNKNOWN_HERE}" in result.text

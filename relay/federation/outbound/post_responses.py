@@ -9,7 +9,7 @@ other server.
 """
 
 from relay.federation.outbound.transport import Accepted, PostResult, Rejected, TryAgain
-from relay.routing_rules import OFFLINE, UNKNOWN_TWIN
+from relay.routing_rules import NOT_LISTED, OFFLINE, UNKNOWN_TWIN
 from rmb_peer.runtime.http_response import HttpResponse, one_line, read_date
 
 REJECTED = "remote relay rejected permanently: "
@@ -20,6 +20,7 @@ _AGAIN = {408: "timeout", 425: "busy", 429: "busy"}
 """Retryable 4xx statuses and their failure reasons (RFC 9110, 15.5.9; RFC 8470, 5.2; RFC 6585, 4)."""
 
 _TOO_LARGE = 413
+_UNAUTHORIZED = 401
 _NOT_FOUND = 404
 _UNAVAILABLE = 503
 
@@ -50,7 +51,14 @@ def _refused(status: int, body_text: str, summary: str) -> Rejected:
         return Rejected("offline", REJECTED + OFFLINE.text)
     if UNKNOWN_TWIN.text in body_text:
         return Rejected("unknown", REJECTED + summary)
-    return Rejected("too_large" if status == _TOO_LARGE else "refused", REJECTED + summary)
+    reason = "too_large" if status == _TOO_LARGE else "refused"
+    return Rejected(reason, REJECTED + summary, is_unauthorized=status == _UNAUTHORIZED)
+
+
+def is_unlisted(name: str, refused: Rejected) -> bool:
+    """Return whether relay `name` rejected an envelope because its record of the twin lists only other relays."""
+    _, found, relays = refused.text.partition(NOT_LISTED)
+    return bool(found) and name not in relays.split(", ")
 
 
 def wait_s(header: str | None, now_s: float) -> float:

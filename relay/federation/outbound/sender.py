@@ -15,7 +15,7 @@ from relay.federation.outbound.batches import Batches
 from relay.federation.outbound.certificate import SELF_SIGNED
 from relay.federation.outbound.fallbacks import Fallbacks
 from relay.federation.outbound.health import RETRY_AFTER_S_MAX, BackoffRange, BreakerState, RelayHealth
-from relay.federation.outbound.known_relays import MAILBOX_FULL, KnownRelays
+from relay.federation.outbound.known_relays import KnownRelays
 from relay.federation.outbound.outbox import START, Outboxes
 from relay.federation.outbound.outbox_records import OperatorFlags, OutboxFailed
 from relay.federation.outbound.post_transport import twin_of
@@ -30,6 +30,7 @@ from relay.federation.outbound.transport import (
     allowance_in,
 )
 from relay.federation.settings import FederationSettings
+from rmb_peer.protocol.causes import Cause
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 
@@ -71,7 +72,7 @@ _LOG = get_logger("federation")
 
 def _are_mailboxes_full(troubles: Sequence[tuple[QueuedEnvelope, TryAgain]]) -> bool:
     """Return whether each envelope has met a full mailbox, or was deferred behind one that has."""
-    full = {twin_of(queued.data) for queued, trouble in troubles if MAILBOX_FULL in trouble.text}
+    full = {twin_of(queued.data) for queued, trouble in troubles if trouble.cause is Cause.MAILBOX_FULL}
     return all(trouble.reason in ONE_DESTINATION and twin_of(queued.data) in full for queued, trouble in troubles)
 
 

@@ -5,9 +5,10 @@ link between rmb-peer relays. `transport_selection.py` selects one of them.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Protocol
 
+from rmb_peer.protocol.causes import Cause, relay_cause
 from rmb_peer.protocol.link.outcomes import Allowance
 
 
@@ -50,11 +51,13 @@ class Rejected:
         reason: a fixed label, such as "offline", "refused", "unknown" or "too_large".
         text: the error message for the requester.
         allowance: see `Accepted`.
+        is_unauthorized: whether the remote relay does not know this one. It may learn of it soon.
     """
 
     reason: str
     text: str
     allowance: Allowance | None = None
+    is_unauthorized: bool = field(default=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +73,11 @@ class TryAgain:
     reason: str
     text: str
     after_s: float = 0.0
+
+    @property
+    def cause(self) -> Cause:
+        """The cause that the remote relay gave."""
+        return relay_cause(self.text)
 
 
 PostResult = Accepted | Rejected | TryAgain

@@ -153,7 +153,7 @@ class _WithinNetwork(RelayTransport):
 
     def _kept(self, result: PostResult) -> PostResult:
         """Keep a message for a relay that does not know this one's key yet."""
-        if isinstance(result, Rejected) and result.text.startswith(f"{REJECTED}{self._name} answered 401"):
+        if isinstance(result, Rejected) and result.is_unauthorized:
             self._transport.retry_link()
             return TryAgain("busy", result.text.removeprefix(REJECTED))
         return result

@@ -14,6 +14,7 @@ from relay.store import keys
 from rmb_peer.px.node import Node
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.store.errors import StoreCause, store_cause
 
 LOOK_S = 1.0
 """Seconds that the follower waits for new log entries before it checks the registry's copy in Redis again.
@@ -83,7 +84,7 @@ class Follower:
             try:
                 await self._follow(copy, cluster)
             except RegistryUnavailable as error:
-                if error.detail != trouble and "ELSEWHERE" not in error.detail:
+                if error.detail != trouble and store_cause(error) is not StoreCause.COPY_MOVED:
                     event(_LOG, logging.WARNING, "cannot update the registry replica, retrying", reason=error.detail)
                 trouble = error.detail
                 await asyncio.sleep(RETRY_S)

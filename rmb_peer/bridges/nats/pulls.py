@@ -9,6 +9,7 @@ from typing import Any
 from nats.protocol.command import pub_cmd
 
 from rmb_peer.bridges.nats.connection import NatsConnection, NatsDenied, NatsUnavailable
+from rmb_peer.runtime.nats_causes import NatsCause, nats_cause
 from rmb_peer.transport.nats_client import Client, Denial, Raw
 
 HEARTBEAT_S = 2.0
@@ -188,8 +189,9 @@ class Pulls:
     def _on_status(self, message: Raw) -> None:
         line = message.headers.partition(b"\r\n")[0].decode(errors="replace")
         status, _, reason = line.partition(" ")[2].partition(" ")
-        is_too_large = status == "409" and "Exceeds MaxBytes" in reason
-        if is_too_large or status in ("404", "408") or reason == "Batch Completed":
+        cause = nats_cause(reason)
+        is_too_large = status == "409" and cause is NatsCause.PULL_TOO_SMALL
+        if is_too_large or status in ("404", "408") or cause is NatsCause.PULL_COMPLETE:
             if message.subject == self._reply:
                 self._messages_left = 0
                 self.has_more = is_too_large

@@ -35,6 +35,7 @@ from rmb_peer.bridges.nats.stores import free_replaced
 from rmb_peer.bridges.nats.stream import nanoseconds, stream_facts, streams_with
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.nats_causes import NatsCause, nats_cause
 from rmb_peer.transport.nats_client import Denial
 
 keep_former_names(__name__)
@@ -62,7 +63,6 @@ If the NATS user may not subscribe to it, the cache is refreshed only when it ex
 _OVERSIZED = (10054, 10097)
 """JetStream's error codes for a message and for headers that are too large."""
 
-_FULL = ("maximum bytes exceeded", "resource limits exceeded for account", "insufficient resources")
 
 _LOG = get_logger("bridge")
 
@@ -85,7 +85,7 @@ class NotStored(Exception):
     @property
     def lacks_room(self) -> bool:
         """Whether the stream, its account or its server has reached a limit on stored bytes."""
-        return str(self).endswith(_FULL)
+        return nats_cause(self) in (NatsCause.STREAM_FULL, NatsCause.STORAGE_FULL)
 
 
 class StreamPosition(NamedTuple):

@@ -11,6 +11,7 @@ from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.relay_facts import NoEcho, greet_ourselves
 from rmb_peer.commands.shared.site_registry import resolve_name
 from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.protocol.causes import Cause
 from rmb_peer.protocol.discovery import COMMANDS_COMMAND
 from rmb_peer.protocol.errors import NotAllowed, NotShared
 from rmb_peer.protocol.identity import Identity
@@ -19,7 +20,6 @@ from rmb_peer.protocol.site_names import is_full_name
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.errors import AccountDeleted, UnknownName
-from rmb_peer.registry.exclusions import DELETED
 from rmb_peer.registry.tfchain.records import chain_relays
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.direct import DirectClient
@@ -153,10 +153,11 @@ def _failed(what: str, error: CallError) -> Finding:
     if isinstance(error, RemoteError):
         return good(what, f"reachable, but returned an error: {printable(str(error))}")
     if isinstance(error, UnknownTwin):
-        return wrong(what, printable(error.text) if DELETED in error.text else "not in the registry", _SEE_PEERS)
+        text = printable(error.text) if error.cause is Cause.DELETED_TWIN else "not in the registry"
+        return wrong(what, text, _SEE_PEERS)
     if isinstance(error, NoAnswer):
         return wrong(
             what, printable(str(error)), "its gateway may be offline: ask its operator to run `rmb-peer doctor`"
         )
-    advice = _COMMON_RELAY if "self-signed certificate" in str(error) else "ask its operator to run `rmb-peer doctor`"
+    advice = _COMMON_RELAY if error.cause is Cause.UNTRUSTED_RELAY else "ask its operator to run `rmb-peer doctor`"
     return wrong(what, printable(str(error)), advice)

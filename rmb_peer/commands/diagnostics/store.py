@@ -20,6 +20,9 @@ from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues import keys
 from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable
+from rmb_peer.runtime.status_causes import (
+    rejects_writes,
+)
 from rmb_peer.store.advice import advice_if_full
 from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.errors import reason_of
@@ -114,7 +117,7 @@ def examine_server(redis: Redis, shown: str) -> Iterator[Finding]:
     else:
         yield good("store", f"{shown}, version {version or 'unknown'}")
     if (problem := StoreReader(redis).problem()) is not None:
-        if problem.startswith("refuses"):
+        if rejects_writes(problem):
             advice = advice_if_full(problem) or "free memory or disk, or grant this user write access"
             yield wrong("store", f"it {problem}", advice)
         else:

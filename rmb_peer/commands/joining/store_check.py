@@ -8,7 +8,7 @@ from rmb_peer.commands.joining.enrolment import opened
 from rmb_peer.gateway.identity.database_owner import OWN_DATABASE, read_owner
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.store.connection import ANSWER_S_MAX
-from rmb_peer.store.errors import reason_of
+from rmb_peer.store.errors import StoreCause, reason_of, store_cause
 from rmb_peer.store.url import is_embedded, public_url
 
 
@@ -50,7 +50,7 @@ async def _check_external(site: SiteDirectory, take_over: bool) -> dict[str, str
             findings = await asyncio.to_thread(lambda: list(examine_server(redis, shown)))
     except (RedisError, ValueError) as error:
         reason = reason_of(error) if isinstance(error, RedisError) else error
-        if "DB index is out of range" in str(error):
+        if store_cause(error) is StoreCause.NO_DATABASE:
             raise BadRequest(f"Redis has no database {shown}: it has fewer, or is in cluster mode") from None
         return {"store": f"{shown} could not be checked ({reason}); start or correct it, then run `rmb-peer doctor`"}
     return {one.what: f"Redis: {one.text}; {one.advice}" for one in findings if one.result != "ok"}

@@ -19,6 +19,7 @@ from rmb_peer.runtime.settings import flag_type
 from rmb_peer.runtime.signal_copies import without_copies
 from rmb_peer.runtime.tables import print_table as print_table
 from rmb_peer.store.advice import advice_if_full
+from rmb_peer.store.errors import StoreCause, store_cause
 from rmb_peer.store.replica_setting import REPLICAS_HELP, read_replicas
 from rmb_peer.store.url import public_url
 
@@ -154,7 +155,7 @@ def redis_unreachable(url: str, reason: object) -> str:
     why = printable(str(reason)).rstrip(".")
     if advice := advice_if_full(why):
         return f"cannot use Redis at {public_url(url)}: {why}. {advice.capitalize()}"
-    if "no permissions" in why.lower():
+    if store_cause(why) is StoreCause.NO_PERMISSION:
         return (
             f"cannot use Redis at {public_url(url)}: {why}. This login lacks a right: run the command as the gateway's "
             "user, without an application's login in RMB_REDIS or --redis"

@@ -10,12 +10,14 @@ import os
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Hashable
+from typing import Self
 
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.endpoint.sealing.keyring import Contact, Keyring
 from rmb_peer.protocol.address import Address
+from rmb_peer.protocol.causes import Cause, relay_cause
 from rmb_peer.protocol.envelope import FAIL_FAST, Envelope
 from rmb_peer.protocol.errors import InvalidSignature, RmbError
 from rmb_peer.protocol.forgery import safe_uid
@@ -65,6 +67,18 @@ Exchange = Callable[[Envelope, float], Awaitable[Arrival]]
 """A function that sends a request and returns its response or error, with a timeout in seconds."""
 
 
+class PrekeyFailure(str):
+    """The text of a failed prekey request, with its cause."""
+
+    __slots__ = ("cause",)
+    cause: Cause
+
+    def __new__(cls, text: str = "", cause: Cause = Cause.OTHER) -> Self:
+        failure = super().__new__(cls, text)
+        failure.cause = cause
+        return failure
+
+
 class Negotiation:
     """An endpoint's prekey exchange: requests missing keys from peers and serves their requests.
 
@@ -88,7 +102,7 @@ class Negotiation:
         `exchange` sends a request and returns its response. `connected` is set while a relay is connected.
         """
         self.keyring = keyring
-        self.held: dict[Address, list[tuple[Callable[[str], None], int | None]]] = {}
+        self.held: dict[Address, list[tuple[Callable[[PrekeyFailure], None], int | None]]] = {}
         self.locked: dict[Hashable, deque[Arrival]] = {}
         self._exchange = exchange
         self._connected = connected
@@ -114,7 +128,7 @@ class Negotiation:
                 return Answer(key, lifetime_s=LIFETIME_S)
         raise ErrorAnswer(404, "no such epoch is known here")
 
-    def ask_prekey(self, contact: Contact, then: Callable[[str], None], answer_bytes: int | None) -> None:
+    def ask_prekey(self, contact: Contact, then: Callable[[PrekeyFailure], None], answer_bytes: int | None) -> None:
         """Request a peer's prekey (its daily format 2 public key), and call `then` when the request ends.
 
         A request that is already in flight is reused. Callbacks for the same peer run in the order in which they were
@@ -132,9 +146,11 @@ class Negotiation:
         self.held[contact.address].append((then, answer_bytes if has_capacity else None))
         if not has_capacity:
             steps, self.held[contact.address] = self.held[contact.address], []
-            self._release(contact.address.twin, steps, "too many messages are waiting for a prekey")
+            self._release(contact.address.twin, steps, PrekeyFailure("too many messages are waiting for a prekey"))
 
-    def _release(self, twin: int, steps: list[tuple[Callable[[str], None], int | None]], trouble: str) -> None:
+    def _release(
+        self, twin: int, steps: list[tuple[Callable[[PrekeyFailure], None], int | None]], trouble: PrekeyFailure
+    ) -> None:
         for step, answer_bytes in steps:
             if answer_bytes is not None:
                 self._held_limit.leave(answer_bytes, sender=twin)
@@ -147,13 +163,14 @@ class Negotiation:
         try:
             answer = await self._request(contact.address, b"", FAIL_FAST)
         except RmbError as error:
-            trouble = str(error)
+            trouble = PrekeyFailure(str(error), error.cause)
         else:
             answered = answer.epoch is not None
-            trouble = answer.envelope.error.message
+            text = answer.envelope.error.message
+            trouble = PrekeyFailure(text, Cause.OTHER if answer.source.twin else relay_cause(text))
             refused = answer.source == contact.address and answer.envelope.error.code == InvalidSignature.code
             if refused and not answered:
-                trouble = "it supports only format 1"
+                trouble = PrekeyFailure("it supports only format 1")
                 self.keyring.lift_pin(contact, int(time.time()))
         suspicious = contact.in_doubt and not answered
         self.keyring.asked(contact, int(time.time()), answered=answered)

@@ -25,6 +25,7 @@ from rmb_peer.registry.persistent_cache import Call
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.problems import Problem, Severity
 from rmb_peer.runtime.tasks import TaskGroup
+from rmb_peer.store.errors import StoreCause, store_cause
 
 LOOK_S = 5.0
 """Seconds between attempts to save new prekeys in Redis and to publish them in the registry.
@@ -176,7 +177,8 @@ class PrekeyStore:
             pins = await self._call("HGETALL", FORMAT_PINS)
         except _FAILURES as error:
             self._warn(error)
-            return isinstance(error, NoPermissionError) or "WRONGTYPE" in str(error)  # a retry cannot fix these
+            # A retry cannot fix these.
+            return isinstance(error, NoPermissionError) or store_cause(error) is StoreCause.WRONG_TYPE
         for name, value in zip(pins[::2], pins[1::2], strict=True):
             self._keyring.pins.restore(name, value)
         return True

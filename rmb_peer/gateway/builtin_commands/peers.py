@@ -11,6 +11,7 @@ import orjson
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import TOO_MANY, Endpoint
+from rmb_peer.protocol.causes import Cause
 from rmb_peer.protocol.discovery import (
     LOOKUP_S_MAX,
     PEERS_COMMAND,
@@ -22,8 +23,7 @@ from rmb_peer.protocol.discovery import (
     read_query,
 )
 from rmb_peer.protocol.envelope import FAIL_FAST
-from rmb_peer.protocol.errors import BadRequest, NoAnswer, NotAllowed, RefusedByRelay, RmbError, UnknownBuiltin
-from rmb_peer.protocol.names import OFFLINE
+from rmb_peer.protocol.errors import BadRequest, NoAnswer, NotAllowed, RmbError, UnknownBuiltin
 from rmb_peer.registry.base import Registry, RegistryUnavailable
 from rmb_peer.registry.exclusions import DELETED
 from rmb_peer.registry.group_members import GroupMembers
@@ -157,8 +157,7 @@ class Peers:
 
 def is_offline(error: RmbError) -> bool:
     """Return whether a relay has rejected a `fail-fast` request because its destination is not connected."""
-    is_of_relay = error.from_relay if isinstance(error, ErrorAnswer) else isinstance(error, RefusedByRelay)
-    return is_of_relay and OFFLINE in str(error)
+    return error.cause is Cause.OFFLINE
 
 
 def _since_ms(began_s: float) -> float:

@@ -2,8 +2,9 @@
 
 import re
 
-from rmb_peer.queues.no_worker import NO_WORKER, is_without_worker
-from rmb_peer.runtime.error_text import clock_hint, without_wire_prefix
+from rmb_peer.protocol.causes import Cause, site_cause
+from rmb_peer.queues.no_worker import NO_WORKER
+from rmb_peer.runtime.error_text import clock_hint, with_run_warning, without_wire_prefix
 from rmb_peer.runtime.printable import printable
 from rmb_peer.sdk.errors import CallError, NoAnswer, NotTaken, RelayError, RemoteError, StoreUnavailable
 
@@ -22,15 +23,6 @@ _BY_CODE = {
     504: (504, _TIMEOUT),
 }
 _ASK_OPERATOR = "The other site's operator finds the cause in the log of the service or gateway."
-_MAY_HAVE_RUN = "The request may have run."
-
-_LIMIT_OF_RESPONSE = re.compile(
-    r"open event streams|open streams here|too many open streams|request it as a stream|beyond its credit"
-    r"|service's (part|answer)|a part of \d+ bytes"
-)
-"""Identifies an error 413 or 429 that follows the request's run. Earlier releases send more of these."""
-
-_NOT_SENT = re.compile(r"destination offline|was not (sent|run)|expired before the service took it")
 _RETRY_ADVICE = re.compile(r"[:;] [^:;]*(try again|call again|close one|request it as a stream).*")
 
 
@@ -48,8 +40,7 @@ class ProxyError(Exception):
     def __init__(self, status: int, text: str, code: int | None = None, *, not_sent: bool = False) -> None:
         self.status = status
         self.may_have_run = status in (502, 504) and not not_sent
-        says_so = "may have run" in text or "has run" in text
-        self.text = printable(f"{text} {_MAY_HAVE_RUN}" if self.may_have_run and not says_so else text)
+        self.text = printable(with_run_warning(text) if self.may_have_run else text)
         self.code = "proxy" if code is None else str(code)
         super().__init__(self.text)
 
@@ -82,10 +73,10 @@ def failed_call(error: CallError, timeout_s: float = 0, *, not_sent: bool = Fals
     elif isinstance(error, NoAnswer):
         status = 504
         advice = _TIMEOUT
-    elif isinstance(error, RemoteError) and error.code in (413, 429) and _LIMIT_OF_RESPONSE.search(text):
+    elif error.cause is Cause.RESPONSE_LIMIT:
         status = 502
         advice = _ASK_OPERATOR
-    elif is_without_worker(error.code, error.text):  # clients take 404 for a missing resource
+    elif error.cause is Cause.NO_WORKER:  # clients take 404 for a missing resource
         status = 503
         advice = f"{_BY_CODE[NO_WORKER][1]} With --wait-for-service, clients wait for a stopped service."
     elif error.code in _BY_CODE:
@@ -99,16 +90,16 @@ def failed_call(error: CallError, timeout_s: float = 0, *, not_sent: bool = Fals
     else:
         status = 502
         advice = "Run `rmb-peer doctor`."
-    not_sent |= status < 500 or isinstance(error, NotTaken) or _NOT_SENT.search(text) is not None
+    not_sent |= status < 500 or not error.may_have_run
     cause = text if not_sent else _RETRY_ADVICE.sub("", text)
-    hint = clock_hint(text, error.seconds, timeout_s)
+    hint = clock_hint(text, error.seconds, timeout_s) if error.cause is Cause.EXPIRED else ""
     return ProxyError(status, f"{cause}{hint}." if hint else f"{cause}. {advice}", error.code, not_sent=not_sent)
 
 
 def failed_connection(code: int, text: str) -> ProxyError:
     """Return the error response for a connection that was reset."""
     status, advice = _BY_CODE[code] if code in (400, 403, 429, 504) else (502, _ASK_OPERATOR)
-    return ProxyError(status, f"{text.rstrip('.')}. {advice}", code, not_sent=_NOT_SENT.search(text) is not None)
+    return ProxyError(status, f"{text.rstrip('.')}. {advice}", code, not_sent=not site_cause(code, text).may_have_run)
 
 
 def redis_failed(error: StoreUnavailable, *, not_sent: bool = False) -> ProxyError:

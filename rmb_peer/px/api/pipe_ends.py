@@ -35,6 +35,7 @@ class _End:
     def __init__(self, way: str) -> None:
         self.path = None if way == "-" else Path(way)
         self.problem = ""
+        self._lacks_reader = False
         self._file = -1
 
     def close(self) -> None:
@@ -203,7 +204,7 @@ class Output(_End):
 
     def has_failed(self) -> bool:
         """Return whether writes fail. It is normal for a pipe to have no reader for a while."""
-        return bool(self.problem) and _NO_READER not in self.problem
+        return bool(self.problem) and not self._lacks_reader
 
     def _advance(self, deadline_s: float) -> None:
         if self._is_end_unchecked:
@@ -265,7 +266,8 @@ class Output(_End):
         self.close()
 
     def _fail(self, error: OSError) -> None:
-        reason = _NO_READER if error.errno in (errno.EPIPE, errno.ENXIO) else error.strerror
+        self._lacks_reader = error.errno in (errno.EPIPE, errno.ENXIO)
+        reason = _NO_READER if self._lacks_reader else error.strerror
         if self.path is None:
             self._report(f'cannot write to standard output ({reason}); restart the member, or set log.out to "file:…"')
             return

@@ -1,8 +1,10 @@
 """The HTTP status for each failed call."""
 
+from functools import partial
+
 import pytest
 
-from rmb_peer.http.proxy.errors import failed_call
+from rmb_peer.http.proxy.errors import failed_call, failed_connection
 from rmb_peer.sdk.errors import NotTaken, call_error
 
 
@@ -62,3 +64,24 @@ def test_a_request_that_has_not_run_may_be_repeated(cause):
 def test_a_request_that_expires_at_once_points_to_the_clocks(source, seconds):
     error = failed_call(call_error(source, 0, "message has expired", 7, seconds), 60)
     assert ("check the clocks" in error.text) is (seconds < 1)
+
+
+@pytest.mark.parametrize("code", [102, 404, 413, 429, 500, 502, 503])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "order saved; the e-mail was not sent",
+        "order saved; the request was not sent",
+        "destination offline",
+        "no worker has this number",
+        "the voucher has expired",
+        "the printer has run out of paper",
+        "the account is beyond its credit",
+        "request expired before the service took it; last error: order saved",
+    ],
+)
+def test_the_words_of_a_service_decide_nothing(code, text):
+    for fail in (lambda said: failed_call(call_error("7", code, said, 7, 0), 60), partial(failed_connection, code)):
+        error, neutral = fail(text), fail("NEUTRAL")
+        assert (error.status, error.headers()) == (neutral.status, neutral.headers())
+        assert error.text == neutral.text.replace("NEUTRAL", text)
