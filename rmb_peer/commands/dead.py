@@ -61,7 +61,7 @@ examples:
 A dead letter is a local program's request or response, a received message that its list could not accept, work
 that no worker could finish, or a corrupt record of the gateway. Those of durable messages get the room that these
 messages had (--durable-bytes-max of the gateway). Of the others the newest 10,000 are kept; see also --dead-age and
---dead-bytes. When a limit is near or has dropped letters, the site is not healthy until you acknowledge that.
+--dead-bytes. `status` lists failed durable messages, near limits and dropped letters until you acknowledge them.
 
 retry atomically moves a dead letter back to its source or target list. A request gets a new id, and its `now` and
 `exp` still apply. A message from another gateway that could not be verified cannot be retried: its
@@ -88,7 +88,7 @@ def build_parser() -> argparse.ArgumentParser:
         ("show", "show a dead letter with its content"),
         ("retry", "requeue dead letters"),
         ("purge", "delete dead letters"),
-        ("acknowledge", "end the warnings about dropped dead letters and nearly reached limits"),
+        ("acknowledge", "end the reports of failed durable messages, dropped letters, near limits and lost data"),
     ):
         action = add_action(actions, name, text, _EPILOG)
         if name == "show":
@@ -226,14 +226,31 @@ def _purge(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
 
 def _acknowledge(store: "StoreReader", arguments: argparse.Namespace) -> int:
+    from rmb_peer.inspection.health import rollback_mark
+    from rmb_peer.queues.dead_totals import FAILED_FIELD, ROLLBACK_FIELD
+
     totals = store.dead_totals()
-    store.dead.acknowledge(fields := totals.acknowledgement())
+    fields: dict[str, int | str] = {**totals.acknowledgement()}
+    failed, latest = store.dead.durable_after(totals.text(FAILED_FIELD))
+    if failed:
+        fields[FAILED_FIELD] = latest
+    if (mark := rollback_mark(store.gateway_state()["live"])) and mark != totals.text(ROLLBACK_FIELD):
+        fields[ROLLBACK_FIELD] = mark
+    store.dead.acknowledge(fields)
     if arguments.json:
-        print_json({"dropped": totals.unacknowledged(), "near_limits": totals.near_limits()})
+        print_json(
+            {
+                "dropped": totals.unacknowledged(),
+                "near_limits": totals.near_limits(),
+                "failed": failed,
+                "rollback": ROLLBACK_FIELD in fields,
+            }
+        )
     else:
         dropped = sum(totals.unacknowledged().values())
         near = len(totals.near_limits())
-        print(f"acknowledged: {dropped} dropped, {near} of the limits nearly reached")
+        rollback = ", and that Redis lost data" if ROLLBACK_FIELD in fields else ""
+        print(f"acknowledged: {dropped} dropped, {near} of the limits nearly reached, {failed} failed{rollback}")
     return EXIT_OK if not fields or is_confirmed(PROG, store, arguments.redis) else EXIT_FAILED
 
 

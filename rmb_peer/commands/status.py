@@ -35,8 +35,8 @@ examples:
 
 The gateway publishes its state every five seconds, and when a relay connects or disconnects. State that is older
 than fifteen seconds is reported as stale.
-A site is healthy if it has no problem, such as a message that has waited 30 s. A restart does not help a stopped
-service or an offline destination, so such problems change the exit code only with --check.
+A site is healthy if it has at most warnings. A restart does not help a stopped service or an offline
+destination, so messages that are near their deadline change the exit code only with --check.
 For an end-to-end delivery check, see /readyz of --http.
 
 --json: healthy, problems (code, severity, cause, remedy; also what, text, advice, stops_delivery),

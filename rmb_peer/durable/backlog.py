@@ -20,6 +20,17 @@ end
 return { page[1], rows }
 """
 
+_DEADLINES = """
+local page = redis.call("SSCAN", KEYS[1], ARGV[1], "COUNT", 500)
+local rows = ARGV[1] == "0" and redis.call("ZRANGE", KEYS[2], 0, 499, "WITHSCORES") or {}
+for _, name in ipairs(page[2]) do
+  local oldest = redis.call("ZRANGE", ARGV[2] .. name, 0, 0)[1]
+  local deadline = oldest and redis.call("ZSCORE", KEYS[2], oldest)
+  if deadline then table.insert(rows, oldest); table.insert(rows, deadline) end
+end
+return { page[1], rows }
+"""
+
 
 class Backlog(NamedTuple):
     """The messages that wait for one destination.
@@ -80,6 +91,22 @@ async def read_backlog(call: Call) -> list[Backlog]:
             one = older._replace(messages=messages, size_bytes=size_bytes, error=older.error or one.error)
         merged[one.destination] = one
     return list(merged.values())
+
+
+async def read_lifetimes(call: Call) -> dict[int | str, list[tuple[float, float]]]:
+    """Return, by destination, the Unix times at which messages were accepted and expire.
+
+    It reads the oldest message of each queue, and the 500 messages that expire first.
+    """
+    found: dict[int | str, list[tuple[float, float]]] = {}
+    cursor = 0
+    while True:
+        cursor, rows = await call("EVAL", _DEADLINES, 2, keys.DESTINATIONS, keys.DEADLINES, cursor, keys.QUEUE_PREFIX)
+        for message, deadline_s in zip(map(MessageId.parse, rows[::2]), map(float, rows[1::2]), strict=True):
+            if deadline_s != keys.WITHDRAWN_SCORE:
+                found.setdefault(_destination(message), []).append((message.accepted_s, deadline_s))
+        if not int(cursor):
+            return found
 
 
 async def find_ids(call: Call, uid: str) -> list[MessageId]:

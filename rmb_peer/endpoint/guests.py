@@ -13,7 +13,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.token_bucket import Bucket, Rate
 
 REJECTED_MAX = 5
-REJECTED_S = 3600.0
+REJECTED_S = 600.0
 """The number of rejected calls that the status shows, and the seconds for which it shows each."""
 
 _PROBE = "rmb.version"

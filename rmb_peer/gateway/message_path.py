@@ -169,7 +169,9 @@ class MessagePath:
         self.features = [
             Feature(run=partial(self.cancellations.before, outbound.run), stops_first=True),
             Feature(run=durable.run, stops_first=True),
-            Feature(run=self.inbound.run, status=lambda: {"unserved": list(waiting.unserved())}),
+            Feature(
+                run=self.inbound.run, status=lambda: {"unserved": list(waiting.unserved()), "serving": waiting.serving}
+            ),
             Feature(load=self.cancel_command.load, run=self.cancellations.run),
             Feature(load=streams.resume, metrics=streams.metrics),
             Feature(run=endpoint.run),

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from redis.exceptions import ResponseError
@@ -81,8 +82,20 @@ class DeadStream:
         """Delete letters, and return the ids of those that still existed."""
         return [one.decode() for one in self._remove("", ids)[2:]]
 
-    def acknowledge(self, fields: Mapping[str, int]) -> None:
-        """Store a `DeadTotals.acknowledgement`."""
+    def durable_after(self, entry: str) -> tuple[int, str]:
+        """Return the number of indexed letters of durable messages after the id `entry`, and the newest one's id."""
+        after = "".join(chr(64 + len(part)) + part for part in entry.split("-"))  # `sortable` in `dead_index.lua`
+        count = 0
+        newest = b""
+        with suppress(ResponseError):  # the key is not a sorted set; the gateway logs that
+            for group in "dr":
+                count += self._redis.zlexcount(keys.DEAD_INDEX, f"({group}{after}!", f"({group}~")
+                for member in self._redis.zrevrangebylex(keys.DEAD_INDEX, f"({group}~", f"({group}", 0, 1):
+                    newest = max(newest, member[1:])
+        return count, b"-".join(re.findall(rb"\d+", newest)[:2]).decode()
+
+    def acknowledge(self, fields: Mapping[str, int | str]) -> None:
+        """Store fields of the totals that say what the operator has seen."""
         if fields:
             self._redis.eval(_SET, 2, keys.DEAD_TOTALS, keys.PROBE, *(word for one in fields.items() for word in one))
 

@@ -22,6 +22,15 @@ def reason_text(error: str | None) -> str:
     return without_wire_prefix(error) if error else "no error so far"
 
 
+def failure_text(message: Mapping[str, object], reason: str, names: Mapping[int, str]) -> str:
+    """Describe a dead letter by its reason, and by the command and destination that its JSON content has."""
+    command = repr(message["cmd"]) if "cmd" in message else "a message"
+    match message.get("dst"):
+        case [int() | str() as destination] | (int() | str() as destination):
+            command += f" for {site_text(destination, names)}"
+    return f"{command[:200]} ({without_wire_prefix(reason)[:300]})"
+
+
 def position_text(message: WaitingMessage, names: Mapping[int, str]) -> str:
     """Describe where a message waits, and why."""
     behind = f", behind {message.ahead} earlier" if message.ahead else ""

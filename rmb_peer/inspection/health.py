@@ -7,9 +7,8 @@ of a component needs no rule: the component yields it; see `StatusCollector.prob
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from rmb_peer.inspection.durable_messages import queue_label
-from rmb_peer.inspection.store_reader import DurableQueue, Queue
-from rmb_peer.queues import keys
+from rmb_peer.inspection.store_reader import Queue
+from rmb_peer.inspection.waiting_work import stuck_queues
 from rmb_peer.queues.dead_totals import CAUSES, LIMITS
 from rmb_peer.runtime.durations import span_text
 from rmb_peer.runtime.problems import Problem, Severity
@@ -20,12 +19,6 @@ from rmb_peer.runtime.status_causes import (
 from rmb_peer.store.advice import NOT_PERSISTENT, PERSISTENCE_ADVICE, advice_if_full
 from rmb_peer.store.handover import member_problems
 from rmb_peer.store.lease_members import Member
-
-STUCK_S = 25.0
-"""Seconds after which a waiting message is a problem. Ages are rounded, so this reports all that have waited 30 s."""
-
-LISTED_MAX = 10
-"""Number of queues with old messages that are reported one by one."""
 
 _COMPONENTS = {
     "clock": "gateway clock",
@@ -116,15 +109,18 @@ def gateway_problems(
     if live.get("state") == "stopping":
         yield Problem("gateway_stopping", Severity.ERROR, "The gateway is stopping", "start it again once it has ended")
     members = [Member(**gateway) for gateway in live.get("gateways", ())]
-    yield from (Problem("standby_unreliable", Severity.ERROR, *texts) for texts in member_problems(members, "gateway"))
+    yield from (
+        Problem("standby_unreliable", Severity.WARNING, *texts) for texts in member_problems(members, "gateway")
+    )
     if live.get("persistence", {}).get("durable_at_risk"):
-        yield Problem("disk_not_persistent", Severity.ERROR, f"Redis {NOT_PERSISTENT}", PERSISTENCE_ADVICE)
+        yield Problem("disk_not_persistent", Severity.WARNING, f"Redis {NOT_PERSISTENT}", PERSISTENCE_ADVICE)
     if store_problem or live.get("store_trouble"):
         text = f"Redis {store_problem or 'failed: ' + str(live['store_trouble'])}"
         advice = advice_if_full(text) or "see the requirements in docs/operations/redis.md"
         yield Problem("store_unsuitable" if store_problem else "store_failing", Severity.ERROR, text, advice)
     yield from _published_problems(live)
-    yield from stuck_queues(queues)
+    has_relay = any(relay.get("connected") for relay in _objects(live.get("relays")))
+    yield from stuck_queues(queues, live.get("serving") or (), has_relay=has_relay)
 
 
 def _published_problems(live: Mapping[str, Any]) -> Iterator[Problem]:
@@ -149,7 +145,7 @@ def _published_problems(live: Mapping[str, Any]) -> Iterator[Problem]:
         text = f"A `deny` rule names {word}, but the network has no such group, so it denies nobody"
         yield Problem(
             "deny_group_unknown",
-            Severity.ERROR,
+            Severity.WARNING,
             text,
             "correct the name, and reload the gateway: `rmb-relay group list` has the groups",
         )
@@ -176,29 +172,32 @@ def _published_problems(live: Mapping[str, Any]) -> Iterator[Problem]:
     if problem := live.get("registry_problem"):
         yield Problem(
             "registry_unavailable",
-            Severity.ERROR,
+            Severity.WARNING,
             f"The registry is unavailable: {problem}",
             rejoin or "check the relay that hosts it",
         )
     if problem := live.get("relays_problem"):
         advice = "until then, other sites reach this one through the relays that its record lists"
         yield Problem(
-            "relays_not_followed", Severity.ERROR, f"This site does not follow its network's relays: {problem}", advice
+            "relays_not_followed",
+            Severity.WARNING,
+            f"This site does not follow its network's relays: {problem}",
+            advice,
         )
-    if rollbacks := live.get("store_rollbacks"):
-        text = f"Redis was flushed or rolled back to an earlier state ({rollbacks} since the start)"
-        yield Problem(
-            "data_rolled_back",
-            Severity.ERROR,
-            text,
-            "the gateway's log says when; messages of that time may be lost or duplicated",
-        )
+    if rollback_mark(live) not in (None, live.get("acknowledged_rollback")):
+        text = f"Redis was flushed or rolled back to an earlier state ({live['store_rollbacks']} since the start)"
+        advice = "messages may be lost or duplicated; the gateway's log says when. Then run `rmb-peer dead acknowledge`"
+        yield Problem("data_rolled_back", Severity.ERROR, text, advice)
+    if failed := live.get("failed_durable"):
+        text = f"Failed durable messages: {failed['count']}. The latest: {failed['latest']}"
+        advice = "see `rmb-peer dead list`, and remove the cause; then run `dead retry`, `purge` or `acknowledge`"
+        yield Problem("durable_failed", Severity.WARNING, text, advice)
     for command in live.get("unserved") or ():
         text = f"Requests for {command!r} keep ending before a worker takes them"
-        yield Problem("service_too_slow", Severity.ERROR, text, "start the service, or give it more workers")
+        yield Problem("service_too_slow", Severity.ERROR, text, "start the service, or give it more workers", command)
     yield from _dead_letter_problems(live.get("dead_letters") or {})
     relays = _objects(live.get("relays"))
-    severity = Severity.ERROR if any(relay.get("connected") for relay in relays) else Severity.CRITICAL
+    severity = Severity.WARNING if any(relay.get("connected") for relay in relays) else Severity.CRITICAL
     for relay in relays:
         if not relay.get("connected"):
             why = (relay.get("last_error") or {}).get("text", "it has not responded yet")
@@ -219,6 +218,11 @@ def _published_problems(live: Mapping[str, Any]) -> Iterator[Problem]:
                 yield Problem("order_blocked", Severity.ERROR, text, "check the program that reads it")
 
 
+def rollback_mark(live: Mapping[str, Any]) -> str | None:
+    """Return a text that identifies the latest data loss that a gateway has published, if any."""
+    return f"{live.get('started_at_s')} {live['store_rollbacks']}" if live.get("store_rollbacks") else None
+
+
 def _advice_if_unknown(live: Mapping[str, Any]) -> str | None:
     """Return what to do if a site is cut off because its network does not know it."""
     relays = _objects(live.get("relays"))
@@ -236,7 +240,7 @@ def _advice_if_unknown(live: Mapping[str, Any]) -> str | None:
 def _network_problems(network: Mapping[str, Any], unread_advice: str) -> Iterator[Problem]:
     if mismatch := network.get("name_mismatch"):
         text, _, advice = str(mismatch).partition(": ")
-        yield Problem("name_ignored", Severity.ERROR, f"The setting `name` is ignored: {text}", advice)
+        yield Problem("name_ignored", Severity.WARNING, f"The setting `name` is ignored: {text}", advice)
     if network.get("other_recovery_key"):
         text = "The network key has endorsed a second recovery key, so someone else may hold the network key"
         yield Problem(
@@ -247,12 +251,12 @@ def _network_problems(network: Mapping[str, Any], unread_advice: str) -> Iterato
         )
     if network.get("replacing_key"):
         text = "The network has a new signing key, but this site has not read the new directory yet"
-        yield Problem("directory_key_replaced", Severity.ERROR, text, unread_advice)
+        yield Problem("directory_key_replaced", Severity.WARNING, text, unread_advice)
     if network.get("overdue"):
         age_s = network.get("confirmed_s_ago")
         when = "yet" if age_s is None else f"for {span_text(age_s)}"
         text = f"No relay has confirmed the network's directory {when}, so removals may be missing here"
-        yield Problem("directory_overdue", Severity.ERROR, text, unread_advice)
+        yield Problem("directory_overdue", Severity.WARNING, text, unread_advice)
 
 
 def _connection_problems(connections: Mapping[str, Any]) -> Iterator[Problem]:
@@ -260,19 +264,19 @@ def _connection_problems(connections: Mapping[str, Any]) -> Iterator[Problem]:
         text = f"The gateway has no local socket ({problem}), so connections use the slower Redis lists"
         yield Problem(
             "connections_without_socket",
-            Severity.ERROR,
+            Severity.WARNING,
             text,
             "let the gateway listen on a Unix socket, and restart it",
         )
     if connections.get("is_socket_full"):
         text = "Local programs hold half of the gateway's open files, so further ones use the slower Redis lists"
         advice = "raise the gateway's limit of open files (`ulimit -n`), and restart it"
-        yield Problem("connections_without_socket", Severity.ERROR, text, advice)
+        yield Problem("connections_without_socket", Severity.WARNING, text, advice)
     if connections.get("is_dropping"):
         text = f"Frames of connections are being dropped ({connections.get('dropped')} since the start)"
         yield Problem(
             "connections_dropping",
-            Severity.ERROR,
+            Severity.WARNING,
             text,
             "they are sent again; check Redis, the relays and the programs at both ends",
         )
@@ -282,7 +286,8 @@ def _dead_letter_problems(summary: Mapping[str, Any]) -> Iterator[Problem]:
     if dropped := summary.get("unacknowledged"):
         causes = "; ".join(f"{count} {CAUSES[cause]}" for cause, count in dropped.items())
         advice = "retry or purge the others, or raise the limit; then run `rmb-peer dead acknowledge`"
-        yield Problem("dead_letters_dropped", Severity.ERROR, f"Dead letters were dropped: {causes}", advice)
+        severity = Severity.WARNING if set(dropped) == {"twin-quota"} else Severity.ERROR  # any twin can cause that
+        yield Problem("dead_letters_dropped", severity, f"Dead letters were dropped: {causes}", advice)
     for limit in summary.get("near_limits", ()):
         percent = summary["used_percent"][limit]
         if limit == "copies":  # a site whose services never respond is always there
@@ -292,41 +297,7 @@ def _dead_letter_problems(summary: Mapping[str, Any]) -> Iterator[Problem]:
         else:
             text = f"Dead letters use {percent} % of {LIMITS[limit]}; above it the oldest are deleted"
             advice = "retry or purge them, or accept that with `rmb-peer dead acknowledge`"
-            yield Problem("dead_letters_near_limit", Severity.ERROR, text, advice)
-
-
-def stuck_queues(queues: Iterable[Queue]) -> list[Problem]:
-    """Return a problem for each queue whose oldest message has waited too long, the oldest first."""
-    old = sorted((one for one in queues if (one.oldest_s or 0) >= STUCK_S), key=lambda one: -(one.oldest_s or 0))
-    found = [problem for problem in map(_stuck, old) if problem is not None]
-    if (more := len(found) - LISTED_MAX) > 0:
-        found[LISTED_MAX:] = [
-            Problem("queues_stuck", Severity.ERROR, f"Old messages wait in {more} more queues", "see `rmb-peer queues`")
-        ]
-    return found
-
-
-def _stuck(queue: Queue) -> Problem | None:
-    waiting = f"{queue.entries} waiting, the oldest for {span_text(queue.oldest_s)}"
-    if isinstance(queue, DurableQueue):
-        text = f"Durable messages for {queue_label(queue.site, queue.twin)}: {waiting} ({queue.reason})"
-        return Problem(
-            "durable_stuck",
-            Severity.ERROR,
-            text,
-            "remove that cause before their `keep` ends, or see `rmb-peer cancel`",
-        )
-    if queue.what == "service":
-        text = f"Requests for {queue.name.removeprefix(keys.COMMAND_PREFIX)!r}: {waiting}"
-        return Problem("service_stuck", Severity.ERROR, text, "start the service, or give it more workers")
-    if queue.name == keys.OUTBOX:
-        return Problem(
-            "outbox_stuck",
-            Severity.ERROR,
-            f"Messages that no relay has acknowledged: {waiting}",
-            "see the gateway's log",
-        )
-    return None
+            yield Problem("dead_letters_near_limit", Severity.WARNING, text, advice)
 
 
 def _objects(value: object) -> list[dict[str, Any]]:

@@ -4,6 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import islice
 
 from redis.exceptions import ResponseError
 
@@ -14,6 +15,9 @@ from rmb_peer.queues.program_side import UnreadableRequest, read_request
 
 _PAGE = 16
 """Requests per Redis command. Each may be a large message."""
+
+SAMPLE_MAX = 1000
+"""Number of retries that a health check reads."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +30,7 @@ class WaitingRetry:
     sent_s: int
     due_s: float
     reason: str
+    expires_s: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,19 +52,29 @@ def waiting_retries(store: StoreReader) -> Iterator[WaitingRetry]:
             continue
         reason = request.last_error if pause.is_given_back else "its worker ended without finishing it"
         uid = request.return_to.reference
-        yield WaitingRetry(uid, request.command, request.attempt, request.timestamp_s, due_s, reason or "no reason")
+        yield WaitingRetry(
+            uid,
+            request.command,
+            request.attempt,
+            request.timestamp_s,
+            due_s,
+            reason or "no reason",
+            request.timestamp_s + request.expiration_s,
+        )
 
 
-def retry_queues(store: StoreReader) -> list[RetryQueue]:
-    """Return a summary for each command that has waiting retries."""
+def retry_queues(store: StoreReader, count_max: int | None = None) -> list[RetryQueue]:
+    """Return a summary for each command that has waiting retries, of which it reads at most `count_max`."""
     by_command = defaultdict(set)  # a scan can repeat a member
-    for retry in waiting_retries(store):
+    for retry in islice(waiting_retries(store), count_max):
         by_command[retry.command].add(retry)
     found = []
+    now_s = store.now_s()
     for command, retries in sorted(by_command.items()):
         first = min(retries, key=lambda retry: retry.due_s)
-        age_s = max(0.0, round(store.now_s() - min(retry.sent_s for retry in retries), 1))
-        found.append(RetryQueue(keys.command_list(command), "retries", len(retries), age_s, first.due_s, first.reason))
+        age_s = max(0.0, round(now_s - min(retry.sent_s for retry in retries), 1))
+        queue = RetryQueue(keys.command_list(command), "retries", len(retries), age_s, first.due_s, first.reason)
+        found.append(queue.with_lifetimes([(retry.sent_s, retry.expires_s) for retry in retries], now_s))
     return found
 
 

@@ -6,21 +6,22 @@ The gateway need not be running. Any value read may be corrupt.
 import time
 from collections.abc import Coroutine, Iterator, Sequence
 from dataclasses import asdict, dataclass, field, replace
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
 from redis import Redis
 from redis.exceptions import ResponseError
 
 from rmb_peer.durable import keys as durable_keys
-from rmb_peer.durable.backlog import Backlog, WaitingMessage, find_message, read_backlog
+from rmb_peer.durable.backlog import Backlog, WaitingMessage, find_message, read_backlog, read_lifetimes
 from rmb_peer.inspection.dead_stream import NO_TARGET, DeadStream
-from rmb_peer.inspection.durable_messages import reason_text, site_text
+from rmb_peer.inspection.durable_messages import failure_text, reason_text, site_text
 from rmb_peer.inspection.persistence import read_persistence
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.ids import request_uid
+from rmb_peer.protocol.lifetime import LIFETIME_S_DEFAULT
 from rmb_peer.protocol.site_names import is_site_label
 from rmb_peer.queues import json_fields, keys, lenient_json
-from rmb_peer.queues.dead_totals import DeadTotals, read_totals
+from rmb_peer.queues.dead_totals import FAILED_FIELD, ROLLBACK_FIELD, DeadTotals, read_totals
 from rmb_peer.runtime.durations import span_text as span_text
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.status_causes import (
@@ -139,12 +140,22 @@ class Queue:
         what: its role: "service", "answers", "outbox" and so on.
         entries: the number of entries.
         oldest_s: the age of the oldest entry, if known.
+        left_s: the time until the earliest known deadline.
+        used_ratio: the largest known share of an entry's lifetime that has passed.
     """
 
     name: str
     what: str
     entries: int
     oldest_s: float | None = None
+    left_s: float | None = field(default=None, kw_only=True)
+    used_ratio: float | None = field(default=None, kw_only=True)
+
+    def with_lifetimes(self, lifetimes: Sequence[tuple[float, float]], now_s: float) -> Self:
+        """Return a copy with `left_s` and `used_ratio`, given the Unix times at which entries began and expire."""
+        left = (max(0, round(end_s - now_s)) for _, end_s in lifetimes)
+        used = (round((now_s - began_s) / max(1, end_s - began_s), 3) for began_s, end_s in lifetimes)
+        return replace(self, left_s=min(left, default=None), used_ratio=max(used, default=None))
 
 
 @dataclass(frozen=True, slots=True)
@@ -259,7 +270,11 @@ class StoreReader:
         """Return the queue of each site for which durable messages wait, the oldest first."""
         backlogs = self.backlogs()
         names, now_s = (self.site_names(), self.now_s()) if backlogs else ({}, 0.0)
-        return [_durable_queue(one, names, now_s) for one in backlogs]
+        lifetimes = _result(read_lifetimes(self._call)) if backlogs else {}
+        return [
+            _durable_queue(one, names, now_s).with_lifetimes(lifetimes.get(one.destination, ()), now_s)
+            for one in backlogs
+        ]
 
     def call(self, *words: object) -> Any:
         """Send one Redis command and return its reply."""
@@ -295,7 +310,7 @@ class StoreReader:
                 continue
             if entry is not None:
                 alive = bool(self._redis.exists(keys.ALIVE_PREFIX + worker))
-                yield LeasedRequest(command, worker, alive, _request_age_s(entry, now_s)), entry
+                yield LeasedRequest(command, worker, alive, _request_age_s(_object(entry), now_s)), entry
 
     # --- dead letters -------------------------------------------------------------------------------------------------
 
@@ -371,10 +386,17 @@ class StoreReader:
         return [*found, *self.durable_queues(), *self._lists("*", now_s)]
 
     def waiting_queues(self) -> list[Queue]:
-        """Return those of `queues` in which messages wait to be delivered or processed."""
+        """Return the queues in which messages wait to be delivered, processed or retried."""
+        from rmb_peer.inspection.retries import SAMPLE_MAX, retry_queues
+
         now_s = self.now_s()
         lists = self._lists(f"{keys.COMMAND_PREFIX}*", now_s)
-        return [self._stream(keys.OUTBOX, "outbox", now_s), *self.durable_queues(), *lists]
+        return [
+            self._stream(keys.OUTBOX, "outbox", now_s),
+            *self.durable_queues(),
+            *lists,
+            *retry_queues(self, SAMPLE_MAX),
+        ]
 
     def _lists(self, pattern: str, now_s: float) -> list[Queue]:
         """Return the lists of services and programs whose names match `pattern`."""
@@ -384,10 +406,12 @@ class StoreReader:
             if name in (keys.LOCAL_REQUESTS, keys.LOCAL_REPLIES) or name.startswith(keys.OWN_PREFIX):
                 continue
             what = "service" if name.startswith(keys.COMMAND_PREFIX) else "answers"
-            oldest = self._redis.lindex(key, -1) if what == "service" else None
+            oldest = _object(self._redis.lindex(key, -1)) if what == "service" else {}
             if name == keys.ORDERED or name.startswith(keys.ORDER_PREFIX):
                 what = "to be ordered" if name == keys.ORDERED else "ordered"
-            lists.append(Queue(name, what, self._redis.llen(key), _request_age_s(oldest, now_s)))
+            queue = Queue(name, what, self._redis.llen(key), _request_age_s(oldest, now_s))
+            lifetime = _lifetime(oldest.get("received", oldest.get("now")), oldest.get("exp"))
+            lists.append(queue.with_lifetimes(lifetime, now_s))
         return sorted(lists, key=lambda queue: (queue.what != "service", queue.name))
 
     def gateway_state(self) -> dict[str, Any]:
@@ -431,11 +455,21 @@ class StoreReader:
 
     def site_facts(self) -> dict[str, Any]:
         """Return the fields of `status` from which problems follow, whether or not a gateway runs."""
+        totals = self.dead_totals()
         return {
             "persistence": read_persistence(self._redis),
-            "dead_letters": self.dead_totals().summary(),
+            "dead_letters": totals.summary(),
+            "failed_durable": self._failed_durable(totals),
+            "acknowledged_rollback": totals.text(ROLLBACK_FIELD),
             "gateways": [asdict(member) for member in self.gateways()],
         }
+
+    def _failed_durable(self, totals: DeadTotals) -> dict[str, Any] | None:
+        count, latest = self.dead.durable_after(totals.text(FAILED_FIELD))
+        if not count or (letter := self.letter(latest)) is None:
+            return None
+        text = failure_text(_object(letter.raw), letter.reason, self.site_names())
+        return {"count": count, "latest": text}
 
     def gateways(self) -> list[Member]:
         """Return the gateways that run with `--standby`, the active one first."""
@@ -517,7 +551,12 @@ class StoreReader:
     def _stream(self, name: str, what: str, now_s: float) -> Queue:
         first = self._redis.xrange(name, count=1)
         oldest_s = max(0.0, round(now_s - _at_s(first[0][0].decode()), 1)) if first else None
-        return Queue(name, what, self._redis.xlen(name), oldest_s)
+        queue = Queue(name, what, self._redis.xlen(name), oldest_s)
+        if name != keys.OUTBOX or not first:
+            return queue
+        began_s = int(_at_s(first[0][0].decode()))
+        stated = _lifetime(began_s, _object(first[0][1].get(b"q")).get("exp"))
+        return queue.with_lifetimes(stated or _lifetime(began_s, LIFETIME_S_DEFAULT), now_s)
 
     def _oldest_first(self, name: str) -> Iterator[tuple[str, dict[bytes, bytes]]]:
         after = "-"
@@ -568,11 +607,17 @@ def _at_s(entry: str) -> float:
     return int(entry.split("-")[0]) / 1000
 
 
-def _request_age_s(entry: bytes | None, now_s: float) -> float | None:
-    """Return the age in seconds of the JSON request `entry`, from when its retry was due or else from its field `now`;
+def _lifetime(began_s: object, lifetime_s: object) -> list[tuple[float, float]]:
+    """Return a message's beginning and expiry; nothing if its fields are invalid."""
+    if type(began_s) is int and type(lifetime_s) is int and 0 < began_s < 2**40 and 0 < lifetime_s < 2**40:
+        return [(began_s, began_s + lifetime_s)]
+    return []
+
+
+def _request_age_s(fields: dict[str, Any], now_s: float) -> float | None:
+    """Return the age in seconds of a request, from when its retry was due or else from its field `now`;
     `None` if that is missing or invalid.
     """
-    fields = _object(entry)
     began_s = fields.get("retry_at", fields.get("now"))
     return round(max(0.0, now_s - began_s), 1) if type(began_s) is int and 0 < began_s < 2**40 else None
 

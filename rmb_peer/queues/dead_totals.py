@@ -17,6 +17,12 @@ from rmb_peer.store import exceptions
 INDEX_KEYS = (keys.DEAD, keys.DEAD_INDEX, keys.DEAD_TOTALS, keys.PROBE)
 """The KEYS of the scripts that begin with `dead_index.lua`."""
 
+FAILED_FIELD = "acknowledged:letter"
+"""The id of the newest letter of a durable message that the operator has seen."""
+
+ROLLBACK_FIELD = "acknowledged:rollback"
+"""The `rollback_mark` of the latest data loss that the operator has seen."""
+
 NEAR_PERCENT = 80
 """The use of a limit from which the operator is warned."""
 
@@ -52,6 +58,10 @@ class DeadTotals:
         """Return the value of a field."""
         value = self._fields.get(field.encode(), b"")
         return int(value) if value.isdigit() else 0
+
+    def text(self, field: str) -> str:
+        """Return the value of a field that is no number; empty if it is missing."""
+        return self._fields.get(field.encode(), b"").decode(errors="replace")
 
     def dropped(self) -> dict[str, int]:
         """Return the number of letters that were ever dropped, for each cause."""

@@ -11,9 +11,10 @@ from rmb_peer.durable import keys as durable_keys
 from rmb_peer.durable.base import MessageId
 from rmb_peer.durable.queue import lua_source
 from rmb_peer.gateway.configuration.config import GatewayConfig
-from rmb_peer.inspection.health import LISTED_MAX, stuck_queues
 from rmb_peer.inspection.store_reader import Queue
+from rmb_peer.inspection.waiting_work import LISTED_MAX, stuck_queues
 from rmb_peer.queues import keys
+from rmb_peer.runtime.problems import is_healthy, problems_gauge
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url
 from tests.support.processes import run_here
@@ -29,14 +30,14 @@ def gateway(redis_url, redis):
         yield client
 
 
-def publish(client, connected=True):
+def publish(client, connected=True, **more):
     relays = [{"url": "ws://relay", "connected": connected}]
-    client.set(keys.STATUS_LIVE, json.dumps({"at_s": client.time()[0], "every_s": HOUR_S, "relays": relays}))
+    client.set(keys.STATUS_LIVE, json.dumps({"at_s": client.time()[0], "every_s": HOUR_S, "relays": relays} | more))
 
 
-def durable(client, at_s):
+def durable(client, at_s, keep_s=600, number=1):
     add = lua_source("queue.lua") + "durable_add(ARGV[1], ARGV[2], ARGV[3])"
-    client.eval(add, 0, str(MessageId("u", "7/0", 1, 1, at_s)), "x", at_s + 2 * HOUR_S)
+    client.eval(add, 0, str(MessageId("u", "7/0", 1, number, at_s)), "x", at_s + keep_s)
     client.hset(f"{durable_keys.STATE_PREFIX}7/0", mapping={"key": "log", "error": "it is offline\x1b[2J"})
 
 
@@ -45,7 +46,7 @@ def request(client, at_s):
 
 
 def outbox(client, at_s):
-    client.xadd(keys.OUTBOX, {"q": "{}"}, f"{at_s * 1000}-0")
+    client.xadd(keys.OUTBOX, {"q": '{"exp":35}'}, f"{at_s * 1000}-0")
 
 
 def doctor(url):
@@ -61,7 +62,7 @@ def doctor(url):
     ],
 )
 @pytest.mark.parametrize("age_s", [30, -HOUR_S])
-async def test_a_message_that_has_waited_30_s_is_a_problem(redis_url, gateway, add, what, text, age_s):
+async def test_a_message_near_its_deadline_is_a_problem(redis_url, gateway, add, what, text, age_s):
     add(gateway, gateway.time()[0] - age_s)
     is_stuck = age_s > 0
     checked = await run_here(main, "status", "--check", "-r", redis_url)
@@ -71,6 +72,46 @@ async def test_a_message_that_has_waited_30_s_is_a_problem(redis_url, gateway, a
     assert (plain.code, shown["healthy"]) == (0, not is_stuck)  # scripts restart the gateway on any other code
     assert [one["what"] for one in shown["problems"]] == [what] * is_stuck
     assert (what in doctor(redis_url)) == is_stuck
+
+
+async def listed(url):
+    shown = json.loads((await run_here(main, "status", "--json", "-r", url)).out)
+    return [(one["code"], one["severity"]) for one in shown["problems"]]
+
+
+async def test_a_short_keep_is_noticed_behind_a_long_one(redis_url, gateway):
+    durable(gateway, gateway.time()[0] - 12 * HOUR_S, 168 * HOUR_S)
+    assert await listed(redis_url) == []
+    durable(gateway, gateway.time()[0] - 9 * HOUR_S, 10 * HOUR_S, 2)
+    assert await listed(redis_url) == [("durable_stuck", "error")]
+
+
+async def test_backlogs_that_drain_are_no_problem(redis_url, gateway):
+    at_s = gateway.time()[0] - 60
+    durable(gateway, at_s)
+    gateway.hset(f"{durable_keys.STATE_PREFIX}7/0", "error", "")
+    gateway.xadd(keys.OUTBOX, {"q": '{"exp":1800}'}, f"{at_s * 1000}-0")
+    gateway.lpush("msgbus.audit", json.dumps({"now": at_s, "exp": 1800}))
+    publish(gateway, serving=["audit"])
+    assert await listed(redis_url) == []
+    publish(gateway, connected=False)
+    assert {"durable_stuck", "outbox_stuck", "service_stuck"} < dict(await listed(redis_url)).keys()
+
+
+async def test_each_data_loss_is_acknowledged_separately(redis_url, gateway):
+    for started_at_s, count in ((1.5, 1), (1.5, 2), (9.5, 2)):
+        publish(gateway, started_at_s=started_at_s, store_rollbacks=count)
+        assert await listed(redis_url) == [("data_rolled_back", "error")]
+        assert b"lost data" in (await run_here(main, "dead", "acknowledge", "-r", redis_url)).out
+        assert await listed(redis_url) == []
+
+
+def test_warnings_hide_no_error_and_add_up_to_none():
+    patient = [Queue(f"msgbus.c{number}", "service", 1, 900, left_s=HOUR_S) for number in range(100)]
+    assert is_healthy(stuck_queues(patient))
+    samples = problems_gauge(stuck_queues([*patient, Queue("msgbus.urgent", "service", 1, 30, left_s=9)]))[3]
+    assert ({"code": "service_stuck", "severity": "error", "subject": "urgent"}, 1) in samples
+    assert len(samples) == LISTED_MAX + 1
 
 
 def test_doctor_reports_that_the_running_gateway_has_no_relay(redis_url, gateway):

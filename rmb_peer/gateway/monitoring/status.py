@@ -40,7 +40,7 @@ from rmb_peer.queues.journal import CODES, Journal
 from rmb_peer.queues.keys import KEEP_OVERDUE_FIELD
 from rmb_peer.runtime.http_response import CLOCK_S_MAX
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.problems import ProblemSource
+from rmb_peer.runtime.problems import ProblemSource, Severity
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.tasks import is_set_within
 from rmb_peer.runtime.ticks import until_tick_s
@@ -294,8 +294,12 @@ class StatusCollector:
             "registry_problem": self._registry_problem,
             "exclusion": self.exclusion(),
             "problems": [problem.to_json() for problem in problems],
-            # Commands up to 0.5.0 read this field instead.
-            "group_problems": [{"text": problem.cause, "advice": problem.remedy} for problem in problems],
+            # Commands up to 0.5.0 read this field instead, and fail for each entry.
+            "group_problems": [
+                {"text": problem.cause, "advice": problem.remedy}
+                for problem in problems
+                if problem.severity is not Severity.WARNING
+            ],
             "access": self.access(),
             "tunnels": self.tunnels(),
             "relays_problem": self.relays_problem(),

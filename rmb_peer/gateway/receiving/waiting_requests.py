@@ -69,6 +69,10 @@ class WaitingRequests:
         self._unheld: set[str] = set()
         """The commands whose time in `keys.BUSY` is negated."""
         self._unserved_s: Lru[str, tuple[float, float]] = Lru(UNSERVED_MAX)
+        self._taken: dict[str, tuple[int, float]] = {}
+        """By command with waiting requests: its unanswered ones minus its list's length, and when that last rose."""
+        self.serving: list[str] = []
+        """Those of these commands whose workers make progress."""
         self._has_news = SingleWaiterEvent()
         lists.on_pushed = self._pushed
 
@@ -144,12 +148,26 @@ class WaitingRequests:
                 del self._stored_s[command]
             await self._store.call(("ZREM", keys.BUSY, *idle))
         unheld = set(self._stored_s)
-        if unheld:
-            unheld -= (await self._find_workers([]))[2]
+        waiting, leased, busy = await self._find_workers([]) if unheld else ({}, set(), set())
+        unheld -= busy
+        self._note_progress(waiting, leased, now_s)
         changed = (unheld ^ self._unheld) & self._stored_s.keys()
         self._unheld = unheld
         if scores := {name: self._stored_s[name] * (-1 if name in unheld else 1) for name in changed}:
             await self._store.call_many([("ZADD", keys.BUSY, score, name) for name, score in scores.items()])
+
+    def _note_progress(self, waiting: dict[str, int], leased: set[str], now_s: float) -> None:
+        """Update `serving`. Taking a request counts too, because a worker need not respond to a one-way message."""
+        before, self._taken = self._taken, {}
+        self.serving = []
+        for command in filter(waiting.get, waiting):
+            taken = self.unanswered.counts[command] - waiting[command]
+            taken_before, taken_s = before.get(command, (taken, now_s))
+            taken_s = now_s if taken > taken_before else taken_s
+            self._taken[command] = taken, taken_s
+            idle_s = now_s - max(taken_s, self.unanswered.answered_s.get(command) or 0)
+            if idle_s < (OVERRUN_S if command in leased else UNSERVED_S):
+                self.serving.append(command)
 
     async def _without_worker(self, commands: list[str]) -> list[str]:
         """Return those of `commands` that have no worker. The others are checked again while requests wait."""

@@ -205,6 +205,7 @@ def healthy_site(model: Model, site: Site, status: dict, is_waiting: bool) -> It
     explained = {
         "Redis was flushed or rolled back": site.lost_pins,
         "Durable messages for": is_waiting,
+        "Failed durable messages": True,  # the ledger checks each failure
         r"\S+@\w+ called (staff|chief), which no rule allows": True,  # the denied probes
         r"The settings name \*@": not any(model.may_talk(site, other) for other in partners),
         f"The network's group {GROUP} has no members": not any(

@@ -65,7 +65,7 @@ class Message:
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """Whether `rmb-peer status`, run between these times, called both sites healthy."""
+    """Whether `rmb-peer status`, run between these times, called both sites healthy and showed no backlog."""
 
     began_s: float
     ended_s: float

@@ -18,6 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from rmb_peer.inspection.waiting_work import WAIT_S_MIN
 from tests.faults.failover import FailoverNetwork, FailoverPlan
 from tests.faults.failover_places import GatewayPlace, RelayPlace
 from tests.faults.network import SITES, Tasks
@@ -269,6 +270,14 @@ class World:
             await asyncio.sleep(CHECK_S)
             began_s = self.now()
             if any(message.accepted_s + STUCK_S <= began_s for message in self.record.open.values()):
-                problems = await self.problems()
-                self.record.history.statuses.append(Status(began_s, self.now(), not problems))
-                self.note(f"a message is old; status: {problems or 'healthy'}")
+                statuses = await asyncio.gather(*map(self.status, SITES))
+                shown = [work for status in statuses if (work := _waiting_work(status))]
+                self.record.history.statuses.append(Status(began_s, self.now(), not shown))
+                self.note(f"a message is old; status: {shown or 'healthy'}")
+
+
+def _waiting_work(status: dict[str, Any]) -> object:
+    """What a status shows of an old message. That is no problem yet while it moves, or its deadline is far."""
+    problems = [one["text"] for one in status["problems"] if not status["healthy"] or one.get("subject")]
+    ages = [status.get("oldest_s", {}).get("rmb:outbox", 0), *(one["oldest_s"] for one in status.get("durable", ()))]
+    return problems or [age_s for age_s in ages if age_s >= WAIT_S_MIN] or status.get("live", {}).get("serving")

@@ -1,0 +1,82 @@
+"""Judges the queues in a gateway's Redis by their progress and by their messages' deadlines. No I/O."""
+
+from collections.abc import Collection, Iterable, Iterator
+
+from rmb_peer.inspection.durable_messages import queue_label, reason_text
+from rmb_peer.inspection.retries import RetryQueue
+from rmb_peer.inspection.store_reader import DurableQueue, Queue
+from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
+from rmb_peer.queues import keys
+from rmb_peer.runtime.durations import span_text
+from rmb_peer.runtime.problems import Problem, Severity, is_healthy
+
+WAIT_S_MIN = 25.0
+"""A shorter wait is never a problem."""
+
+NEAR_RATIO = 0.8
+"""The used share of its lifetime from which a message is near its deadline, even in a queue that moves."""
+
+AWAY_S = 3 * 86400
+"""Seconds after which a destination has been away for long. A weekend is shorter."""
+
+RETRYING_S = 3600
+"""The age from which a request that still fails is reported."""
+
+LISTED_MAX = 10
+"""Number of queues that are reported one by one."""
+
+
+def stuck_queues(queues: Iterable[Queue], serving: Collection[str] = (), *, has_relay: bool = False) -> list[Problem]:
+    """Return the queues' problems, the most urgent first. `serving` has the commands whose workers make progress."""
+    old = sorted((one for one in queues if (one.oldest_s or 0) >= WAIT_S_MIN), key=lambda one: -(one.oldest_s or 0))
+    found = [problem for queue in old for problem in _problems(queue, serving, has_relay)]
+    found.sort(key=lambda problem: (problem.severity is Severity.WARNING, problem.code != "retries_ending"))
+    if more := found[LISTED_MAX:]:
+        severity = Severity.WARNING if is_healthy(more) else Severity.ERROR
+        text = f"Old messages wait in {len(more)} more queues"
+        found[LISTED_MAX:] = [Problem("queues_stuck", severity, text, "see `rmb-peer queues`")]
+    return found
+
+
+def _problems(queue: Queue, serving: Collection[str], has_relay: bool) -> Iterator[Problem]:
+    command = queue.name.removeprefix(keys.COMMAND_PREFIX)
+    if isinstance(queue, DurableQueue):
+        yield from _durable_problems(queue, has_relay)
+    elif isinstance(queue, RetryQueue):
+        text = f"Retries for {command!r}: {_waiting_text(queue)} ({queue.reason})"
+        advice = "remove the cause of that error; the next attempt follows by itself"
+        if _is_near_deadline(queue, is_moving=True):
+            yield Problem("retries_ending", Severity.WARNING, text, advice, command)
+        elif (queue.oldest_s or 0) >= RETRYING_S:
+            yield Problem("service_waiting", Severity.WARNING, text, advice, command)
+    elif queue.what == "service":
+        text = f"Requests for {command!r}: {_waiting_text(queue)}"
+        advice = "start the service, or give it more workers"
+        if _is_near_deadline(queue, is_moving=command in serving):
+            yield Problem("service_stuck", Severity.ERROR, text, advice, command)
+        elif command not in serving:
+            yield Problem("service_waiting", Severity.WARNING, text, advice, command)
+    elif queue.name == keys.OUTBOX and _is_near_deadline(queue, is_moving=has_relay):
+        text = f"Messages that no relay has acknowledged: {_waiting_text(queue)}"
+        yield Problem("outbox_stuck", Severity.ERROR, text, "check the link to the relay, and see `rmb-peer where`")
+
+
+def _durable_problems(queue: DurableQueue, has_relay: bool) -> Iterator[Problem]:
+    has_error = queue.reason != reason_text(None)
+    text = f"Durable messages for {queue_label(queue.site, queue.twin)}: {_waiting_text(queue)} ({queue.reason})"
+    action = "remove that cause" if has_error else "check the link's capacity"
+    advice = f"{action} before their `keep` ends, or see `rmb-peer cancel`"
+    if _is_near_deadline(queue, is_moving=has_relay and not has_error):
+        yield Problem("durable_stuck", Severity.ERROR, text, advice, queue.site)
+    elif has_error and (queue.twin is None or (queue.oldest_s or 0) >= AWAY_S):
+        yield Problem("durable_waiting", Severity.WARNING, text, advice, queue.site)
+
+
+def _is_near_deadline(queue: Queue, *, is_moving: bool) -> bool:
+    """Without progress, the deadline of any ordinary call is near, and so is an unknown one."""
+    return (queue.used_ratio or 0) >= NEAR_RATIO or (not is_moving and (queue.left_s or 0) <= LIFETIME_S_MAX)
+
+
+def _waiting_text(queue: Queue) -> str:
+    deadline = f", the next deadline in {span_text(queue.left_s)}" if queue.left_s else ""
+    return f"{queue.entries} waiting, the oldest for {span_text(queue.oldest_s)}{deadline}"
