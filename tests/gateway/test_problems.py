@@ -298,6 +298,10 @@ SEEN_FROM_OUTSIDE = {
     "tunnels_not_loaded": {},
 }
 ELSEWHERE = {
+    "durable_failed": "integration/test_waiting_work.py::test_a_stopped_a_slow_and_a_failing_service",
+    "durable_waiting": "integration/test_waiting_work.py::test_a_closed_shop",
+    "retries_ending": "integration/test_waiting_work.py::test_a_request_that_keeps_failing",
+    "service_waiting": "integration/test_waiting_work.py::test_a_stopped_a_slow_and_a_failing_service",
     "chain_unavailable": "integration/test_tfchain.py",
 }
 """For each code, the `file.py::test` that causes it by a real event, and sees it end."""

@@ -69,5 +69,5 @@ async def test_only_the_wait_after_the_pause_counts_as_stuck(net, due_in_s, is_s
     place = net.sites[1]
     now_s = int(time.time())
     await place.redis.lpush("msgbus.x", entry(now=now_s - 3600, retry_at=now_s + due_in_s))
-    assert ("service_stuck" in await shown(place, "status", "--json")) == is_stuck
+    assert ("service_waiting" in await shown(place, "status", "--json")) == is_stuck
     await place.redis.delete("msgbus.x")
