@@ -54,7 +54,8 @@ def printable(text: str) -> str:
 def print_fields(fields: Sequence[tuple[str, str, str]]) -> None:
     """Print one line per (name, value, colour); an empty colour means none."""
     for name, value, colour in fields:
-        shown = coloured(printable(value), colour) if colour else printable(value)
+        text = tables.wrapped(printable(value), 18, 18)
+        shown = coloured(text, colour) if colour else text
         print(f"{coloured(f'{name:18}', BOLD)}{shown}".rstrip())
 
 

@@ -40,6 +40,7 @@ from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.problems import Severity, is_healthy
 from rmb_peer.runtime.relay_trust import RelayTrust
 from rmb_peer.runtime.settings import flag_type, read_seconds
+from rmb_peer.runtime.tables import wrapped
 
 NAME = "status"
 URL = f"http://127.0.0.1:{LISTEN_PORT}"
@@ -323,7 +324,7 @@ def _print(status: dict[str, Any], notices: list[Notice]) -> None:
     print_fields(fields)
     for problem, line in notices:
         label, colour = ("warning", YELLOW) if problem.severity is Severity.WARNING else ("problem", RED)
-        print(coloured(f"{label}: {printable(line)}", colour))
+        print(coloured(wrapped(f"{label}: {printable(line)}"), colour))
     if status["refusals"]:
         print()
         rows = sorted(status["refusals"].items(), key=lambda row: -row[1])

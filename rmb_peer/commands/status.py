@@ -15,6 +15,7 @@ from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.status_causes import (
     rejects_writes,
 )
+from rmb_peer.runtime.tables import wrapped
 
 if TYPE_CHECKING:
     from rmb_peer.inspection.store_reader import StoreReader
@@ -157,7 +158,7 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
         **({"registry": str(registry)} if (registry := live.get("registry_problem")) else {}),
         **({"wrong clock": str(clock)} if (clock := live.get("clock_problem")) else {}),
     }
-    print_fields({name: printable(value) for name, value in fields.items()})
+    print_fields({name: wrapped(printable(value), 22, 22) for name, value in fields.items()})
     if relays:
         print()
     rows = [
@@ -179,7 +180,8 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
         print_table(("entry", "state"), [(printable(name), "not running" if entries[name] else up) for name in entries])
     for problem in status["problems"]:
         label = "warning" if problem["severity"] == "warning" else "problem"
-        print(f"\n{label}: {printable(without_wire_prefix(problem['text']))}\n  to do: {problem['advice']}")
+        print("\n" + wrapped(f"{label}: {printable(without_wire_prefix(problem['text']))}"))
+        print(wrapped(f"  to do: {problem['advice']}"))
 
 
 def _roles(gateways: list[dict[str, Any]]) -> dict[str, str]:
