@@ -422,8 +422,9 @@ class RelayApp:
         source = relay_source(
             up.own_name, self._all_metrics, readiness, self.federation, guests, self._now_s, network=sign_in.status
         )
+        site_metrics = self.network.monitor.site_metrics if self.network else None
         self.admin_address = await serve_admin(
-            up.stack, self._config, up.app, source, self._all_metrics, self.mailboxes, readiness
+            up.stack, self._config, up.app, source, self._all_metrics, self.mailboxes, readiness, site_metrics
         )
 
     def _problem_notices(self, total: Total) -> list[Notice]:

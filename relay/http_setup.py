@@ -12,7 +12,7 @@ from relay.entrance.certificates import CertificateBad, Certificates
 from relay.entrance.listener import Listener
 from relay.entrance.request_middleware import RequestMiddleware
 from relay.federation.identity import RelayIdentity
-from relay.http.admin import add_admin_routes
+from relay.http.admin import add_admin_routes, add_site_metrics
 from relay.http.public_metrics import PublicMetrics
 from relay.http.server import prepare
 from relay.limits.occupancy import Occupancy
@@ -142,6 +142,7 @@ async def serve_admin(
     scrape: Callable[[], Awaitable[bytes]],
     mailboxes: Mailboxes,
     readiness: Readiness,
+    site_metrics: Callable[[], Awaitable[bytes]] | None = None,
 ) -> str:
     """Serve metrics, health checks and the status page. Return the admin port's address, or "" if they are `public`.
 
@@ -153,7 +154,11 @@ async def serve_admin(
         access = Access.read(config.operating.status_token_file)
     except BadRequest as error:
         raise StartFailed(str(error)) from None
-    _add_status_page(config, app, source, access)
+    operator = _operator_access(config, access)
+    if operator.opens:
+        StatusPage(source, operator, hidden=host is None).add_to(app)
+    if site_metrics is not None:
+        add_site_metrics(app, site_metrics, operator)
     is_limited = host is None and config.operating.public_metrics != "all"
     add_admin_routes(app, scrape, mailboxes, readiness, public=PublicMetrics(access) if is_limited else None)
     if host is None:
@@ -165,13 +170,11 @@ async def serve_admin(
     return address_of(listener)
 
 
-def _add_status_page(config: RelayConfig, app: web.Application, source: Source, access: Access) -> None:
-    """Add the operator's status page to `app`.
+def _operator_access(config: RelayConfig, access: Access) -> Access:
+    """Return who may see the status page and the names of sites.
 
     On the public port of a relay with a domain, access requires the secret in the status token file, even from this
     machine: a local reverse proxy can make remote clients appear local.
     """
     is_public = config.operating.admin_host is None
-    access = replace(access, at_machine=not (is_public and config.domains))
-    if access.opens:
-        StatusPage(source, access, hidden=is_public).add_to(app)
+    return replace(access, at_machine=not (is_public and config.domains))

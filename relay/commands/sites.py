@@ -18,6 +18,7 @@ from relay.network.listing import HEADS, ListedSite, SiteListing
 from relay.network.pending_withdrawals import read_withdrawals
 from rmb_peer.protocol.fingerprint import fingerprint
 from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.tables import print_table
 
 _EXAMPLES = f"""\
 examples:
@@ -27,6 +28,7 @@ examples:
 
 Version and contact are those that this relay has seen. For a site that it has not seen, `uses` names the
 relays to ask. `clones at` means that two gateways run with that site's key.
+Problems are those of connected gateways with `report-problems`; `-` means unknown.
 {EXIT_CODES}
 {LOCATOR_HELP}"""
 
@@ -93,7 +95,10 @@ async def print_table_pages(heads: Sequence[str], pages: AsyncIterator[list[Sequ
             widths = [
                 max(map(len, column)) for column in zip(*rows, [" " * one for one in widths] or heads, strict=True)
             ]
-            sys.stdout.writelines("  ".join(map(str.ljust, row, widths)).rstrip() + "\n" for row in rows)
+            if sys.stdout.isatty():
+                print_table(heads, page)
+            else:
+                sys.stdout.writelines("  ".join(map(str.ljust, row, widths)).rstrip() + "\n" for row in rows)
     return bool(widths)
 
 

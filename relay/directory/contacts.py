@@ -1,4 +1,4 @@
-"""When each site of a named network was last in contact with this relay, and which release it runs.
+"""When each site of a named network was last in contact with this relay, its release and its problems.
 
 Each process notes sign-ins in memory and writes them to Redis in batches. Messages cost nothing.
 """
@@ -9,11 +9,15 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+import orjson
+
+from relay.directory.site_reports import SiteReports
 from relay.directory.store import PAGE
 from relay.directory.takeovers import note_takeover
 from relay.store import keys
 from relay.store.answers import answer_of
 from relay.store.client import Store
+from rmb_peer.protocol.problem_reports import Reported
 from rmb_peer.protocol.user_agent import follows_keys
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime.durations import span_text
@@ -24,6 +28,9 @@ WRITE_S = 1.0
 
 RENEW_S = 60.0
 """Seconds between two writes of all connected sites."""
+
+REPORT_S = 90
+"""Seconds after which a site's reported problems expire, unless they are renewed."""
 
 EARLIER = " (no directory)"
 """Suffix of the version of a gateway that knows neither networks nor the exclusions of a registry."""
@@ -63,6 +70,7 @@ class ContactBook:
 
     def __init__(self, store: Store, now_s: Callable[[], float]) -> None:
         """Write to `store`, which the caller owns; `now_s` returns Unix seconds."""
+        self.reports = SiteReports()
         self._redis: Any = store
         self._now_s = now_s
         self._connected: dict[int, str] = {}
@@ -102,6 +110,7 @@ class ContactBook:
     async def _write(self) -> None:
         if abs(self._now_s() - self._renewed_s) >= RENEW_S:
             self._renewed_s = self._now_s()
+            self.reports.renew()
             for twin, version in self._connected.items():
                 self._note(twin, version)
         twins = list(self._unwritten)
@@ -114,6 +123,26 @@ class ContactBook:
                         del self._unwritten[twin]
             for twin in list(self._displaced):
                 await note_takeover(self._redis, twin, self._displaced.pop(twin), self._now_s())
+            await self._write_reports()
+
+    async def _write_reports(self) -> None:
+        if reports := dict(self.reports.unwritten):
+            pipe = self._redis.pipeline(transaction=False)
+            for twin, problems in reports.items():
+                pipe.set(f"{keys.SITE_PROBLEMS}{twin}", orjson.dumps(problems, default=list), ex=REPORT_S)
+            await answer_of(pipe.execute())
+            for twin, problems in reports.items():
+                if self.reports.unwritten[twin] == problems:
+                    del self.reports.unwritten[twin]
+
+
+async def read_reports(store: Store, twins: Sequence[int]) -> dict[int, list[Reported]]:
+    """Return the problems of those of the sites that report them."""
+    pipe: Any = store.pipeline(transaction=False)
+    for twin in twins:
+        pipe.get(f"{keys.SITE_PROBLEMS}{twin}")
+    stored = zip(twins, await answer_of(pipe.execute()) if twins else (), strict=True)
+    return {twin: [Reported(*pair) for pair in orjson.loads(value)] for twin, value in stored if value}
 
 
 async def read_contacts(store: Store, twins: Sequence[int], now_s: float) -> dict[int, Contact]:

@@ -1,4 +1,4 @@
-"""Monitoring endpoints: `/metrics`, `/healthz` and `/readyz`."""
+"""Monitoring endpoints: `/metrics`, `/metrics/sites`, `/healthz` and `/readyz`."""
 
 from collections.abc import Awaitable, Callable
 
@@ -9,7 +9,10 @@ from relay.http.public_metrics import PublicMetrics
 from relay.mailboxes.base import Mailboxes, MailboxFailed
 from relay.monitoring.readiness import Readiness
 from rmb_peer.monitoring.prometheus import CONTENT_TYPE
-from rmb_peer.monitoring.status_page.access import FOREIGN_HOST, may_be_rebound
+from rmb_peer.monitoring.status_page.access import FOREIGN_HOST, Access, may_be_rebound
+from rmb_peer.registry.errors import RegistryUnavailable
+
+_UNAUTHORIZED = "start the relay with --status-token-file, and send that token as a bearer token"
 
 
 def add_admin_routes(
@@ -50,6 +53,20 @@ def add_admin_routes(
     app.router.add_get("/metrics", show_metrics)
     app.router.add_get("/healthz", show_health)
     app.router.add_get("/readyz", show_readiness)
+
+
+def add_site_metrics(app: web.Application, scrape: Callable[[], Awaitable[bytes]], access: Access) -> None:
+    """Add `/metrics/sites` to `app`. It names the sites, so `access` must be that of the status page."""
+
+    async def show(request: web.Request) -> web.StreamResponse:
+        if access.answer(request.remote, request.headers) != "welcome":
+            return web.Response(status=401, text=_UNAUTHORIZED, headers={hdrs.WWW_AUTHENTICATE: "Bearer"})
+        try:
+            return web.Response(body=await scrape(), headers={hdrs.CONTENT_TYPE: CONTENT_TYPE})
+        except RegistryUnavailable as error:
+            return web.Response(status=503, text=error.detail)
+
+    app.router.add_get("/metrics/sites", show)
 
 
 def _json(value: dict[str, object], status: int = 200) -> web.Response:

@@ -268,7 +268,7 @@ class Server:
         if self._stopping:
             return _stopping()
         connection = await self._accept(request, owner, acknowledged)
-        connection.on_pong = self.on_pong
+        connection.on_pong = partial(self._on_pong, owner.twin)
         self._admitted[connection] = owner.twin, admitted
         self._of_twin.setdefault(owner.twin, []).append(connection)
         if self._contacts is not None and not probes:
@@ -280,6 +280,12 @@ class Server:
         [(twin, key)], latest = proofs, self._admits.peek(owner.twin)  # it may have changed during the handshake
         self.revocations.add(connection, latest if isinstance(latest, Twin) else twin, key)
         return self._upgraded(request, connection)
+
+    def _on_pong(self, twin: int, connection: Connection, payload: bytes) -> None:
+        if self.on_pong is not None:
+            self.on_pong(connection, payload)
+        if self._contacts is not None:
+            self._contacts.reports.on_pong(twin, connection, payload)
 
     async def _admit(self, twin: Twin, ticket: str | None) -> Admitted | Refusal:
         refusal = None if self._confirm is None else await self._confirm(twin, ticket)
@@ -327,6 +333,8 @@ class Server:
                 del self._of_twin[client[0]]
                 if self._contacts is not None:
                     self._contacts.signed_out(client[0])
+        if self._contacts is not None:
+            self._contacts.reports.closed(connection)
         self.revocations.remove(connection)
         if not self._connections:
             self._all_gone.set()

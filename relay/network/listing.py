@@ -4,7 +4,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, NamedTuple
 
-from relay.directory.contacts import Contact, read_contacts
+from relay.directory.contacts import Contact, read_contacts, read_reports
 from relay.directory.store import PAGE, DirectoryStore
 from relay.directory.takeovers import read_clones
 from relay.registry.reader import WATCH_POLL_S, RegistryReader
@@ -25,10 +25,11 @@ from rmb_peer.protocol.directory.facts import (
 )
 from rmb_peer.protocol.fingerprint import fingerprint
 from rmb_peer.protocol.names import relay_of_url
+from rmb_peer.protocol.problem_reports import Reported
 from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.runtime.printable import printable
 
-HEADS = ("name", "twin", "groups", "state", "version", "contact with this relay")
+HEADS = ("name", "twin", "groups", "state", "version", "contact with this relay", "problems")
 
 
 class ListedSite(NamedTuple):
@@ -41,6 +42,7 @@ class ListedSite(NamedTuple):
         relays: the relays in its record.
         elsewhere: those of `relays` that are not this one.
         clones: the addresses of its gateways, if several take turns.
+        problems: what it reports; `None` if it sends no reports, or is not connected.
     """
 
     twin: int
@@ -52,6 +54,7 @@ class ListedSite(NamedTuple):
     contact: Contact | None
     elsewhere: Sequence[str] = ()
     clones: Sequence[str] = ()
+    problems: Sequence[Reported] | None = None
 
     def cells(self, now_s: float) -> tuple[str, ...]:
         """Return the columns `HEADS`, all of which are safe to print."""
@@ -60,14 +63,17 @@ class ListedSite(NamedTuple):
             contact += printable(f"; clones at {', '.join(self.clones)}")
         elif self.elsewhere and not self.contact:
             contact = printable(f"uses {', '.join(self.elsewhere[:2])}")
-        return self.name or "-", str(self.twin), ",".join(self.groups) or "-", self.state, version or "-", contact
+        groups = ",".join(self.groups) or "-"
+        problems = "-" if self.problems is None else ", ".join(one.code for one in self.problems) or "none"
+        return self.name or "-", str(self.twin), groups, self.state, version or "-", contact, problems
 
     def fields(self) -> dict[str, Any]:
         """Return the JSON object of `rmb-relay sites`."""
         at_s, version, is_connected = self.contact[:3] if self.contact else (None, None, False)
-        fields = {"name": self.name, "twin": self.twin, "groups": self.groups, "state": self.state}
+        fields: dict[str, Any] = {"name": self.name, "twin": self.twin, "groups": self.groups, "state": self.state}
         keys = {"account": encode_account(self.account), "fingerprint": fingerprint(self.account)}
         fields |= {"relays": self.relays, "clones": list(self.clones)}
+        fields |= {"problems": None if self.problems is None else [one._asdict() for one in self.problems]}
         return fields | {"version": version, "connected": is_connected, "last_contact": at_s} | keys
 
 
@@ -135,6 +141,7 @@ class SiteListing:
         part = await self._directory.about_site(*twins)
         records = {record.twin.id: record.twin for record in await self._registry.many(twins)}
         contacts = await read_contacts(self._store, twins, self._now_s())
+        reports = await read_reports(self._store, [twin for twin, one in contacts.items() if one.is_connected])
         clones = await read_clones(self._store, self._now_s())
         about = await answer_of(Invitations(self._store, self._now_s).about())
         here = about and relay_of_url(about.url)
@@ -154,5 +161,7 @@ class SiteListing:
                 continue
             relays = sorted(record.relays) if record else []
             seen = contacts.get(twin), [relay for relay in relays if relay != here], clones.get(twin, ())
-            listed.append(ListedSite(twin, name, part.groups_of(twin), state, account, relays, *seen))
+            listed.append(
+                ListedSite(twin, name, part.groups_of(twin), state, account, relays, *seen, reports.get(twin))
+            )
         return listed

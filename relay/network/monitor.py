@@ -13,10 +13,11 @@ from relay.directory.live import LiveDirectory
 from relay.http.status_view import ROWS_MAX
 from relay.monitoring.problems import Notice
 from relay.network import history
-from relay.network.listing import HEADS, ListedSite
+from relay.network.listing import HEADS, ListedSite, SiteListing
 from relay.network.partners import status as partners
 from relay.network.partners.link_state import LinkStates
 from relay.network.pending_withdrawals import unconfirmed_removals
+from relay.network.site_metrics import site_metrics
 from relay.network.status import RECOVERY_ADVICE, RELAY_HEADS, UNREADABLE, ListedRelay, NetworkStatus, read_status
 from relay.store.client import Store
 from rmb_peer.monitoring.prometheus import Family
@@ -95,6 +96,10 @@ class NetworkMonitor:
         }
         return partners.partner_families(self._partners, by_name, self._now_s())
 
+    async def site_metrics(self) -> bytes:
+        """Return the text of `/metrics/sites`, or raise `RegistryUnavailable`."""
+        return await site_metrics(SiteListing(self._redis, self._now_s), self._now_s())
+
     async def _status(self, sites_max: int) -> NetworkStatus:
         live = self._live
         status = await read_status(
@@ -136,15 +141,18 @@ def _changes(changes: Sequence[history.Change] | None) -> Table:
 
 
 def _sites(status: NetworkStatus) -> Table:
-    rows = tuple(_row(site.cells(status.now_s), _site_tone(site)) for site in status.sites)
+    rows = tuple(_site_row(site, status.now_s) for site in status.sites)
     left = status.site_count - len(rows)
     note = f"{left} more are not shown: rmb-relay sites lists all" if left > 0 else ""
     return Table("Sites", HEADS, rows, "No sites yet: rmb-relay invite --for NAME --once", note)
 
 
-def _site_tone(site: ListedSite) -> Tone:
-    """Return a site's tone. One that is not connected here is no failure, since it may use another relay."""
-    return "good" if site.contact and site.contact.is_connected else "wait"
+def _site_row(site: ListedSite, now_s: float) -> tuple[Cell, ...]:
+    """Return a site's cells. One that is not connected here is no failure, since it may use another relay."""
+    *texts, problems = site.cells(now_s)
+    has_error = any(one.severity != "warning" for one in site.problems or ())
+    last = Cell(problems, "bad" if has_error else "wait" if site.problems else "")
+    return *_row(texts, "good" if site.contact and site.contact.is_connected else "wait"), last
 
 
 def _relays(status: NetworkStatus) -> Table:

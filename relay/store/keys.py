@@ -446,6 +446,8 @@ NETWORK_DROPPED = "relay.network-dropped"
 
 CONTACTS = "relay.contacts"
 """Key of a Redis hash that maps each site of a named network to `<Unix second of its last contact> <its release>`."""
+SITE_PROBLEMS = "relay.site-problems:"
+"""With a site's id, key of an expiring Redis string with the code and severity of its problems, as JSON."""
 TAKEOVERS = "relay.takeovers"
 """Key of a Redis hash that maps a site to the times and addresses of its last displaced connections, as JSON."""
 ADOPTION = "relay.network-adoption"

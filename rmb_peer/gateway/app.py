@@ -337,6 +337,10 @@ class Gateway:
                 collector.problem_sources.append(check.problems)
                 tasks.create_task(check.run())
             sending, topics_task = self._start(parts, store, collector, tasks)
+            if config.report_problems:
+                from rmb_peer.gateway.monitoring.problem_reports import report_problems
+
+                tasks.create_task(report_problems(collector, self.redis_url, endpoint.pool))
             for work in (
                 keeper.run(),
                 cache.follow(),

@@ -184,11 +184,14 @@ class RelayPool:
         for lane in self._lanes:
             lane.link.hurry()
 
+    def sockets(self) -> list[ClientSocket]:
+        """Return the open connections."""
+        return [lane.link.socket for lane in self._lanes if lane.link.socket is not None]
+
     def reconnect(self) -> None:
         """End each connection, so that its relay has to prove its TLS key again."""
-        for lane in self._lanes:
-            if lane.link.socket is not None:
-                lane.link.socket.transport.abort()
+        for socket in self.sockets():
+            socket.transport.abort()
         self.hurry()
 
     def block(self, block: Block) -> None:

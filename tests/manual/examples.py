@@ -29,6 +29,7 @@ REASONS = {
     "copy of an example": r"^(//|#) ",  # tests/workers or tests/frameworks runs it
     "takes minutes": r"python -m (tests\.|pytest)",
     "reverse proxy": r"reverse_proxy|proxy_pass",
+    "Prometheus": r"scrape_configs",
     "iroh relay": r"--iroh-relay",
 }
 """Why an example cannot run here, and which examples that applies to. The other lines of a marked block still run."""

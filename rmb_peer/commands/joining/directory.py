@@ -101,6 +101,8 @@ class SiteDirectory:
                 self._text = read_text_file(self.file, CONFIG_BYTES_MAX)
         self._settings = parse_toml(self._text) if self.before is None else read_config_file(self.file)
         self._changes: dict[str, Value] = dict(settings or {})
+        if invitation.report_problems and self._settings.keys().isdisjoint(("report-problems", "report_problems")):
+            self._changes["report-problems"] = True
         self._dropped: set[str] = set()
         self._change(self._relay_settings() | self._network_setting() | self._redis_setting(redis))
         self._ticket_file = (self.before and self.before.relay_ticket_file) or folder / TICKET

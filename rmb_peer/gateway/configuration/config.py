@@ -157,6 +157,7 @@ class GatewayConfig:
     redis_replicas: int | None = None
     follow_names: bool = field(default=False, kw_only=True)
     configured_relays_only: bool = field(default=False, kw_only=True)
+    report_problems: bool = field(default=False, kw_only=True)
     own_sites: str | None = field(default=None, kw_only=True)
     direct_address: str | None = field(default=None, kw_only=True)
     take_over: bool = field(default=False, kw_only=True)

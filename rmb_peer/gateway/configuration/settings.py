@@ -272,6 +272,7 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
         Setting("follow_names", _SWITCH, "in a named network: accept the new holder of a name without `twin accept`"),
         Setting("configured_relays_only", _SWITCH, "in a named network: do not add its other relays to --relay"),
         Setting("metered", _SWITCH, "send less while idle, for links paid by volume; failures are noticed later"),
+        Setting("report_problems", _SWITCH, "in a named network: tell the relays the codes of this site's problems"),
     ),
     "access control": (
         Setting(

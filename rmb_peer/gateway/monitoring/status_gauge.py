@@ -10,7 +10,7 @@ from rmb_peer.gateway.monitoring.status import StatusProvider
 from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.inspection.store_reader import Queue, StoreReader
 from rmb_peer.monitoring import prometheus
-from rmb_peer.runtime.problems import problems_gauge
+from rmb_peer.runtime.problems import Problem, problems_gauge
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.library import open_synchronous_redis
 
@@ -39,12 +39,15 @@ class ProblemsGauge:
 
     async def text(self) -> bytes:
         """Return the gauge in the Prometheus text format."""
+        return "".join(f"{line}\n" for line in prometheus.family(*problems_gauge(await self.problems()))).encode()
+
+    async def problems(self) -> list[Problem]:
+        """Return the problems that the gauge counts."""
         if (self._scanning is None or self._scanning.done()) and time.monotonic() >= self._next_scan_s:
             self._scanning = asyncio.create_task(asyncio.to_thread(self._scan))
             await asyncio.wait([self._scanning], timeout=WAIT_S)
         facts, store_problem, queues = self._stored
-        problems = gateway_problems(self._status.live() | facts, store_problem, queues)
-        return "".join(f"{line}\n" for line in prometheus.family(*problems_gauge(problems))).encode()
+        return gateway_problems(self._status.live() | facts, store_problem, queues)
 
     def _scan(self) -> None:
         began_s = time.monotonic()

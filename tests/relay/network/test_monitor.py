@@ -107,7 +107,7 @@ async def test_a_running_relay_shows_its_network(tmp_path, monkeypatch, capsys):
             titles = ["Open invitations", "Refused since the start", "Latest recorded changes"]
             assert [one["title"] for one in view["tables"]][2:] == titles
             assert str(porto.id) not in str(invited)
-            assert rows[1] == ["porto", str(porto.id), "shops", "member", "3.1", "connected"]
+            assert rows[1] == ["porto", str(porto.id), "shops", "member", "3.1", "connected", "-"]
         await until(contact, equals=("3.1", False, True))
         await until(metrics)
         (config := tmp_path / "relay.toml").write_text(f'redis = "{relay.redis_url}"\n')
