@@ -1,6 +1,7 @@
 """`rmb-relay sites`: lists the sites of a named network. It holds only one page of them in memory."""
 
 import argparse
+import shutil
 import sys
 import time
 from collections.abc import AsyncIterator, Sequence
@@ -19,6 +20,9 @@ from relay.network.pending_withdrawals import read_withdrawals
 from rmb_peer.protocol.fingerprint import fingerprint
 from rmb_peer.runtime.settings import flag_type
 from rmb_peer.runtime.tables import print_table
+
+WIDE = 130
+"""Columns that a terminal needs for the fingerprints of all sites."""
 
 _EXAMPLES = f"""\
 examples:
@@ -50,11 +54,15 @@ def build_parser() -> argparse.ArgumentParser:
 
 async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
     pages = _pages(flags, network)
+    is_narrow = sys.stdout.isatty() and shutil.get_terminal_size().columns < WIDE
+    heads = HEADS if is_narrow and not flags.name else (*HEADS, "fingerprint")
     if flags.json:
         await print_json_pages([site.fields() for site in page] async for page in pages)
-    elif not await print_table_pages((*HEADS, "fingerprint"), (list(map(_cells, page)) async for page in pages)):
+    elif not await print_table_pages(heads, ([_cells(site)[: len(heads)] for site in page] async for page in pages)):
         is_filtered = flags.name or flags.group or flags.removed
         print("no such sites" if is_filtered else "no sites: `rmb-relay invite --for NAME --once` invites one")
+    elif heads == HEADS:
+        print("`rmb-relay sites NAME` also shows the fingerprint")
     if flags.removed and not flags.json and (recorded := await read_withdrawals(network.store, network.writer)):
         print("These commands also apply to what a restore has lost, when it returns:", file=sys.stderr)
         for command in sorted({withdrawal.command for withdrawal in recorded}):

@@ -2,6 +2,7 @@
 
 import asyncio
 import shlex
+import sys
 
 import orjson
 import pytest
@@ -169,3 +170,12 @@ async def test_each_site_is_listed_once_across_pages(acme):
     assert listed[:3] + listed[-1:] == [("a", 10), ("lisbon", 1), ("porto", 3), (None, 2)]
     assert sorted(twin for _, twin in listed) == [1, 2, 3, *many]
     assert len((await acme.run("sites")).out.splitlines()) == len(listed) + 1
+
+
+async def test_a_narrow_terminal_gets_a_table_and_fingerprints_on_request(acme, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    rows = [line.split() for line in (await acme.run("sites")).out.splitlines()]
+    assert ["porto", "2", "shops", "member", "-", "never", "-"] in rows
+    [(fingerprint,)] = await acme.sites("porto", "fingerprint")
+    assert set(fingerprint.split()) <= set((await acme.run("sites porto")).out.split())
