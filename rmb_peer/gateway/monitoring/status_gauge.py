@@ -47,7 +47,7 @@ class ProblemsGauge:
             self._scanning = asyncio.create_task(asyncio.to_thread(self._scan))
             await asyncio.wait([self._scanning], timeout=WAIT_S)
         facts, store_problem, queues = self._stored
-        return gateway_problems(self._status.live() | facts, store_problem, queues)
+        return list(gateway_problems(self._status.live() | facts, store_problem, queues))
 
     def _scan(self) -> None:
         began_s = time.monotonic()
