@@ -169,10 +169,11 @@ class Dequeuer:
         self._is_quiet = False  # whether any remaining item will wake a BLMOVE
         self._moved = SingleWaiterEvent()
 
-    async def take(self, count_max: int) -> list[TakenItem]:
+    async def take(self, count_max: int, *, may_time_out: bool = False) -> list[TakenItem]:
         """Move local programs' requests and responses into the outbox, and return up to `count_max` of them.
 
-        Wait until there is at least one. If a call fails, the next call returns the items that it had already moved.
+        Wait until there is at least one; with `may_time_out`, at most `WAIT_S`. If a call fails, the next call returns
+        the items that it had already moved.
 
         Raises:
             exceptions.RedisError: Redis is unavailable or rejects a command.
@@ -189,6 +190,8 @@ class Dequeuer:
                 await self._read_outbox(count_max)
             elif self._is_quiet:
                 await self._wait(count_max)
+                if may_time_out and not self._found:
+                    return []
             else:
                 await self._take(count_max)
 

@@ -136,7 +136,10 @@ class RedisQueues(LocalQueues):
         return self.service_lists.has_spare_room(size_bytes) and await self._retrying.accepts_value(size_bytes)
 
     async def take(self, count_max: int) -> list[TakenItem]:
-        return await self._retrying.until_done(partial(self._taker.take, count_max))
+        # A retry counts as failing until it returns, so an idle one must time out.
+        while True:
+            if items := await self._retrying.until_done(partial(self._taker.take, count_max, may_time_out=True)):
+                return items
 
     async def reread(self, entries: Sequence[str]) -> list[TakenItem]:
         return await self._retrying.until_done(partial(self._taker.reread, entries))

@@ -234,3 +234,15 @@ async def test_a_list_of_a_wrong_type_repeats_no_item_of_the_other(tmp_path: Pat
         waiting = asyncio.create_task(queues.take(100))
         await until(lambda: "WRONGTYPE" in (queues.trouble or ""))
         waiting.cancel()
+
+
+async def test_a_failure_ends_although_no_program_sends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dequeue, "WAIT_S", 0.05)
+    async with setup(tmp_path) as (queues, program):
+        await program.set(keys.LOCAL_REPLIES, "no list")
+        waiting = asyncio.create_task(queues.take(100))
+        await until(lambda: queues.trouble)
+        await program.delete(keys.LOCAL_REPLIES)
+        await until(lambda: queues.trouble is None)
+        await program.lpush(keys.LOCAL_REQUESTS, "1")
+        assert [item.raw for item in await waiting] == [b"1"]
