@@ -11,6 +11,7 @@ import orjson
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import TOO_MANY, Endpoint
+from rmb_peer.protocol.causes import OFFLINE as OFFLINE
 from rmb_peer.protocol.causes import Cause
 from rmb_peer.protocol.discovery import (
     LOOKUP_S_MAX,
