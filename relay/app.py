@@ -195,7 +195,8 @@ class RelayApp:
         """Start the components. The order of the steps, and within them, is the reverse of the shutdown order."""
         config = self._config
         admission = admission_rule(config, gives_ids=self._lookup is None and hosts_registry(config))
-        certificates = read_certificates(config)
+        if (supplied := read_certificates(config)) is not None:
+            self.metrics.certificate_state = lambda: supplied.expiry(self._now_s())
         raise_open_files()
         up, listener, in_network = await self._start_storage(stack)
         config = self._config
@@ -208,7 +209,7 @@ class RelayApp:
         self.identity = keys.identity
         self.tls_pin = keys.about.tls_pin
         self.metrics.tls_key_replaced = lambda: keys.is_tls_key_replaced
-        certificates = keys.certificates or certificates
+        certificates = keys.certificates or supplied
         invitations = Invitations(up.client, self._now_s)
         connect = partial(self._redis.connect, stack, up.store_url)
         setup = SignInSetup(up, config, admission, invitations, keys, self._lookup, self.metrics, connect, self._now_s)

@@ -1,19 +1,93 @@
-"""The alerts in `deploy/prometheus` select the gauge that the programs export."""
+"""Prometheus's own tool evaluates the shipped alert rules, for every problem in the manual."""
+
+import os
+import re
+import shutil
+import subprocess
 
 import pytest
 import yaml
 
-from rmb_peer.runtime.problems import Problem, Severity, is_healthy, problems_gauge
+from rmb_peer.runtime.problems import Problem, Severity, problems_gauge
 from tests.support.processes import ROOT
 
+RULES = ROOT / "deploy/prometheus/alerts.yml"
+ROWS = set(re.findall(r"(?m)^\| `(\w+)` \| (\w+) \| (\w+)", (ROOT / "docs/reference/problems.md").read_text()))
+HARMLESS_AT_FIRST = {"partner_call_denied", "publisher_absent", "reader_absent"}
+LAST_CONTACT = "rmb_relay_site_last_contact_timestamp_seconds"
 
-@pytest.mark.parametrize("severity", Severity)
-def test_the_alert_selects_the_problems_that_fail_a_health_check(severity):
-    promql = pytest.importorskip("promql_parser")
-    (group,) = yaml.safe_load((ROOT / "deploy/prometheus/alerts.yml").read_text())["groups"]
-    query = {rule["alert"]: promql.parse(rule["expr"]) for rule in group["rules"]}["RmbProblem"]
-    problems = [Problem("code", severity, "cause", "remedy")]
-    name, _, _, ((labels, count),) = problems_gauge(problems)
-    (matcher,) = query.lhs.matchers.matchers
-    assert (query.lhs.name, str(query.op), matcher.op) == (name, ">", promql.MatchOp.NotEqual)
-    assert (labels[matcher.name] != matcher.value and count > query.rhs.val) == (not is_healthy(problems))
+
+def series(name="", **labels):
+    return name + "{" + ",".join(f'{label}="{value}"' for label, value in labels.items()) + "}"
+
+
+def gauge(code, severity):
+    name, _, _, ((labels, _),) = problems_gauge([Problem(code, Severity(severity), "cause", "remedy")])
+    return series(name, **labels)
+
+
+@pytest.fixture
+def check(tmp_path):
+    """Takes the values of each series, one per `step`, and all alerts that must fire at some times."""
+    if not shutil.which("promtool"):
+        (pytest.fail if os.environ.get("REQUIRE_TOOLCHAINS") else pytest.skip)("no promtool: see .ci/toolchains")
+
+    def run(step, inputs, firing):
+        query = 'count without (alertstate, job) (ALERTS{alertstate="firing"})'
+        test = {
+            "interval": step,
+            "input_series": [{"series": name, "values": values} for name, values in inputs.items()],
+            "promql_expr_test": [
+                {"expr": query, "eval_time": at, "exp_samples": [{"labels": one, "value": 1} for one in alerts]}
+                for at, alerts in firing.items()
+            ],
+        }
+        file = tmp_path / "test.yml"
+        file.write_text(yaml.safe_dump({"rule_files": [str(RULES)], "evaluation_interval": step, "tests": [test]}))
+        ended = subprocess.run(["promtool", "test", "rules", file], capture_output=True, text=True, check=False)
+        assert ended.returncode == 0, ended.stdout + ended.stderr
+
+    return run
+
+
+def test_the_rules_list_the_warnings_that_wake():
+    assert {level for _, _, level in ROWS} == {"wake", "look"}
+    waking = {code for code, severity, level in ROWS if (severity, level) == ("warning", "wake")}
+    for codes in re.findall(r'code[=!]~"(.*?)"', RULES.read_text()):
+        assert set(codes.split("|")) in (waking, HARMLESS_AT_FIRST)
+
+
+def test_each_problem_alerts_once_at_its_level_until_it_ends(check):
+    inputs = {}
+    alerts = {"wake": [], "look": []}
+    for code, severity, level in ROWS:
+        labels = {"code": code, "severity": severity}
+        at_relays = [series("rmb_relay_site_problems", site="porto", instance=relay, **labels) for relay in "ab"]
+        inputs |= dict.fromkeys([gauge(code, severity), *at_relays], "1x61 stale")
+        if code not in HARMLESS_AT_FIRST:
+            kind = "Problem" if level == "wake" else "Warning"
+            alerts[level].append(series(alertname=f"Rmb{kind}", level=level, **labels))
+            alerts[level].append(series(alertname=f"RmbSite{kind}", level=level, site="porto", **labels))
+    wake, look = alerts.values()
+    check("1m", inputs, {"1m": [], "2m": wake, "59m": wake, "60m": wake + look, "63m": []})
+
+
+def test_a_program_that_is_down_wakes_somebody(check):
+    inputs = {series("up", job=job): "0x3 1" for job in ("rmb-relays", "other")}
+    check("1m", inputs, {"1m": [], "2m": [series(alertname="RmbDown", level="wake", severity="critical")], "4m": []})
+
+
+def test_a_closed_shop_wakes_nobody_and_is_reported_after_three_days(check):
+    inputs = {
+        series("up", job="rmb-sites", may_be_off="true"): "0x80 1",
+        gauge("publisher_absent", "warning"): "1x80 stale",
+        series(LAST_CONTACT, site="porto", instance="a"): f"0x80 {81 * 3600}",
+        series(LAST_CONTACT, site="faro", instance="a"): "0x81",
+        series(LAST_CONTACT, site="faro", instance="b"): "0+3600x81",
+    }
+    away = [
+        series(alertname="RmbAway", level="look", may_be_off="true"),
+        series(alertname="RmbLastingWarning", level="look", code="publisher_absent", severity="warning"),
+        series(alertname="RmbSiteAway", level="look", site="porto"),
+    ]
+    check("1h", inputs, {"12h": [], "71h": [], "75h": away, "81h": []})

@@ -11,6 +11,8 @@ def exposures(config: RelayConfig) -> list[str]:
     host = config.listen_host
     if is_at_home(host, ()) and all(is_at_home(host, [normalize_relay(name)]) for name in config.domains):
         return []
+    if config.network.key and not config.network.is_given:  # it starts closed, or not at all
+        return []
     limits = config.limits
     found = []
     is_open = limits.admission == "open"

@@ -6,6 +6,8 @@ If a changed file is invalid, the old certificate stays in use.
 import base64
 import ssl
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE
+from enum import IntEnum
+from math import inf
 from pathlib import Path
 
 from rmb_peer.protocol.errors import LocalError
@@ -16,6 +18,16 @@ CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"
 
 OWN_CERTIFICATE = "tls-cert.pem"
 """Name of the certificate file that `--tls own` keeps in the data directory."""
+
+EXPIRY_WARNING_S = 14 * 86_400
+
+
+class Expiry(IntEnum):
+    """How close a certificate is to its end."""
+
+    FAR = 0
+    NEAR = 1
+    PAST = 2
 
 
 class CertificateBad(LocalError):
@@ -56,7 +68,7 @@ class Certificates:
         """
         self._certificate = certificate
         self._key = key
-        self.context = self._read()
+        self.reload()
 
     @property
     def files(self) -> tuple[Path, ...]:
@@ -70,6 +82,25 @@ class Certificates:
             CertificateBad: a file is unusable; the old certificate stays in use.
         """
         self.context = self._read()
+        self._warns_at_s, self._expires_at_s = self._read_dates()
+
+    def expiry(self, now_s: float) -> Expiry:
+        """Return the state of the certificate in use at the Unix time `now_s`."""
+        if now_s > self._expires_at_s:
+            return Expiry.PAST
+        return Expiry.NEAR if now_s > self._warns_at_s else Expiry.FAR
+
+    def _read_dates(self) -> tuple[float, float]:
+        from cryptography import x509  # slow to import
+
+        try:
+            found = x509.load_pem_x509_certificate(self._certificate.read_bytes())
+        except (OSError, ValueError, x509.InvalidVersion):  # OpenSSL accepts more forms, and they must keep working
+            return inf, inf
+        end_s = found.not_valid_after_utc.timestamp()
+        lifetime_s = end_s - found.not_valid_before_utc.timestamp()
+        # A short-lived certificate is usually renewed with a third of its lifetime left.
+        return end_s - min(EXPIRY_WARNING_S, lifetime_s / 4), end_s
 
     def _read(self) -> ssl.SSLContext:
         for path in self.files:

@@ -8,6 +8,7 @@ from aiohttp import web
 from relay.monitoring.problems import NETWORK_PREFIXES, PARTNER_OUTBOX, UNDISCLOSED
 from rmb_peer.monitoring.status_page.access import Access
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.problems import Severity
 
 _LOG = get_logger("relay")
 _PARTNER_LABEL = f'{PARTNER_OUTBOX}"'.encode()
@@ -39,10 +40,12 @@ class PublicMetrics:
 
 
 def _without_network_codes(lines: list[bytes]) -> list[bytes]:
-    """Replace the network's problems by their number, which `relay_network_problems` also gives."""
-    count = sum(float(line.rpartition(b" ")[2]) for line in lines if _NETWORK_CODE.match(line))
+    """Replace the network's problems by their number for each severity."""
+    hidden = [line for line in lines if _NETWORK_CODE.match(line)]
     shown = [line for line in lines if not _NETWORK_CODE.match(line)]
-    if count:
-        first = shown.index(b"# TYPE rmb_problems gauge\n") + 1  # a sorted position would hint at the code
-        shown.insert(first, f'rmb_problems{{code="{UNDISCLOSED}",severity="error"}} {count:g}\n'.encode())
+    for severity in Severity:
+        label = f'severity="{severity}"'
+        if count := sum(float(line.rpartition(b" ")[2]) for line in hidden if label.encode() in line):
+            first = shown.index(b"# TYPE rmb_problems gauge\n") + 1  # a sorted position would hint at the code
+            shown.insert(first, f'rmb_problems{{code="{UNDISCLOSED}",{label}}} {count:g}\n'.encode())
     return shown

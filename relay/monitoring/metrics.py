@@ -74,7 +74,8 @@ class Metrics:
         chain_reconnecting: whether the subscription to the chain's new blocks is down.
         chain_reconnects: attempts to reconnect to the chain.
         chain_errors: blocks whose events could not be processed, by stage.
-        chain_unavailable: returns whether no chain node has been usable and up to date for a while.
+        certificate_state: Callable[[], int] = field(default=_none, kw_only=True)
+    chain_unavailable: returns whether no chain node has been usable and up to date for a while.
         chain_block: the latest processed block.
         chain_stored, chain_updated: twins created or changed on chain.
         sessions: returns the number of connected sessions.
@@ -196,6 +197,8 @@ class Metrics:
         yield _gauge("relay_store_shards_unavailable", "Unavailable shards of a cluster.", self.shards_unavailable())
         yield _gauge("relay_processes_down", "Processes that died and do not serve yet.", self.processes_down())
         yield _gauge("relay_tls_key_replaced", "1 if another host has replaced the TLS key.", self.tls_key_replaced())
+        expiry = "1 if the certificate in --tls-cert expires soon, 2 if it has expired."
+        yield _gauge("relay_tls_certificate_state", expiry, int(self.certificate_state()))
         proxy = "1 if requests come through an untrusted proxy, 2 if its clients are rejected."
         yield _gauge("relay_untrusted_proxy", proxy, self.untrusted_proxies.state().value)
         yield _counter("relay_posts_repeated_total", "Duplicate posts from other relays.", self.repeats)

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum
 from typing import Any, NamedTuple
 
+from relay.entrance.certificates import Expiry
 from relay.monitoring.registry_copy import copy_status
 from relay.monitoring.untrusted_proxies import ProxyState
 from rmb_peer.embedded.disk_space import disk_problems
@@ -102,9 +103,22 @@ def _metric_notices(total: Total) -> Iterator[Notice]:
     for problem in disk_problems(total("relay_store_disk_state") or 0):
         yield Notice(problem, f"{problem.cause}: {problem.remedy}")
     if total("relay_processes_down"):
-        yield notice("process_down", "A process of the relay has died and is not back", "The log has the reason")
+        yield notice(
+            "process_down",
+            "A process of the relay has died and is not back",
+            "The log has the reason",
+            severity=Severity.WARNING,
+        )
     if total("relay_tls_key_replaced"):
         yield notice("tls_key_replaced", "Another host has replaced the relay's TLS key", "Restart the relay here")
+    if expiry := total("relay_tls_certificate_state"):
+        remedy = "Renew it. The relay loads the new files by itself"
+        if expiry == Expiry.PAST:
+            cause = "The certificate in --tls-cert has expired, so sites that verify it cannot connect"
+            yield notice("certificate_expired", cause, remedy, severity=Severity.WARNING)
+        else:
+            cause = "The certificate in --tls-cert expires soon"
+            yield notice("certificate_expiring", cause, remedy, severity=Severity.WARNING)
     if proxy := total("relay_untrusted_proxy"):
         remedy = "The relay's log has the proxy's address. If the proxy is yours, list it in --trusted-proxy"
         if proxy == ProxyState.REJECTED:
@@ -131,7 +145,7 @@ def _metric_notices(total: Total) -> Iterator[Notice]:
             yield notice("registry_outdated", cause, remedy, severity=Severity.WARNING, joint=None)
         elif copy["state"] not in ("current", "copying"):
             remedy = "Check that the registry's relay runs, and that its --registry-read-from has this relay's address"
-            yield notice("registry_copy_failing", cause, remedy, joint=None)
+            yield notice("registry_copy_failing", cause, remedy, severity=Severity.WARNING, joint=None)
 
 
 def _federation_notices(failing: Iterable[FailingRelay]) -> Iterator[Notice]:

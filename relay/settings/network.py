@@ -50,7 +50,7 @@ class NetworkSettings:
     @property
     def is_port_undecided(self) -> bool:
         """Whether the relay must read its stored data before it can listen."""
-        return self.is_given and self.is_tls_unset and self.default_ports is not None
+        return (self.is_given or self.key is not None) and self.is_tls_unset and self.default_ports is not None
 
 
 def add_network_flags(parser: argparse.ArgumentParser) -> None:

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any
 
+from rmb_peer.bridges.absence import error_text
 from rmb_peer.bridges.author_search import AUTHOR
 from rmb_peer.bridges.core.records import AUTHOR_BYTES
 from rmb_peer.bridges.earlier_keys import add_earlier_key, earlier_keys
@@ -138,7 +139,7 @@ class Authors:
             try:
                 return await self._resolve(author, twin)
             except (RmbError, RegistryUnavailable) as error:
-                waits(short(str(error)))
+                waits(error_text(error))
                 source = f"twin {twin}" if author is None else author.hex()
                 event(_LOG, logging.WARNING, "cannot find the author", source=source, reason=short(str(error)))
             await asyncio.sleep(backoff.next_s())

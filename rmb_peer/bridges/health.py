@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from rmb_peer.bridges.problems import listed_problems
+from rmb_peer.bridges.problems import listed_problems, state_problems
 from rmb_peer.monitoring.prometheus import Sample, family, text_of
 from rmb_peer.runtime.problems import is_healthy, problems_gauge
 from rmb_peer.runtime.status_causes import (
@@ -17,16 +17,20 @@ NOT_SENT = "not sent: "
 
 _OBJECT_STATES = ("left_out", "replaced", "held_deletions", "source_unreadable", "source_archived")
 
+_FAILING_WARNINGS = ("publisher_absent", "standby_not_ready")
+"""They wake nobody, but released probes take a healthy bridge to be up to date, or able to take over."""
+
 
 def problems(status: Status) -> list[str]:
-    """Return everything that makes a bridge unhealthy, each reason once."""
-    return list(dict.fromkeys(problem.cause for problem in listed_problems(status) if not is_healthy([problem])))
+    """Return everything that fails `/health`, each reason once. Doubtful settings do not: a restart repairs none."""
+    failing = (one for one in state_problems(status) if one.code in _FAILING_WARNINGS or not is_healthy([one]))
+    return list(dict.fromkeys(one.cause for one in failing))
 
 
 def health(status: Status, *, liveness: bool = False) -> tuple[int, dict[str, Any]]:
     """Return the HTTP status code and JSON body of a bridge's `/health` page.
 
-    Any problem but a warning gives an error status; with `liveness`, only a lost connection to NATS or the relay does.
+    Each of `problems` gives an error status; with `liveness`, only a lost connection to NATS or the relay does.
     """
     buckets = status["buckets"]
     troubles = problems(status)
@@ -166,7 +170,7 @@ def metrics(status: Status) -> bytes:
         *family("blobs_not_replicated", "gauge", "Objects that are not replicated, by state.", problem_objects),
         *family("question_refused_total", "counter", "Rejected requests, by reason.", refused),
         *family(*problems_gauge(listed_problems(status))),
-        *family("bridge_healthy", "gauge", "Whether it has no problem but warnings.", [({}, not problems(status))]),
+        *family("bridge_healthy", "gauge", "Whether /health reports it as healthy.", [({}, not problems(status))]),
         *family("bridge_active", "gauge", "Whether this process is active, and not a standby.", [({}, is_active)]),
         *family("bridge_takeovers_total", "counter", "Times that this process acquired the lease.", takeovers),
         *family("bridge_handovers_total", "counter", "Handovers for lack of a relay.", handovers),

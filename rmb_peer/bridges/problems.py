@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
+from rmb_peer.bridges.absence import Absence
 from rmb_peer.bridges.restarts import short
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.runtime.problems import Problem, Severity
@@ -29,7 +30,7 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
     if cause := status.get("lease_error"):
         yield Problem("lease_unavailable", Severity.CRITICAL, cause, "check the server that holds the lease")
     if cause := status.get("standby_error"):
-        yield Problem("standby_not_ready", Severity.ERROR, cause, "check its relay settings and its network")
+        yield Problem("standby_not_ready", Severity.WARNING, cause, "check its relay settings and its network")
     for cause in status.get("name_problems", ()):
         yield Problem("name_conflict", Severity.ERROR, cause, "check which twin should have the name")
     for entry in (*status["published"], *status["buckets"]["published"]):
@@ -47,7 +48,10 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
             remedy = "give it `discard: new` and a `max_bytes` below the account's limit, or set `redis`"
             yield Problem("queue_unlimited", Severity.WARNING, cause, remedy)
     for entry in (*status["subscribed"], *status["buckets"]["subscribed"]):
-        if cause := entry["last_error"]:
+        if isinstance(cause := entry["last_error"], Absence):
+            remedy = f"unless it is off on purpose, start the bridge that publishes {_name(entry)}"
+            yield Problem("publisher_absent", Severity.WARNING, cause, remedy)
+        elif cause:
             yield Problem("subscription_failing", Severity.ERROR, cause, f"check the subscription {_name(entry)}")
         if count := entry.get("outdated"):
             cause = f"{count} objects have outgrown `largest`, so {entry['local_bucket']} keeps older versions"

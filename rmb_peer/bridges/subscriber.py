@@ -18,6 +18,7 @@ from functools import partial
 from itertools import zip_longest
 from typing import Any
 
+from rmb_peer.bridges.absence import error_text, summary_of
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.reply_checks import action_for, checked_step
@@ -199,7 +200,8 @@ class Follower:
     def last_error(self) -> str:
         """The most recent replication error; empty if the subscription is healthy."""
         losses = (copy.loss for copy in self.copies.values() if copy.progress.lost)
-        return next(reversed(self._errors.values()), self._target_error) or next(losses, "")
+        errors = [*reversed(self._errors.values()), self._target_error, *losses]
+        return summary_of(next(filter(None, errors), ""), errors)
 
     @property
     def last_message_s(self) -> float:
@@ -789,5 +791,5 @@ def _is_refusal(error: Exception) -> bool:
 def _reason(error: Exception) -> str:
     """Return an error as one short line."""
     if isinstance(error, _PEER_ERRORS + _TARGET_ERRORS):
-        return short(str(error)) or "no response"
+        return error_text(error) or "no response"
     return unexpected(error)

@@ -65,6 +65,7 @@ def show_status(
     Raises:
         OtherError: the bridge's stored state cannot be read.
     """
+    from rmb_peer.bridges import health
     from rmb_peer.bridges.problems import listed_problems
 
     text = running_status(settings)
@@ -85,7 +86,7 @@ def show_status(
         for problem in problems:
             label = "warning" if problem.severity is Severity.WARNING else "problem"
             print(printable(f"{label}: {problem.cause}: {problem.remedy}"))
-    return EXIT_OK if is_healthy(problems) else EXIT_TROUBLE
+    return EXIT_OK if is_healthy(problems) and not health.problems(status) else EXIT_TROUBLE
 
 
 async def _site_names(settings: "BridgeSettings", local: Mapping[str, int]) -> dict[int, str]:

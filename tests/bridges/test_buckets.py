@@ -9,6 +9,7 @@ import pytest
 from rmb_peer.bridges import toml_settings
 from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.bridges.health import health, metrics
+from rmb_peer.bridges.objects import change_feed
 from tests.bridges.test_app import relay, running
 from tests.support.s3 import contents, s3_server, s3_store
 from tests.support.waiting import until
@@ -35,7 +36,7 @@ def settings_text(relay, server, folder, more):
 
 
 @pytest.mark.slow
-async def test_an_object_crosses_a_relay(tmp_path, relay):
+async def test_an_object_crosses_a_relay(tmp_path, relay, monkeypatch):
     """Put into a bucket here, it is in a bucket there; health, metrics and status know."""
     async with s3_server(tmp_path / "s3") as server, s3_store(server, "out", "into") as store:
         small, larger = b"small", random.Random(1).randbytes(600_000)
@@ -62,8 +63,10 @@ async def test_an_object_crosses_a_relay(tmp_path, relay):
                 )
                 assert health(author.status())[1]["stores"]["published"][0]["bucket"] == "out"
                 await until(lambda: author._buckets.server.offers["out"].publisher.news._waiters)
+                monkeypatch.setattr(change_feed, "TIMEOUT_S", 1.0)
                 author.stop()
                 await until(lambda: entry()["last_error"])
+                await until(lambda: [one["code"] for one in reader.status()["problems"]], equals=["publisher_absent"])
                 assert "is stopping" in entry()["last_error"]
 
 

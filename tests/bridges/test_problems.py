@@ -144,12 +144,12 @@ SEVERITIES = {
     publication_failing: "error",
     subscription_failing: "error",
     positions_unsaved: "error",
-    standby_not_ready: "error",
-    standby_unreliable: "error",
+    standby_not_ready: "warning",
+    standby_unreliable: "warning",
     name_conflict: "error",
-    group_unusable: "error",
-    access_held_closed: "error",
-    reload_rejected: "error",
+    group_unusable: "warning",
+    access_held_closed: "warning",
+    reload_rejected: "warning",
     partner_call_denied: "warning",
     keys_unequal: "warning",
     share_partial: "warning",
@@ -178,12 +178,10 @@ async def check_outputs(bridge, code, severity, capsys):
         is_printed = any(problem["cause"] in text and problem["remedy"] in text for problem in with_code(listed))
         return is_printed and exits == {0 if is_healthy else EXIT_TROUBLE}
 
-    is_healthy = severity == "warning"
+    is_healthy = severity == "warning" and code != "standby_not_ready"
     await until(lambda: with_code(health(bridge.status())[1]["problems"]))
     status = bridge.status()
     assert health(status)[0] == (200 if is_healthy else 500), code
-    if code == "reload_rejected":
-        assert health(status, liveness=True)[0] == 200, "rhio's chart would restart a working bridge"
     assert f'rmb_problems{{code="{code}",severity="{severity}"}} 1' in metrics(status).decode()
     assert f"\nbridge_healthy {is_healthy:d}" in metrics(status).decode(), code
     if not is_healthy:
@@ -219,6 +217,7 @@ async def test_each_problem_is_in_every_output_until_it_ends(tmp_path, monkeypat
 def test_every_code_is_tested_and_documented():
     source = "".join(path.read_text() for path in (ROOT / "rmb_peer/bridges").rglob("*.py"))
     rows = {(cause.__name__, severity) for cause, severity in SEVERITIES.items()} | {("unclassified", "error")}
+    rows.add(("publisher_absent", "warning"))  # in test_absence.py
     assert set(re.findall(r'\bProblem\(\s*"(\w+)"', source)) == {code for code, _ in rows}
     section = (ROOT / "docs/reference/problems.md").read_text().split("\n## Bridge\n")[1].split("\n## ")[0]
     assert set(re.findall(r"\| `(\w+)` \| (\w+) \|", section)) == rows

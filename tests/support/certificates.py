@@ -73,7 +73,7 @@ def authority_pem() -> bytes:
 
 
 @cache
-def issue(serial: int, password: bytes | None = None) -> Pem:
+def issue(serial: int, password: bytes | None = None, start: datetime.datetime = START, days: int = DAYS) -> Pem:
     """A certificate for 127.0.0.1, localhost and relay.test; the same one for the same number."""
     authority_key, authority = _authority()
     key = ec.generate_private_key(ec.SECP256R1())
@@ -88,8 +88,8 @@ def issue(serial: int, password: bytes | None = None) -> Pem:
         .issuer_name(authority.subject)
         .public_key(key.public_key())
         .serial_number(serial)
-        .not_valid_before(START)
-        .not_valid_after(START + datetime.timedelta(days=DAYS))
+        .not_valid_before(start)
+        .not_valid_after(start + datetime.timedelta(days=days))
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(authority_key.public_key()), critical=False)
         .sign(authority_key, hashes.SHA256())

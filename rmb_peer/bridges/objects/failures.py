@@ -113,7 +113,7 @@ class Failures:
 
     def feed_failed(self, why: str) -> None:
         """Record `why` the list of the bucket's changed objects could not be fetched from the publishing bridge."""
-        before, self.feed = self.feed, short(why)
+        before, self.feed = self.feed, why
         self._count(self.feed, is_new=self.feed != before)
 
     def sidecar_failed(self, why: str) -> None:

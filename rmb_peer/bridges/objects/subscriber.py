@@ -19,6 +19,7 @@ from functools import partial
 from pathlib import Path
 
 from rmb_peer.bao.core import encode_outboard
+from rmb_peer.bridges.absence import error_text, summary_of
 from rmb_peer.bridges.bucket_settings import BucketSubscription, SingleRun
 from rmb_peer.bridges.core.changes import GONE, Change
 from rmb_peer.bridges.core.fetch_window import FetchWindow
@@ -204,13 +205,10 @@ class BucketFollower:
             self._lost_count = 0
         if self.failures.sidecar and not self.notes.without_sidecar(0, 1):
             self.failures.sidecar = ""
-        errors = [
-            self.failures.feed or ("" if listing is None else listing.trouble),
-            self.audit.error,
-            next((one.summary for one in self.stuck), "") or self._stall(),
-            self.failures.sidecar,
-            *(f"the mirror {twin} fails too: {why}" for twin, why in self.feed.mirror_errors.items()),
-        ]
+        stuck = next((one.summary for one in self.stuck), "") or self._stall()
+        mirrors = [f"the mirror {twin} fails too: {why}" for twin, why in self.feed.mirror_errors.items()]
+        of_feed = self.failures.feed or ("" if listing is None else listing.trouble)
+        errors = [of_feed, self.audit.error, stuck, self.failures.sidecar, *mirrors]
         if self._lost_count:
             errors.append(f"{self._lost_count} objects were lost from the local bucket and are being fetched again")
         if held:
@@ -219,7 +217,8 @@ class BucketFollower:
             errors.append(f"{replaced} objects were replaced in the local bucket: run `rmb-peer bridge check --repair`")
         if self.failures.feed == STARTING:
             return self.audit.error if self.audit.is_bucket_missing else STARTING
-        return short("; ".join(filter(None, errors)))
+        causes = set(errors) - {stuck, *mirrors} if of_feed else errors  # downloads stop without the publisher
+        return summary_of(short("; ".join(filter(None, errors))), [of_feed, *causes])
 
     @property
     def stuck(self) -> list[Failure]:
@@ -350,10 +349,10 @@ class BucketFollower:
                     if self.feed.has_reached_end:
                         self._has_asked.set()
             except StoreError as error:
-                self.failures.feed_failed(str(error))
+                self.failures.feed_failed(error_text(error))
             except (RmbError, TimeoutError) as error:
                 self._has_author = False
-                self.failures.feed_failed(str(error) or "the publisher does not respond")
+                self.failures.feed_failed(error_text(error) or "the publisher does not respond")
                 self._has_asked.set()
                 await self.feed.ask_holders()
             await asyncio.sleep(backoff.next_s())

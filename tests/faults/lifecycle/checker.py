@@ -245,9 +245,10 @@ def relay_health(model: Model, relay: Relay, code: int, status: dict) -> Iterato
     problems = status.get("network", {}).get("problems", [])
     text = f"`status --check` at {relay.id} exits with {code}: {problems}"
     if lost := lost_contacts(model, relay):
-        if not (code and all(re.search(pattern, str(problems)) for pattern in lost)):
+        must_fail = "No contact with the partner" in lost  # a stopped relay of its own network is a warning
+        if (must_fail and not code) or not all(re.search(pattern, str(problems)) for pattern in lost):
             yield Violation("relay-healthy-but-cut-off", text)
-    elif code:
+    elif code or problems:
         yield Violation("relay-unhealthy", text)
 
 

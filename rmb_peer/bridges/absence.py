@@ -1,0 +1,24 @@
+"""Tells a publisher that is switched off from a subscription that needs repair."""
+
+from collections.abc import Iterable
+
+from rmb_peer.bridges.restarts import short
+from rmb_peer.direct.errors import NoDirectLink
+from rmb_peer.protocol.errors import NoAnswer
+
+
+class Absence(str):
+    """The text of an error which only means that the other bridge does not respond."""
+
+    __slots__ = ()
+
+
+def error_text(error: Exception) -> str:
+    """Return an error as one short line, which is an `Absence` if the error's type means that."""
+    text = short(str(error))
+    return Absence(text) if isinstance(error, NoAnswer | NoDirectLink) else text
+
+
+def summary_of(text: str, errors: Iterable[str]) -> str:
+    """Return `text`, as an `Absence` only if `errors` has no other kind of error."""
+    return Absence(text) if text and all(isinstance(one, Absence) for one in errors if one) else str(text)
