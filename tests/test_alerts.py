@@ -11,10 +11,12 @@ import yaml
 from rmb_peer.runtime.problems import Problem, Severity, problems_gauge
 from tests.support.processes import ROOT
 
+pytestmark = pytest.mark.slow
+
 RULES = ROOT / "deploy/prometheus/alerts.yml"
 ROWS = set(re.findall(r"(?m)^\| `(\w+)` \| (\w+) \| (\w+)", (ROOT / "docs/reference/problems.md").read_text()))
 HARMLESS_AT_FIRST = {"partner_call_denied", "publisher_absent", "reader_absent"}
-LAST_CONTACT = "rmb_relay_site_last_contact_timestamp_seconds"
+LAST_CONTACT = "relay_site_last_contact_timestamp_seconds"
 
 
 def series(name="", **labels):
@@ -62,7 +64,7 @@ def test_each_problem_alerts_once_at_its_level_until_it_ends(check):
     alerts = {"wake": [], "look": []}
     for code, severity, level in ROWS:
         labels = {"code": code, "severity": severity}
-        at_relays = [series("rmb_relay_site_problems", site="porto", instance=relay, **labels) for relay in "ab"]
+        at_relays = [series("relay_site_problems", site="porto", instance=relay, **labels) for relay in "ab"]
         inputs |= dict.fromkeys([gauge(code, severity), *at_relays], "1x61 stale")
         if code not in HARMLESS_AT_FIRST:
             kind = "Problem" if level == "wake" else "Warning"
@@ -91,3 +93,7 @@ def test_a_closed_shop_wakes_nobody_and_is_reported_after_three_days(check):
         series(alertname="RmbSiteAway", level="look", site="porto"),
     ]
     check("1h", inputs, {"12h": [], "71h": [], "75h": away, "81h": []})
+
+
+def test_sites_without_series_are_reported(check):
+    check("1h", {"relay_sites_omitted": "3 3 0"}, {"1h": [series(alertname="RmbSitesOmitted", level="look")], "2h": []})

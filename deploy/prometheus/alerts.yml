@@ -46,8 +46,8 @@ groups:
       # What the relays know of the sites. Scrape the relays of one network in one job, with the same labels.
       - alert: RmbSiteProblem
         expr: >-
-          max without (instance) (rmb_relay_site_problems{severity!="warning"}
-          or rmb_relay_site_problems{code=~"certificate_expired|disk_exhausted|durable_failed|retries_ending"}) > 0
+          max without (instance) (relay_site_problems{severity!="warning"}
+          or relay_site_problems{code=~"certificate_expired|disk_exhausted|durable_failed|retries_ending"}) > 0
         for: 2m
         labels: {level: wake}
         annotations:
@@ -55,7 +55,7 @@ groups:
           description: The program's status command shows the cause and the remedy.
       - alert: RmbSiteWarning
         expr: >-
-          max without (instance) (rmb_relay_site_problems{severity="warning",
+          max without (instance) (relay_site_problems{severity="warning",
           code!~"certificate_expired|disk_exhausted|durable_failed|retries_ending",
           code!~"partner_call_denied|publisher_absent|reader_absent"}) > 0
         for: 1h
@@ -64,8 +64,14 @@ groups:
           summary: "{{ $labels.site }} has the warning {{ $labels.code }}"
           description: The program's status command shows the cause and the remedy.
       - alert: RmbSiteAway
-        expr: time() - max without (instance) (rmb_relay_site_last_contact_timestamp_seconds) > 3 * 86400
+        expr: time() - max without (instance) (relay_site_last_contact_timestamp_seconds) > 3 * 86400
         for: 1h
         labels: {level: look}
         annotations:
           summary: "{{ $labels.site }} has had no contact with a relay for three days"
+      - alert: RmbSitesOmitted
+        expr: relay_sites_omitted > 0
+        for: 1h
+        labels: {level: look}
+        annotations:
+          summary: "{{ $labels.instance }} exports no series for {{ $value }} sites"
