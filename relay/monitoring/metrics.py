@@ -74,8 +74,7 @@ class Metrics:
         chain_reconnecting: whether the subscription to the chain's new blocks is down.
         chain_reconnects: attempts to reconnect to the chain.
         chain_errors: blocks whose events could not be processed, by stage.
-        certificate_state: Callable[[], int] = field(default=_none, kw_only=True)
-    chain_unavailable: returns whether no chain node has been usable and up to date for a while.
+        chain_unavailable: returns whether no chain node has been usable and up to date for a while.
         chain_block: the latest processed block.
         chain_stored, chain_updated: twins created or changed on chain.
         sessions: returns the number of connected sessions.
@@ -148,6 +147,7 @@ class Metrics:
     processes_down: Callable[[], int] = field(default=_none, kw_only=True)
     disk_state: Callable[[], int] = field(default=_none, kw_only=True)
     tls_key_replaced: Callable[[], bool] = field(default=bool, kw_only=True)
+    certificate_state: Callable[[], int] = field(default=_none, kw_only=True)
     chain_unavailable: Callable[[], bool] = field(default=bool, kw_only=True)
     directory_forged: int | None = field(default=None, kw_only=True)
     directory_foreign: int = field(default=0, kw_only=True)

@@ -4,7 +4,8 @@ from collections.abc import Iterable
 
 from rmb_peer.bridges.restarts import short
 from rmb_peer.direct.errors import NoDirectLink
-from rmb_peer.protocol.errors import NoAnswer
+from rmb_peer.protocol.causes import Cause
+from rmb_peer.protocol.errors import RmbError
 
 
 class Absence(str):
@@ -14,9 +15,10 @@ class Absence(str):
 
 
 def error_text(error: Exception) -> str:
-    """Return an error as one short line, which is an `Absence` if the error's type means that."""
+    """Return an error as one short line, which is an `Absence` if the error's cause means that."""
     text = short(str(error))
-    return Absence(text) if isinstance(error, NoAnswer | NoDirectLink) else text
+    is_silent = isinstance(error, RmbError) and error.cause in (Cause.NO_ANSWER, Cause.OFFLINE)
+    return Absence(text) if is_silent or isinstance(error, NoDirectLink) else text
 
 
 def summary_of(text: str, errors: Iterable[str]) -> str:

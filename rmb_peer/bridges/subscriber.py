@@ -18,7 +18,7 @@ from functools import partial
 from itertools import zip_longest
 from typing import Any
 
-from rmb_peer.bridges.absence import error_text, summary_of
+from rmb_peer.bridges.absence import Absence, error_text, summary_of
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.reply_checks import action_for, checked_step
@@ -732,7 +732,7 @@ class Follower:
             for timeout_s in (silence_s - wait_s - OVERDUE_S, None):
                 if await requests.wait(timeout_s, *probes):
                     break
-                self._report(stream, f"{peer} has not responded for {silence_s:.0f} s")
+                self._report(stream, Absence(f"{peer} has not responded for {silence_s:.0f} s"))
         finally:
             await end_tasks(probes)
         if not requests.is_ready:

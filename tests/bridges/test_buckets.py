@@ -66,8 +66,8 @@ async def test_an_object_crosses_a_relay(tmp_path, relay, monkeypatch):
                 monkeypatch.setattr(change_feed, "TIMEOUT_S", 1.0)
                 author.stop()
                 await until(lambda: entry()["last_error"])
-                await until(lambda: [one["code"] for one in reader.status()["problems"]], equals=["publisher_absent"])
                 assert "is stopping" in entry()["last_error"]
+                await until(lambda: [one["code"] for one in reader.status()["problems"]], equals=["publisher_absent"])
 
 
 WRONG = {

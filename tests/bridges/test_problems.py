@@ -113,6 +113,7 @@ def standby_not_ready(bridge, patch):
 def standby_unreliable(bridge, patch):
     lease_unavailable(bridge, patch)
     bridge._standby.error = ""
+    patch.setattr(Candidate, "why_not_ready", None)
     patch.setattr(Candidate, "members", [Member(False, 0, {"rules": digest}) for digest in "ab"])
 
 

@@ -153,6 +153,10 @@ CAUSES = {
 }
 
 ELSEWHERE = {
+    **dict.fromkeys(
+        ("certificate_expiring", "certificate_expired"),
+        ("relay/test_certificate_expiry.py", "test_a_problem_lasts_until_the_certificate_is_renewed"),
+    ),
     "embedded_data_unused": (
         "relay/network/test_lost_data.py",
         "test_embedded_data_that_is_left_behind_is_reported_until_it_is_renamed",
