@@ -38,7 +38,8 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
             yield Problem("publication_failing", Severity.ERROR, cause, f"check the publication {_name(entry)}")
         for reader in entry.get("durable", {}).get("absent_readers", ()):
             cause = f"messages on {_name(entry)} wait for {peer_name(reader)}, which is not reading them"
-            yield Problem("reader_absent", Severity.WARNING, cause, "start its bridge, or remove it from `readers`")
+            remedy = "start its bridge, or remove it from `readers`"
+            yield Problem("reader_absent", Severity.WARNING, cause, remedy, peer_name(reader))
         for name in entry.get("durable", {}).get("unused_consumers", ()):
             cause = f"stream {entry['stream']} grows, because no bridge reads its consumer {name}"
             remedy = f"unless another site's bridge uses it, run `nats consumer rm {entry['stream']} {name}`"
@@ -50,7 +51,7 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
     for entry in (*status["subscribed"], *status["buckets"]["subscribed"]):
         if isinstance(cause := entry["last_error"], Absence):
             remedy = f"unless it is off on purpose, start the bridge that publishes {_name(entry)}"
-            yield Problem("publisher_absent", Severity.WARNING, cause, remedy)
+            yield Problem("publisher_absent", Severity.WARNING, cause, remedy, str(entry["source"]))
         elif cause:
             yield Problem("subscription_failing", Severity.ERROR, cause, f"check the subscription {_name(entry)}")
         if count := entry.get("outdated"):

@@ -183,7 +183,8 @@ async def check_outputs(bridge, code, severity, capsys):
     await until(lambda: with_code(health(bridge.status())[1]["problems"]))
     status = bridge.status()
     assert health(status)[0] == (200 if is_healthy else 500), code
-    assert f'rmb_problems{{code="{code}",severity="{severity}"}} 1' in metrics(status).decode()
+    subject = ',subject="twin 7"' if code == "reader_absent" else ""
+    assert f'rmb_problems{{code="{code}",severity="{severity}"{subject}}} 1' in metrics(status).decode()
     assert f"\nbridge_healthy {is_healthy:d}" in metrics(status).decode(), code
     if not is_healthy:
         del status["problems"]  # as an earlier release saves it
