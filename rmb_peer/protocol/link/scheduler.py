@@ -7,12 +7,12 @@ The peer reassembles one envelope at a time, so a large envelope may have to wai
 without a search, flows wait in *lanes*, by the size of their next envelope. A turn looks at the first of each lane.
 """
 
-import sys
 from collections import deque
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 from heapq import heappop, heappush, heapreplace
 from itertools import count
+from math import inf
 from typing import Generic, TypeVar
 
 from rmb_peer.protocol.link.flows import Flow
@@ -137,7 +137,7 @@ class Scheduler(Generic[Entry]):
             self.put(item)
 
     def take(
-        self, room_bytes: int, is_short: Callable[[Entry], bool], count_max: int = sys.maxsize
+        self, room_bytes: int, is_short: Callable[[Entry], bool], count_max: float = inf
     ) -> bytes | list[Waiting[Entry]]:
         """Return one part, or the envelopes that leave now. Only the last of those can have had earlier parts.
 
