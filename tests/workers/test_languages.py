@@ -14,7 +14,9 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from tests.support.lean_processes import download_environment
+from tests.support.ports import CLOSED
 from tests.support.processes import ROOT
+from tests.support.replicated import Sentinel
 from tests.support.terminal import Terminal
 from tests.workers import checks
 from tests.workers.checks import CHECKS, failure_of
@@ -118,6 +120,27 @@ async def client_reports_errors(client, site):
     assert await terminal.end() == 1 and "error 500: " in terminal.output, str(terminal)
     terminal = await site.start(client)
     assert await terminal.end() == 2 and "usage: " in terminal.output, str(terminal)
+
+
+async def client_logs_no_password(client, site):
+    host = site.url.rpartition("@")[2]
+    for url in (f"redis://shop:s3cret@{host}", f"redis+sentinel://shop:s3cret@{host},{host} "):
+        terminal = await site.start(f"{client} {site.name} upper 1", url)
+        assert await terminal.end() != 0 and "s3cret" not in terminal.output, str(terminal)
+
+
+async def node_client_asks_the_sentinels(site):
+    login, _, host = site.url.removeprefix("redis://").rpartition("@")
+    sentinel = Sentinel(site.home / "sentinel", [f"sentinel monitor main {host.replace(':', ' ')} 2"])
+    await sentinel.start()
+    try:
+        url = f"redis+sentinel://{login}@127.0.0.1:{CLOSED},127.0.0.1:{sentinel.port}/main"
+        payload = shlex.quote(json.dumps({"id": "found", "text": "found", "seconds": 0}))
+        terminal = await site.start(f"node client.mjs {site.name} upper {payload}", url)
+        assert await terminal.end() == 0 and printed_strings(terminal) == ["FOUND"], str(terminal)
+    finally:
+        await sentinel.client.aclose()
+        await sentinel.kill()
 
 
 async def client_reads_from_a_full_redis(client, site):
@@ -263,11 +286,16 @@ CLIENT_CHECKS = (
     client_decodes_a_result_without_json,
     socket_login,
     client_reports_errors,
+    client_logs_no_password,
     client_reads_from_a_full_redis,
     client_sets_now_by_the_gateways_clock,
 )
 CONCURRENT = ("node", "go", "java")
-OWN_CHECKS = {"node": (slow_upload,), "go": (slow_upload,), "java": (stalled_upload, slow_upload, record_as_result)}
+OWN_CHECKS = {
+    "node": (slow_upload, node_client_asks_the_sentinels),
+    "go": (slow_upload,),
+    "java": (stalled_upload, slow_upload, record_as_result),
+}
 
 
 async def examine(root, name, directory):

@@ -12,10 +12,18 @@ public class Connections {
 
     public static JedisPooled pool(String url) {
         if (url.startsWith("unix:")) throw new IllegalArgumentException("Jedis cannot use a Unix socket: add a login without --socket");
-        var uri = URI.create(url);
+        var uri = parse(url);
         var config = DefaultJedisClientConfig.builder().blockingSocketTimeoutMillis(SILENCE_MS).database(JedisURIHelper.getDBIndex(uri))
             .user(JedisURIHelper.getUser(uri)).password(JedisURIHelper.getPassword(uri)).build();
         return new JedisPooled(new ConnectionFactory(() -> open(uri), config));
+    }
+
+    private static URI parse(String url) {
+        try {
+            if (url.matches("rediss?://.*")) return new URI(url);
+        } catch (URISyntaxException error) { // it quotes the URL, with its password
+        }
+        throw new IllegalArgumentException("this example needs a valid redis:// or rediss:// URL");
     }
 
     private static Socket open(URI uri) {
