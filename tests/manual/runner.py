@@ -14,6 +14,7 @@ from pathlib import Path
 
 from redis.asyncio import Redis
 
+from tests.manual import sentinels
 from tests.manual.examples import examples_of
 from tests.manual.placeholders import OTHER_HOST
 from tests.manual.reader import Reader
@@ -145,7 +146,8 @@ async def toml(reader, code):
     if "sentinel" in code:
         await reader.leave_site()
         await reader.start("gateway", "rmb-peer --config example.toml", "now connected")
-        await reader.stop("gateway")
+        await sentinels.plan_a_failover(reader)
+        await reader.stop("gateway", *sentinels.ROLES)
 
 
 async def json_documents(reader, code):
@@ -236,23 +238,14 @@ async def redis_commands(reader, code):
             await redis.execute_command(*line.split())
 
 
-async def sentinel(reader, code):
-    """Three Sentinels, for a primary with two replicas."""
-    for number in (1, 2, 3):
-        host = f"{OTHER_HOST}{number}"
-        await valkey(reader, host, "--repl-diskless-sync-delay 0", f"--replicaof {OTHER_HOST}1 6379" * (number > 1))
-        settings = f"bind {host}\nbind-source-addr {host}\nport 26379\n{reader.substitute(code)}"
-        path = reader.write(f"sentinel-{number}.conf", settings)
-        await reader.start(f"sentinel {number}", f"valkey-server {path} --sentinel", "+monitor")
-
-
 LANGUAGES = {
     "sh": shell,
     "python": python,
     "toml": toml,
     "json": json_documents,
     "redis": redis_commands,
-    "sentinel": sentinel,
+    "conf": sentinels.start_servers,
+    "sentinel": sentinels.start_sentinels,
 }
 
 
