@@ -16,7 +16,7 @@
 `direct-listen`, `direct-address` and `iroh-relay` in `[bridge]` configure direct links.
 The bridge shares the gateway's top-level
 settings `relay`, `relay-ticket-file`, `registry`, `redis`, `data`, `sealed-only`, `least-format`, `most-format`,
-`relay-pin`, `ca-file`, `metered`, `follow-names` and `configured-relays-only`.
+`relay-pin`, `ca-file`, `metered`, `follow-names`, `pin-partner-names` and `configured-relays-only`.
 The caller adds `allow` and `deny` as `BridgeSettings.rules`.
 """
 
@@ -79,6 +79,7 @@ def read(values: Mapping[str, Any]) -> BridgeSettings:
         ca_file=top.path("ca-file"),
         metered=top.switch("metered", False),
         follow_names=top.switch("follow-names", False),
+        pin_partner_names=top.switch("pin-partner-names", False),
         configured_relays_only=top.switch("configured-relays-only", False),
         sealed_only=top.switch("sealed-only", False),
         least_format=top.number("least-format", 1, least=1, most=most_format),

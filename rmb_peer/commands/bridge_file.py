@@ -100,6 +100,7 @@ class BridgeFile:
         ids = {name: id_of(name) for access in lists if access for name in access.site_names}
         holders = {name: self.named.holders(name) for name in ids}
         allow, deny = (access and access.resolved_by(ids.get, holders_of=holders.__getitem__) for access in lists)
+        deny = deny and deny.with_listed_guests(self._live.listed_guests)
         table = with_ids(given["bridge"], id_of, groups=groups, earlier_id=self.named.earlier_id)
         return replace(
             toml_settings.read(given | {"bridge": table}),

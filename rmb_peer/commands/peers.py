@@ -39,7 +39,8 @@ listed if this site may reach them. The gateway sends each one the request rmb.v
 offline site.
 
 states:
-  online   the site responded; the note says if it responded with an error
+  online   the site responded; the note says if it responded with an error. "restricted" is no fault: its access
+           rules deny you rmb.version, and may allow other commands
   offline  its relay says that it is not connected
   silent   no response before the timeout
   unknown  the request could not be delivered; the note says why
@@ -119,7 +120,7 @@ def _peers(client: "SyncClient", arguments: argparse.Namespace) -> int:
 
 
 def _row(peer: Peer) -> tuple[str, ...]:
-    note = "its access rules deny you rmb.version; other commands may be allowed" if peer.denied else peer.detail
+    note = "restricted" if peer.denied else peer.detail
     rtt = "-" if peer.rtt_ms is None else f"{max(peer.rtt_ms, 1):.0f} ms"
     groups = "?" if peer.groups is None else ",".join(f"@{one}" for one in peer.groups) or "-"
     cells = peer.name or "-", str(peer.twin), peer.state, rtt, groups, note or ("this site" if peer.own else "")

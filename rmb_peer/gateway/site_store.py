@@ -18,6 +18,7 @@ from rmb_peer.embedded.disk_space import disk_problems
 from rmb_peer.embedded.left_behind import left_behind
 from rmb_peer.embedded.valkey import FSYNC_NOT_APPLIED, EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.monitoring.redundancy import RedisRedundancy
 from rmb_peer.gateway.monitoring.served_programs import ServedPrograms
 from rmb_peer.gateway.monitoring.status import StatusCollector
 from rmb_peer.gateway.monitoring.unserved_logins import UnservedLogins
@@ -115,8 +116,9 @@ class SiteStore:
         collector.save_next = queues.rollbacks.save_next
         if not self.is_embedded:
             logins = UnservedLogins(queues.call)
-            collector.refreshers.append(logins.refresh)
-            collector.problem_sources.append(logins.problems)
+            redundancy = RedisRedundancy(self.address(), queues.call)
+            collector.refreshers.extend((logins.refresh, redundancy.refresh))
+            collector.problem_sources.extend((logins.problems, redundancy.problems))
         programs = ServedPrograms(queues.call)
         collector.refreshers.append(programs.refresh)
         collector.problem_sources.append(programs.problems)

@@ -17,6 +17,7 @@ from rmb_peer.runtime.logs import event, get_logger
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.directory.facts import Fact
+    from rmb_peer.registry.name_changes import NameChanges
     from rmb_peer.registry.network_view import NetworkView
 
 LOAD_S_MAX = 3.0
@@ -48,6 +49,7 @@ class LiveGroups:
         self.on_name: Callable[[str], None] = lambda name: None
         self.on_directory: Callable[[], None] = lambda: None
         self.is_trusted: Callable[[str, int], bool] = lambda name, twin: True
+        self._is_accepted: Callable[[str, int], bool] = lambda name, twin: True
         self._view: NetworkView | None = None
         self._used: frozenset[str] = frozenset()
         self._hidden: frozenset[str] = frozenset()
@@ -80,6 +82,16 @@ class LiveGroups:
             view.listeners.append(self._changed)
             self._recheck(view.directory.partners.guests)
         self._follow()
+
+    def accept_by(self, changes: "NameChanges", *, pins_rules: bool) -> None:
+        """With `pins_rules`, make each of `full_names` stand only for the holder that `changes` has accepted."""
+        changes.pins_rules = pins_rules
+        changes.on_accept = self._accepted
+        self._is_accepted = changes.is_accepted
+
+    def _accepted(self, twin: int) -> None:
+        self.on_directory()
+        self.on_change({twin})
 
     def full_names(self) -> list[str]:
         """Return the names of partners' sites that the settings use, such as `warehouse@acme`."""
@@ -150,7 +162,10 @@ class LiveGroups:
 
     def _guests(self, word: str) -> AbstractSet[int] | None:
         listed = self.listed_guests(word)
-        return listed if not listed or word.startswith("*") else {one for one in listed if self.is_trusted(word, one)}
+        return listed if not listed or word.startswith("*") else {one for one in listed if self._stands_for(word, one)}
+
+    def _stands_for(self, name: str, twin: int) -> bool:
+        return self.is_trusted(name, twin) and (self._is_accepted(name, twin) or name not in self.full_names())
 
     def listed_guests(self, word: str) -> AbstractSet[int] | None:
         """Return the guests that the directory lists under `warehouse@acme` or `*@acme`, whatever is pinned."""

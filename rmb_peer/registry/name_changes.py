@@ -24,6 +24,8 @@ class NameChanges:
         names_of: by twin, the names that have stood for it here.
         count: grows whenever a pinned name may have begun or ceased to stand for a twin.
         listeners: called with each such name.
+        pins_rules: the setting `pin-partner-names`.
+        on_accept: called with a twin for which `is_accepted` may have become true.
     """
 
     def __init__(self, view: "NetworkView | None", follows: bool, excluded: Container[int]) -> None:
@@ -33,7 +35,9 @@ class NameChanges:
         self.conflicts: dict[str, int] = {}
         self.names_of: dict[int, set[str]] = {}
         self._in_rules: dict[str, tuple[int, int]] = {}
-        """The accepted and the present holder of each full name in the settings."""
+        """The accepted and the present holder of each full name in the settings; 0 before its first."""
+        self.pins_rules = False
+        self.on_accept: Callable[[int], None] = lambda twin_id: None
         self.count = 0
         self.listeners: list[Callable[[str], None]] = []
 
@@ -75,19 +79,33 @@ class NameChanges:
         """Compare the holders of the full names in the settings with the accepted ones; return whether any differs."""
         self._in_rules = {name: holders for name, holders in self._in_rules.items() if name in names}
         for name in names:
-            before = self._in_rules.get(name)
-            if self._view is None or (twin_id := self.announced(name)) is None or before == (twin_id, twin_id):
-                continue
-            holder = NamePin(twin_id, self._view.directory.partners.guests[twin_id].account)
             try:
-                accepted = await pins.compare_in_rule(name, holder, follow=self.follows)
+                await self._review_rule(pins, name)
             except RegistryUnavailable:  # the status reports an outage of Redis, and the next call tries again
                 break
-            self._in_rules[name] = accepted, twin_id
-            if accepted != twin_id and before != (accepted, twin_id):
-                text = "a name in the rules has a new holder"
-                event(_LOG, logging.WARNING, text, site=name, twin=twin_id, former=accepted)
         return any(accepted != present for accepted, present in self._in_rules.values())
+
+    async def _review_rule(self, pins: NamePins, name: str) -> None:
+        before = self._in_rules.get(name)
+        twin_id = self.announced(name)
+        if self._view is None or before == (twin_id, twin_id) or (before and twin_id is None):
+            return
+        if twin_id is None:
+            accepted = twin_id = await pins.holder_in_rule(name)
+        else:
+            holder = NamePin(twin_id, self._view.directory.partners.guests[twin_id].account)
+            accepted = await pins.compare_in_rule(name, holder, follow=self.follows)
+        self._in_rules[name] = accepted, twin_id
+        if accepted == twin_id and self.pins_rules:
+            self.on_accept(twin_id)
+        if accepted != twin_id and before != (accepted, twin_id):
+            text = "a name in the rules has a new holder"
+            event(_LOG, logging.WARNING, text, site=name, twin=twin_id, former=accepted)
+
+    def is_accepted(self, name: str, twin_id: int) -> bool:
+        """Return whether a rule with a full name may allow its holder. A pin that is not read yet allows nobody."""
+        accepted, _ = self._in_rules.get(name, (None, None))
+        return self.follows or not self.pins_rules or accepted in (0, twin_id)
 
     def awaits_successor(self, twin_id: int | None) -> bool:
         """Return whether durable messages for a twin's names wait for their next holder, because it was removed."""
@@ -111,9 +129,10 @@ class NameChanges:
 
     def problems(self, flags: str = "") -> list[tuple[str, str]]:
         """Return a text and advice for each conflict that can be accepted. `flags` say where the pins are."""
+        effect = "so it allows nobody" if self.pins_rules else "and so have the rules for it"
         in_rules = [
             (
-                f"The name {name} has passed from twin {accepted} to twin {present}, and so have the rules for it",
+                f"The name {name} has passed from twin {accepted} to twin {present}, {effect}",
                 f"if twin {present} is the right site, run `rmb-peer twin accept {name}{flags}`; "
                 "otherwise edit those rules",
             )

@@ -199,6 +199,11 @@ class NamePins:
             await self._check_room(name)
             await self._pins.put(_HOLDERS + self._field(name), _encode_ids([twin_id]))
 
+    async def holder_in_rule(self, name: str) -> int:
+        """Return the accepted holder of a name in a rule; 0 if it has never had one."""
+        pin = await self.pin_of(_RULE + name)
+        return 0 if pin is None else pin.twin_id
+
     async def compare_in_rule(self, name: str, holder: NamePin, *, follow: bool) -> int:
         """Return the accepted holder of a name in a rule: the first one, or with `follow` the present one.
 

@@ -98,7 +98,7 @@ class Replicas:
         risks = [
             (not self.is_listed, "the Sentinels deny SENTINEL REPLICAS", "allow +sentinel|replicas"),
             (unlisted > 0, f"the URL omits {unlisted} of the Sentinels", "list them all"),
-            (connected > self.online, f"the Sentinels reach only {self.online}", "check their network"),
+            (connected > self.online, f"the Sentinels reach only {self.online}", "check their network and auth-pass"),
             (len(self.priorities) > 1, "their priorities differ", "give them the same replica-priority"),
             (count - self.backups > 2 * required, "that is less than half", "require half of them"),
         ]

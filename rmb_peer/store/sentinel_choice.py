@@ -45,6 +45,7 @@ class Report:
         is_promoting: whether this Sentinel has begun a failover, and does not name the new primary yet.
         sentinels: how many Sentinels it knows, including itself.
         replicas: the replicas that it knows.
+        is_down: whether it cannot reach the primary, or cannot log in there.
     """
 
     at_s: float
@@ -54,6 +55,7 @@ class Report:
     is_promoting: bool = False
     sentinels: int = 1
     replicas: Replicas = field(default_factory=Replicas)
+    is_down: bool = False
 
 
 class Choice:

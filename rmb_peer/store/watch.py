@@ -170,6 +170,13 @@ class SentinelWatch(Watch):
             time.sleep(_STEP_S)
         return self._reports()
 
+    def faults(self) -> dict[str, tuple[str, str]]:
+        """Return an untrusted text and advice for each Sentinel that cannot take part in a failover. Never waits."""
+        reports = self._reports()
+        epoch = max(report.epoch for report in reports.values())
+        found = {server: _fault(server, report, self._choice.place, epoch) for server, report in reports.items()}
+        return {server: fault for server, fault in found.items() if fault is not None}
+
     def replicas(self) -> Replicas:
         """Return the replicas of the current primary, as last reported."""
         with _LOCK:
@@ -260,6 +267,7 @@ class SentinelWatch(Watch):
                 is_promoting=b"failover_in_progress" in state[b"flags"] and state[b"failover-state"] not in _PROMOTED,
                 sentinels=1 + int(state[b"num-other-sentinels"]),
                 replicas=Replicas.of_sentinel(int(state[b"num-slaves"]), listed),
+                is_down=b"s_down" in state[b"flags"],
             )
         except _FAILURES as error:
             connection.disconnect()
@@ -370,6 +378,21 @@ def place_name(place: Place) -> str:
     """Return `host:port`, with an IPv6 address in brackets."""
     host, port = place
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def _fault(server: str, report: Report, place: Place | None, epoch: int) -> tuple[str, str] | None:
+    if report.place is None:
+        return f"{server}: {report.problem}", "repair it, or remove it from the URL"
+    named = place_name(report.place)
+    if report.place != place and report.epoch == epoch:
+        advice = "make it monitor the primary that they name, and its Redis a replica"
+        return f"{server} names {named}, unlike the other Sentinels", advice
+    if report.place != place:
+        return f"{server} names a former primary, {named}", "check that it can reach the other Sentinels"
+    if report.is_down:
+        advice = "give it Redis's password with `sentinel auth-pass`, and check its network"
+        return f"{server} cannot reach the primary {named}, or cannot log in there", advice
+    return None
 
 
 def _run(poll: Callable[[], None]) -> None:

@@ -1,16 +1,22 @@
-"""A partner's site name in a rule is not pinned, but the gateway reports its new holder."""
+"""A partner's site name in a rule is pinned only on request, but the gateway always reports its new holder."""
 
 import asyncio
+from collections import Counter
 from contextlib import asynccontextmanager
 
 import pytest
 
+from rmb_peer.endpoint.gate import Gate
+from rmb_peer.endpoint.guests import Guests
+from rmb_peer.endpoint.outsiders import Outsiders
+from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.gateway.configuration import name_refresher
 from rmb_peer.gateway.configuration.live_rules import LiveRules
+from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.registry.name_pins import NamePins
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.reloads import Reloads
-from tests.gateway.test_network_groups import config
+from tests.gateway.test_network_groups import OWN, config
 from tests.support.guests import Directory, guest
 from tests.support.waiting import until
 
@@ -35,6 +41,10 @@ async def gateway(registry, *, follow=False, **settings):
     await names.load()
     rules = LiveRules(Reloads(config(**settings), "gateway"), lambda: names)
     rules.groups.attach(registry.view)
+    outsiders = Outsiders(lambda block: None, lambda: 0.0)
+    guests = Guests(registry.view, OWN)
+    gate = Gate(outsiders, Counter(), lambda uid: False, policy=NOBODY, exclusions=Exclusions(), guests=guests)
+    rules.enforce_at(gate, OWN)
     await rules.refresher.refresh(names)
     running = asyncio.ensure_future(rules.refresher.run(names))
     await asyncio.sleep(0)
@@ -99,3 +109,34 @@ async def test_a_pinned_name_has_one_problem_and_needs_one_accept(registry):
         assert len(conflicts(rules)) == 1
         assert len(await registry.name_pins().accept(NAME)) == 1
         await until(lambda: not conflicts(rules))
+
+
+def allowed(rules):
+    return [twin for twin in (FIRST, SECOND) if rules.permits(twin, "stock")]
+
+
+async def test_a_pinned_rule_allows_a_new_holder_only_once_it_is_accepted(registry):
+    settings = {"allow": [f"{NAME}:*"], "pin_partner_names": True}
+    async with gateway(registry, **settings) as (rules, _):
+        assert allowed(rules) == [FIRST]
+        registry.view.tell(*SWAPPED)
+        assert allowed(rules) == []
+    async with gateway(registry, **settings) as (rules, _):
+        outsiders = rules._enforced_at[0].outsiders
+        assert allowed(rules) == [] and SECOND in outsiders
+        assert "allows nobody" in conflicts(rules)[0]
+        await registry.name_pins().accept(NAME)
+        await until(lambda: allowed(rules), equals=[SECOND])
+        assert not conflicts(rules) and SECOND not in outsiders
+
+
+async def test_a_pinned_rule_allows_its_first_holder_at_once(registry):
+    async with gateway(registry, allow=["store@acme:*"], pin_partner_names=True) as (rules, _):
+        registry.view.tell(guest(FIRST, "store"))
+        assert allowed(rules) == [FIRST]
+
+
+async def test_a_pinned_deny_rule_applies_to_a_new_holder(registry):
+    async with gateway(registry, allow=["*@acme:*"], deny=[f"{NAME}:*"], pin_partner_names=True) as (rules, _):
+        registry.view.tell(*SWAPPED)
+        assert SECOND not in allowed(rules)

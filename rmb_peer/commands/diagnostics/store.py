@@ -37,7 +37,14 @@ from rmb_peer.store.watch import SentinelWatch, place_name, sentinels_of, watch_
 
 START = "start the gateway, with the flags that you gave to this command"
 _NO_FAILOVER = "start no planned failover before all do; after removing a replica, run SENTINEL RESET on each Sentinel"
-_EXAMINED = ("store_unsuitable", "disk_not_persistent", "gateway_not_running", "gateway_locked_out")
+_EXAMINED = (
+    "store_unsuitable",
+    "disk_not_persistent",
+    "gateway_not_running",
+    "gateway_locked_out",
+    "replicas_unsafe",
+    "standby_missing",
+)
 """The problems for which `doctor` has findings of its own, since it also runs before a gateway's first start."""
 
 
@@ -145,18 +152,12 @@ def _sentinels(url: str) -> Iterator[Finding]:
     if primary is None or not primary.name or not isinstance(watch := watch_of(primary), SentinelWatch):
         return
     reports = watch.reports()
-    place = watch.resolve_blocking()
-    epoch = max(report.epoch for report in reports.values())
+    faults = watch.faults()
     for server, report in reports.items():
-        if report.place is None:
-            yield doubtful("sentinel", printable(f"{server}: {report.problem}"), "repair it, or remove it from the URL")
-        elif report.place != place and report.epoch == epoch:
-            text = printable(f"{server} names {place_name(report.place)}, unlike the other Sentinels")
-            yield doubtful("sentinel", text, "make it monitor the primary that they name, and its Redis a replica")
-        elif report.place != place:
-            text = printable(f"{server} names a former primary, {place_name(report.place)}")
-            yield doubtful("sentinel", text, "check that it can reach the other Sentinels")
-        else:
+        if server in faults:
+            text, advice = faults[server]
+            yield doubtful("sentinel", printable(text), advice)
+        elif report.place is not None:
             yield good("sentinel", printable(f"{server} names the primary {place_name(report.place)}"))
 
 

@@ -202,6 +202,11 @@ class Access:
         """The network's groups that the deny rules use."""
         return frozenset(group for rule in self._deny for group in rule.live)
 
+    @property
+    def denied_names(self) -> frozenset[str]:
+        """The site names that the deny rules use."""
+        return frozenset(name for rule in self._deny for name in rule.site_names)
+
     def with_topics(self, lists: Iterable[str], groups: Groups) -> "Access":
         """Return these rules with the commands of topics allowed to the guests that a list of members names."""
         words = {

@@ -156,6 +156,7 @@ class GatewayConfig:
     standby: bool = False
     redis_replicas: int | None = None
     follow_names: bool = field(default=False, kw_only=True)
+    pin_partner_names: bool = field(default=False, kw_only=True)
     configured_relays_only: bool = field(default=False, kw_only=True)
     report_problems: bool = field(default=False, kw_only=True)
     own_sites: str | None = field(default=None, kw_only=True)

@@ -99,7 +99,8 @@ class LiveRules:
         self.tunnels.allowed_as = self._allowed_as
         self._are_names_checked = False
         reloads.on_changes(
-            ("allow", "deny", "tables", "own_sites", "group", "topic_members", "topic_peers"), self._apply_access
+            ("allow", "deny", "tables", "own_sites", "group", "topic_members", "topic_peers", "pin_partner_names"),
+            self._apply_access,
         )
         reloads.on_changes(("topic_ticket_file",), self._close_topics)
         if config.topic_members or config.topic_ticket_file:
@@ -159,6 +160,7 @@ class LiveRules:
             yield Problem("access_held_closed", Severity.WARNING, _HELD, OWN_SITES_ADVICE)
         if (names := self._names()) is not None:
             yield from (Problem("name_conflict", Severity.ERROR, *texts) for texts in names.changes.problems())
+            yield from self.refresher.problems(self._reloads.config, names)
         yield from (Problem("group_unusable", Severity.WARNING, *texts) for texts in self.groups.problems())
         if self._enforced_at is not None:
             gate = self._enforced_at[0]
@@ -292,6 +294,7 @@ class LiveRules:
         draining = self.access.with_tables(tables, groups) if self._draining else None
         if (names := self._names()) is not None:
             self.refresher.use_groups(config, names)
+            self.groups.accept_by(names.changes, pins_rules=config.pin_partner_names)
         self._apply_names(config)
         self._are_names_checked = False
         self.refresher.wake()

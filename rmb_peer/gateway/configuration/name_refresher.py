@@ -2,12 +2,13 @@
 
 import asyncio
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.configured_names import RETRY_S, ConfiguredNames, name_warnings
 from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.problems import Problem, Severity
 from rmb_peer.runtime.tasks import is_set_within
 
 REVIEW_S = 1.0
@@ -52,6 +53,22 @@ class NameRefresher:
     def unanswered(self) -> Collection[str]:
         """Return the names that are not resolved because the registry could not be asked."""
         return self._configured.unanswered
+
+    def problems(self, config: GatewayConfig, names: SiteNames) -> Iterator[Problem]:
+        """Yield a warning for each name that matches no site. Tables, conflicts and outages have their own problems."""
+        if not self.failures():
+            return
+        denied = config.access.denied_names
+        in_tables = (word for _, words in config.tables.allow for word in words)
+        reported = {*config.tables.sites, *in_tables, *names.changes.conflicts, *self.unanswered()}
+        remedy = "correct or delete the name, and run `rmb-peer reload`; or let that site join"
+        for name, reason in sorted(self.failures().items()):
+            if name in denied and not names.holders(name):
+                cause = f"A `deny` rule applies to every site, because its name {name} is not resolved: {reason}"
+                yield Problem("access_denies_all", Severity.WARNING, cause, remedy)
+            elif name not in denied and name not in reported:
+                cause = f"The name {name} in the settings matches no site: {reason}"
+                yield Problem("name_unknown", Severity.WARNING, cause, remedy)
 
     def wake(self) -> None:
         """Resolve the names again at once, because the settings or the guests have changed."""

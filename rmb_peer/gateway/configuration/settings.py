@@ -270,6 +270,7 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
             "overwrite_relays", _SWITCH, "on tfchain: replace the relays of our record even if it lists others besides"
         ),
         Setting("follow_names", _SWITCH, "in a named network: accept the new holder of a name without `twin accept`"),
+        Setting("pin_partner_names", _SWITCH, "a rule for SITE@PARTNER allows a new holder only after `twin accept`"),
         Setting("configured_relays_only", _SWITCH, "in a named network: do not add its other relays to --relay"),
         Setting("metered", _SWITCH, "send less while idle, for links paid by volume; failures are noticed later"),
         Setting("report_problems", _SWITCH, "in a named network: tell the relays the codes of this site's problems"),

@@ -14,6 +14,7 @@ from redis.exceptions import RedisError
 from rmb_peer.endpoint.candidate import Candidate
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.identity.standby_key import KeyCheck, OpenRegistry
+from rmb_peer.gateway.monitoring.redundancy import GatewayRedundancy
 from rmb_peer.gateway.site_store import OwnerCheck, RedisUnavailable, SiteStore, connect_site, open_store
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.ss58 import encode_account
@@ -59,6 +60,7 @@ class Standby:
         waits_for: what keeps this gateway from becoming active; `None` until Redis has responded.
         obstacle: why this gateway cannot compete for the lease yet.
         pins: this gateway's copy from its last term, until a successor is seen.
+        redundancy: notices that the other gateways have gone.
     """
 
     def __init__(
@@ -73,6 +75,7 @@ class Standby:
         self.waits_for: str | None = None
         self.obstacle: str | None = None
         self.pins = PinCopy()
+        self.redundancy = GatewayRedundancy()
         self._url = url
         self._key_check = key_check
         self._is_redis_checked = False
@@ -185,6 +188,7 @@ class Standby:
         That needs no fence, because nothing is overwritten.
         """
         is_free = await self.lease.watch()
+        self.redundancy.note(self.lease.members)
         if self.lease.rolled_back:
             async with open_redis(self._url, socket_timeout=LEASE_S) as redis:
                 pipeline = redis.pipeline(transaction=False)

@@ -47,6 +47,7 @@ class StandbyStatus:
     def showing(self, term: StatusCollector) -> Iterator[None]:
         """Show the status of `term` for the duration of the block."""
         self._term = term
+        term.problem_sources.append(lambda: self._standby.redundancy.problems(self._standby.lease.members))
         try:
             yield
         finally:
