@@ -27,6 +27,7 @@ _TRANSIENT_CAUSES = (
     StoreCause.BUSY,
     StoreCause.CANNOT_SAVE,
     StoreCause.LARGE_VALUE_GONE,
+    StoreCause.NO_REPLICAS,
     StoreCause.TEMPORARY,
     StoreCause.WRONG_TYPE,
 )

@@ -279,6 +279,6 @@ def _check(reply: Any) -> None:
             f"--redis-replicas needs the command WAIT and the keys {MARKER}*: allow them, or remove the setting "
             f"({str(reply).partition(', with args')[0]})"
         )
-    if str(reply).startswith("NOREPLICAS"):  # Redis's error code
+    if store_cause(reply) is StoreCause.NO_REPLICAS:
         raise TooFewReplicas("fewer replicas are online than min-replicas-to-write: start or reconnect the replicas")
     raise reply if isinstance(reply, demoted()) else in_doubt(reply)

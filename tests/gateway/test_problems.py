@@ -298,6 +298,12 @@ SEEN_FROM_OUTSIDE = {
     "tunnels_not_loaded": {},
 }
 ELSEWHERE = {
+    "access_denies_all": "gateway/test_lasting_checks.py::test_rules_that_name_nobody",
+    "name_unknown": "gateway/test_lasting_checks.py::test_rules_that_name_nobody",
+    "replicas_missing": "gateway/test_lasting_checks.py::test_sentinels_and_replicas",
+    "replicas_unsafe": "gateway/test_lasting_checks.py::test_sentinels_and_replicas",
+    "sentinel_unusable": "gateway/test_lasting_checks.py::test_sentinels_and_replicas",
+    "standby_missing": "gateway/test_lasting_checks.py::test_a_standby_that_has_gone",
     "durable_failed": "integration/test_waiting_work.py::test_a_stopped_a_slow_and_a_failing_service",
     "durable_waiting": "integration/test_waiting_work.py::test_a_closed_shop",
     "retries_ending": "integration/test_waiting_work.py::test_a_request_that_keeps_failing",

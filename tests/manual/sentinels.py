@@ -13,6 +13,7 @@ from redis.exceptions import RedisError
 
 from tests.manual.placeholders import OTHER_HOST
 from tests.manual.situations import valkey
+from tests.manual.world import HOME
 from tests.support.waiting import until
 
 HOSTS = [f"{OTHER_HOST}{number}" for number in (1, 2, 3)]
@@ -59,7 +60,7 @@ async def plan_a_failover(reader):
         os.kill(process_id, signal.SIGTERM)
         await until(pushing.done)
     await reader.terminals["gateway"].until("Redis has a new primary")
-    await reader.repeat("rmb-peer call lisbon rmb.version '' --config example.toml")
+    await reader.repeat(f"rmb-peer call {HOME} rmb.version '' --timeout 10 --config example.toml")
     for host in HOSTS[1:]:
         async with client(host) as redis:
             if (await redis.info("replication"))["role"] == "master":

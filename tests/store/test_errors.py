@@ -51,7 +51,7 @@ def test_a_login_that_fails_says_what_to_change() -> None:
     ("answer", "cause"),
     [
         ("BUSY Redis is busy running a script", StoreCause.BUSY),
-        ("NOREPLICAS Not enough good replicas to write.", StoreCause.TEMPORARY),
+        ("NOREPLICAS Not enough good replicas to write.", StoreCause.NO_REPLICAS),
         (f"{GONE} the value is missing", StoreCause.LARGE_VALUE_GONE),
         (f"{IN_SCRIPT}WRONGTYPE Operation", StoreCause.WRONG_TYPE),
         ("ERR unknown command 'WAIT', with args beginning with: 'out of range'", StoreCause.UNKNOWN_COMMAND),
