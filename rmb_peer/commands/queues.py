@@ -27,7 +27,7 @@ Durable messages (`rmb-peer send`) are listed by the site for which they wait, w
 that wait for a retry are listed by command, with the time and the last error of the next one.
 
 --json: one object per queue: name, what, entries, oldest_s, left_s (until the next deadline) and used_ratio (of a
-message's lifetime); null if unknown. If `what` is "durable", also site, twin, size_bytes and reason.
+message's lifetime); null if unknown. If `what` is "durable", also site, twin, size_bytes, reason and has_error.
 If it is "retries", also next_at_s and reason.
 
 exit codes:

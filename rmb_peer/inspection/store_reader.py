@@ -167,12 +167,14 @@ class DurableQueue(Queue):
         size_bytes: the size of the messages.
         reason: why they wait.
         twin: its id, if that is known.
+        has_error: whether the last attempt to deliver them failed.
     """
 
     site: str = ""
     size_bytes: int = 0
     reason: str = ""
     twin: int | None = field(default=None, kw_only=True)
+    has_error: bool = field(default=False, kw_only=True)
 
 
 class StoreReader:
@@ -589,7 +591,17 @@ def _durable_queue(waiting: Backlog, names: dict[int, str], now_s: float) -> Dur
     twin = next((one for one, name in names.items() if name == site), None)
     twin = waiting.destination if isinstance(waiting.destination, int) else twin
     reason = reason_text(waiting.error)
-    return DurableQueue(key, "durable", waiting.messages, age_s, site, waiting.size_bytes, reason, twin=twin)
+    return DurableQueue(
+        key,
+        "durable",
+        waiting.messages,
+        age_s,
+        site,
+        waiting.size_bytes,
+        reason,
+        twin=twin,
+        has_error=bool(waiting.error),
+    )
 
 
 def _letter(entry: str, fields: dict[bytes, bytes]) -> Letter:

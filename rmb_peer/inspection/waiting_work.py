@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterable, Iterator
 
-from rmb_peer.inspection.durable_messages import queue_label, reason_text
+from rmb_peer.inspection.durable_messages import queue_label
 from rmb_peer.inspection.retries import RetryQueue
 from rmb_peer.inspection.store_reader import DurableQueue, Queue
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
@@ -62,13 +62,12 @@ def _problems(queue: Queue, serving: Collection[str], has_relay: bool) -> Iterat
 
 
 def _durable_problems(queue: DurableQueue, has_relay: bool) -> Iterator[Problem]:
-    has_error = queue.reason != reason_text(None)
     text = f"Durable messages for {queue_label(queue.site, queue.twin)}: {_waiting_text(queue)} ({queue.reason})"
-    action = "remove that cause" if has_error else "check the link's capacity"
+    action = "remove that cause" if queue.has_error else "check the link's capacity"
     advice = f"{action} before their `keep` ends, or see `rmb-peer cancel`"
-    if _is_near_deadline(queue, is_moving=has_relay and not has_error):
+    if _is_near_deadline(queue, is_moving=has_relay and not queue.has_error):
         yield Problem("durable_stuck", Severity.ERROR, text, advice, queue.site)
-    elif has_error and (queue.twin is None or (queue.oldest_s or 0) >= AWAY_S):
+    elif queue.has_error and (queue.twin is None or (queue.oldest_s or 0) >= AWAY_S):
         yield Problem("durable_waiting", Severity.WARNING, text, advice, queue.site)
 
 
