@@ -6,7 +6,7 @@ groups:
       - alert: RmbProblem
         expr: >-
           rmb_problems{severity!="warning"} > 0
-          or rmb_problems{code=~"certificate_expired|disk_exhausted|durable_failed|retries_ending"} > 0
+          or rmb_problems{code=~"access_denies_all|certificate_expired|disk_exhausted|durable_failed|retries_ending"} > 0
         for: 2m
         labels: {level: wake}
         annotations:
@@ -15,7 +15,7 @@ groups:
       - alert: RmbWarning
         expr: >-
           rmb_problems{severity="warning",
-          code!~"certificate_expired|disk_exhausted|durable_failed|retries_ending",
+          code!~"access_denies_all|certificate_expired|disk_exhausted|durable_failed|retries_ending",
           code!~"partner_call_denied|publisher_absent|reader_absent"} > 0
         for: 1h
         labels: {level: look}
@@ -47,7 +47,7 @@ groups:
       - alert: RmbSiteProblem
         expr: >-
           max without (instance) (relay_site_problems{severity!="warning"}
-          or relay_site_problems{code=~"certificate_expired|disk_exhausted|durable_failed|retries_ending"}) > 0
+          or relay_site_problems{code=~"access_denies_all|certificate_expired|disk_exhausted|durable_failed|retries_ending"}) > 0
         for: 2m
         labels: {level: wake}
         annotations:
@@ -56,7 +56,7 @@ groups:
       - alert: RmbSiteWarning
         expr: >-
           max without (instance) (relay_site_problems{severity="warning",
-          code!~"certificate_expired|disk_exhausted|durable_failed|retries_ending",
+          code!~"access_denies_all|certificate_expired|disk_exhausted|durable_failed|retries_ending",
           code!~"partner_call_denied|publisher_absent|reader_absent"}) > 0
         for: 1h
         labels: {level: look}
