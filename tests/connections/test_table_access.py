@@ -77,6 +77,7 @@ async def test_either_reload_is_enough_and_a_mismatch_allows_nothing(tmp_path, m
         with pytest.raises(RemoteError, match="present `allow`"):
             await early
         await shows(access="porto")
+        await until_slowly(lambda: "not loaded" not in doctor())
         await client.send(far.twin, "echo", b"durable")
         await until_slowly(lambda: (tmp_path / "ran").exists() and (tmp_path / "ran").read_text() == "durable")
 

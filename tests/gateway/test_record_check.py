@@ -99,6 +99,15 @@ async def test_a_rewritten_record_is_reported_and_not_written_back(site):
     assert not [method for method in site.node.faults.asked if method.startswith("author_")]
 
 
+async def test_a_missing_relay_is_reported_until_it_is_listed(site):
+    site.write(OURS, OTHER)
+    async with running(site, relay=(f"ws://{OURS}", f"ws://{OTHER}")):
+        site.write(OURS)
+        await until(lambda: OTHER in causes(site, "own_record_incomplete"))
+        site.write(OURS, OTHER)
+        await until(lambda: causes(site, "own_record_incomplete"), equals="")
+
+
 async def test_a_node_given_as_registry_is_written_to_only_at_startup(site, monkeypatch):
     monkeypatch.setattr(own_record, "LOOK_S", 0.01)
     monkeypatch.setattr(own_record, "_link_snapshot", lambda *_: looks.append(None) or len(looks))

@@ -30,6 +30,7 @@ SLOW_FIRST = (
     "integration",
     "faults/lifecycle/test_campaign.py",
     "faults/lifecycle/test_recovery.py",
+    "gateway/stories",
     "connections",
     "commands/test_every_command.py",
     "commands/test_operator.py",

@@ -1,0 +1,151 @@
+"""Problems come and go as a network's sites, relays, keys and partners change."""
+
+import os
+import re
+from dataclasses import replace
+
+import pytest
+
+from rmb_peer.commands import keys as keys_command
+from rmb_peer.commands import twin
+from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.protocol.identity import Identity
+from tests.gateway.stories.steps import (
+    WEEK_S,
+    address,
+    call,
+    comes,
+    healthy,
+    manage,
+    reload,
+    restart,
+    run,
+    sites,
+    subscribe,
+)
+from tests.support.named_network import relay_on
+from tests.support.network import Network, Site
+from tests.support.partners import make_partners, share
+from tests.support.ports import server_port
+from tests.support.processes import run_here
+from tests.support.stepped.stories import clock, story
+
+pytestmark = pytest.mark.slow
+
+
+@story
+async def test_sites_and_relays_change(network):
+    hq, shop = await sites(network, "hq", "shop")
+    await call(hq, "shop", shop)
+    await manage(network, "twins", "suspend", "shop")
+    await comes(shop, "membership_ended")
+    await manage(network, "twins", "resume", "shop")
+    await healthy(shop)
+
+    await shop.stop()
+    await manage(network, "rename", "shop", "old-shop")
+    await (await network.site("shop", folder="new")).stop()
+    await comes(hq, "name_conflict")
+    await run(hq, twin, "accept", "shop")
+    await healthy(hq)
+
+    await restart(hq, no_update=True)
+    second = await network.relay("second")
+    problem = await comes(hq, "relays_not_followed")
+    relays = re.search("--relay [^`]+", problem.cause)[0].split()
+    updated = await run_here(twin.main, "update", *hq.flags(network.folder), *relays)
+    assert updated.code == 0
+    await healthy(hq)
+
+    await second.stop()
+    await comes(hq, "relay_disconnected", "warning")
+    await second.start()
+    await healthy(hq)
+
+
+@story
+async def test_a_working_key_expires(network):
+    [hq] = await sites(network, "hq")
+
+    async def rotate(file):
+        ended = await run_here(keys_command.main, "rotate", *hq.flags(network.folder), "--out", str(file))
+        assert ended.code == 0
+        hq.identity = Identity.from_secret(file.read_text().strip(), "ed25519", os.urandom)
+        await restart(hq)
+        await healthy(hq)
+
+    await rotate(network.folder / "first.key")
+    clock().leap(360 * 86400)
+    await comes(hq, "working_key_expiring")
+    clock().leap(WEEK_S)
+    await comes(hq, "working_key_expired")
+    await rotate(network.folder / "second.key")
+
+
+@story
+async def test_a_partner_is_not_let_in(network):
+    [hq] = await sites(network, "hq")
+    globex = Network(network.folder, network.stack)
+    await globex.relay("globex", "--network=globex")
+    [depot] = await sites(globex, "depot")
+    ours, theirs = network.primary.now, globex.primary.now
+    await make_partners(ours, theirs)
+    await share(theirs, ours, depot)
+    reload(hq, topic_members=("news=hq,*@globex",))
+    await subscribe(hq, "news")
+    await comes(hq, "topic_without_partner")
+    await share(ours, theirs, hq)
+    await healthy(hq)
+
+    await depot.send("hq@acme", "prize")
+    await comes(hq, "partner_call_denied")
+    clock().leap(600)
+    await healthy(hq)
+
+
+@story
+async def test_a_registry_without_a_network_is_lost_and_replaced(network):
+    server, redis = await network.store("relay")
+    port = server_port()
+
+    async def site(folder, relay, **settings):
+        store, client = await network.store(folder)
+        config = GatewayConfig(key_type="ed25519", redis=store.url, relay=(relay.url,), http=address())
+        made = Site(config, store, client)
+        network.stack.push_async_callback(made.stop)
+        await made.start(**settings)
+        return made
+
+    async with relay_on(redis, server.url, network.folder, port=port) as relay:
+        hq = await site("hq", relay, name="hq")
+        await healthy(hq)
+        shop = await site("shop", relay, name="hq")
+        await comes(shop, "name_not_registered")
+        await restart(shop, name="shop")
+        await healthy(shop)
+        await call(hq, shop.id, shop)
+        await shop.stop()
+        await hq.stop()
+
+    await redis.flushall()
+    async with relay_on(redis, server.url, network.folder, port=port) as relay:
+        await hq.start()
+        await healthy(hq)
+        newcomer = await site("newcomer", relay)
+        assert newcomer.id == shop.id
+        await newcomer.stop()
+        clock().leap(3600)
+        await hq.send(shop.id, "price", exp=5)
+        await comes(hq, "pins_conflict")
+        await run(hq, twin, "accept", str(shop.id))
+        await healthy(hq)
+        await hq.stop()
+
+    await redis.flushall()
+    async with relay_on(redis, server.url, network.folder) as relay:
+        hq.config = replace(hq.config, relay=(relay.url,))
+        await hq.start()
+        await comes(hq, "pins_reset")
+        await run(hq, twin, "accept", "--all")
+        await restart(hq)
+        await healthy(hq)

@@ -1,0 +1,123 @@
+"""Problems come and go with the faults of local programs."""
+
+import asyncio
+import re
+import socket
+from dataclasses import replace
+
+import pytest
+from redis.asyncio import Redis
+
+from rmb_peer.commands import app, dead, queues
+from rmb_peer.inspection.waiting_work import LISTED_MAX
+from rmb_peer.queues import keys, killed_children
+from tests.gateway.stories.steps import (
+    WEEK_S,
+    comes,
+    healthy,
+    restart,
+    run,
+    serve,
+    sites,
+)
+from tests.support.ports import server_port
+from tests.support.processes import background, run_here, start_peer
+from tests.support.stepped.stories import clock, story
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+LEASE = "rmb:lease:worker:1:export"
+
+
+@story
+async def test_workers_are_absent_or_lose_a_request(network):
+    [hq] = await sites(network, "hq")
+    commands = [f"job{number}" for number in range(LISTED_MAX + 1)]
+    for command in commands:
+        await hq.send("hq", command, exp=900)
+    await comes(hq, "queues_stuck")
+    assert "job" in (await comes(hq, "service_stuck")).cause
+    for command in commands:
+        await serve(hq, command)
+    await healthy(hq)
+
+    async def impatient_caller():
+        while True:
+            await hq.send("hq", "audit", exp=5)
+            await asyncio.sleep(5)
+
+    calling = asyncio.create_task(impatient_caller())
+    assert "audit" in (await comes(hq, "service_too_slow")).cause
+    calling.cancel()
+    await healthy(hq)
+
+    await take_job(hq)
+    await take_job(hq)
+    await asyncio.sleep(10)
+    await hq.redis.lpop(LEASE)
+    problem = await comes(hq, "lease_stranded")
+    await run(hq, queues, *re.search(r"--requeue \w+", problem.remedy)[0].split())
+    await serve(hq, "export")
+    await healthy(hq)
+
+    async with background(await start_peer("serve", "--redis", hq.config.redis, "x", "--", "sh", "-c", "sleep 300 &")):
+        await hq.send("hq", "x", exp=900, ret="served")
+        with clock().real_time():
+            await until(lambda: hq.redis.exists(killed_children.KEY))
+    await comes(hq, "service_children_killed")
+    clock().leap(86400)
+    await healthy(hq)
+
+
+async def take_job(site):
+    await site.send("hq", "export", exp=900)
+    await site.redis.set("rmb:alive:worker", 1, ex=900)
+    await site.redis.sadd(keys.LEASES, LEASE)
+    assert await site.redis.blmove("msgbus.export", LEASE, 60, "RIGHT", "LEFT")
+
+
+@story
+async def test_dead_letters_and_unfinished_messages_fill_their_room(network):
+    hq, shop = await sites(network, "hq", "shop", dead_bytes=20_000, durable_bytes_max=2**20)
+    await hq.redis.lpush(keys.LOCAL_REQUESTS, *["x" * 3000] * 6)
+    await comes(hq, "dead_letters_near_limit")
+    await hq.redis.lpush(keys.LOCAL_REQUESTS, *["x" * 3000] * 3)
+    await comes(hq, "dead_letters_dropped")
+    await run(hq, dead, "acknowledge")
+    await healthy(hq)
+
+    for _ in range(12):
+        await hq.send("shop", "photo", json="x" * 100_000, keep=WEEK_S, one_way=True)
+        await asyncio.sleep(1)
+    await comes(hq, "copies_near_limit")
+    for _ in range(12):
+        await serve(shop, "photo")
+    await healthy(hq, shop)
+
+
+@story
+async def test_a_site_uses_an_embedded_redis_and_leaves_it(network):
+    [hq] = await sites(network, "hq")
+    external, data, port = hq.config, network.folder / "data", server_port()
+    await restart(hq, redis="embedded:socket", data=data)
+    hq.config = replace(external, redis=hq.gateway.redis_url)
+    hq.redis = await network.stack.enter_async_context(Redis.from_url(hq.config.redis))
+    added = await run_here(app.main, "add", "shop", "--listen", str(port), "--data", str(data))
+    assert added.code == 0
+    await hq.stop()
+    with socket.create_server(("127.0.0.1", port)):
+        await hq.start(redis="embedded:socket", data=data)
+        await comes(hq, "applications_cannot_connect")
+    await healthy(hq)
+
+    await take_job(hq)
+    hq.gateway.stop()
+    await comes(hq, "gateway_stopping", everywhere=False)
+    await hq.redis.lpop(LEASE)
+
+    hq.config = external
+    await restart(hq, data=data)
+    await comes(hq, "embedded_data_unused", "warning")
+    data.rename(network.folder / "former")
+    await healthy(hq)
