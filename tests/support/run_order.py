@@ -41,6 +41,7 @@ SLOW_FIRST = (
     "faults",
     "benchmarks",
     "registry/tfchain",
+    "relay/problems",
     "relay/test_process.py",
     "monitoring/status_page/test_in_browser.py",
     "http",

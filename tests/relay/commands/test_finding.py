@@ -71,8 +71,11 @@ async def test_status_of_a_host_with_its_own_redis(
         (other := tmp_path / "other").mkdir()
         (other / NEW_KEY_FILE).write_bytes(new_key())
         await open_own_certificate(other, store, ["localhost"], time.time)
-        await until(relay.metrics.tls_key_replaced)
+        await until(lambda: b'code="tls_key_replaced"' in relay.metrics.text())
         assert (await run_here(main, *check, "--data", "r")).code == 1
+    async with RelayApp(config) as restarted:
+        assert restarted.tls_pin != relay.tls_pin
+        assert (await run_here(main, *check, "--data", "r")).code == 0
 
 
 async def test_no_guessing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -120,8 +120,10 @@ async def test_a_dead_process_is_reported_and_returns_with_the_settings_in_effec
         os.kill((await relay.event("process started"))["pid"], signal.SIGKILL)
         await relay.event("process died, starting it again")
         assert await down() == 1
+        assert 'code="process_down"' in await scrape(relay)
         admitted.write_text("7")
         await until(down, equals=0)
+        assert 'code="process_down"' not in await scrape(relay)
         assert "operating.drain_s" not in await reload()
         assert not any("later.test" in line.get("domains", ()) for line in relay.events)
 

@@ -276,10 +276,12 @@ async def test_two_processes_serve_the_other_shards(
                 assert (status, body["status"]) == (200, "degraded")
                 assert len(body["unavailable_shards"]) == 1
                 assert b"relay_store_shards_unavailable 1" in one.metrics.text()
+                assert b'code="shard_unavailable"' in one.metrics.text()
                 sending.transport.abort()  # a close would wait for the envelope that waits
         async with client(two, ill) as late:
             assert (await receive(late)).uid == "waits"
             await send(late, request(ill, ill, "works"))
+        await until(lambda: b'code="shard_unavailable"' not in one.metrics.text())
 
 
 @pytest.mark.slow

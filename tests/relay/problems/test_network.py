@@ -1,0 +1,114 @@
+"""Problems of a network's relays and sites come and go."""
+
+import asyncio
+
+import pytest
+
+from relay.directory.takeovers import QUIET_S, REPEATS
+from relay.network.peer_state import DROPPED_KEEP_S
+from rmb_peer.protocol.directory.facts import Membership
+from tests.relay.network.test_returned_entries import give_back, lost
+from tests.support.ports import server_port
+from tests.support.relay import receive, request, send
+from tests.support.relay_problems import machine
+from tests.support.stepped.stories import clock, eventually, story
+
+pytestmark = pytest.mark.slow
+
+
+async def two_relays(network):
+    first = await machine(network, "first", "--network=acme")
+    return first, await machine(network, "second", joins=first)
+
+
+async def copied(relay, site):
+    await eventually(lambda: relay.now.app.network.registry.get(site.id))
+
+
+@story
+async def test_relays_stop_move_and_are_replaced(network):
+    first, second = await two_relays(network)
+    office, shop = await first.now.join("office"), await first.now.join("shop")
+    await copied(second, shop)
+    await second.now.publish(shop, version=2)
+    await first.is_healthy()
+
+    await second.stop()
+    await first.shows("network_relay_silent")
+    async with first.now.client(office) as client:
+        await send(client, request(office.id, shop.id, "waits"))
+        await first.shows("network_relay_silent", "remote_relay_failing")
+    await second.start()
+    await first.is_healthy()
+    async with second.now.client(shop) as client:
+        assert (await receive(client)).uid == "waits"
+
+    await first.stop()
+    await second.shows("network_primary_silent")
+    await second.stop()
+    second.port = server_port()
+    await second.start()
+    await second.shows("network_primary_silent", "network_entry_wrong")
+    await first.start()
+    await second.is_healthy()
+
+    await first.run(f"relays remove {second.name}")
+    await second.shows("network_relay_removed", "not_ready")
+    await second.stop()
+    replacement = await machine(network, "replacement", joins=first)
+    await replacement.is_healthy()
+    await first.is_healthy()
+
+
+@story
+async def test_a_promoted_relay_has_missed_a_change(network):
+    first, second = await two_relays(network)
+    await copied(second, faro := await first.now.join("faro"))
+    await second.stop()
+    await first.run("rename faro lagos")
+    await first.stop()
+    await second.start()
+    await second.run("promote")
+    await second.now.join("lagos")
+    await first.start()
+    await second.shows("network_changes_dropped", "network_name_lost")
+    await second.run(f"rename {faro.id} tavira")
+    await second.shows("network_changes_dropped")
+    clock().leap(DROPPED_KEEP_S)
+    await second.is_healthy()
+    await first.is_healthy()
+
+
+@story
+async def test_a_site_is_removed_while_a_restore_has_lost_it(network):
+    first, second = await two_relays(network)
+    await first.run(f"backup {network.folder}/backup")
+    await copied(second, shop := await first.now.join("shop"))
+    await second.stop()
+    await first.stop()
+    await first.now.redis.flushall()
+    await first.run(f"restore {network.folder}/backup")
+    await first.start()
+    await first.run("remove shop", code=1)
+    await second.start()
+    await first.shows("network_removal_unconfirmed")
+    await first.run(f"remove {shop.id}")
+    await first.is_healthy()
+
+
+@story
+async def test_the_keys_of_a_site_and_of_the_network_are_used_elsewhere(network):
+    relay = await machine(network, "acme", "--network=acme")
+    shop = await relay.now.join("shop")
+    for _ in range(REPEATS):
+        async with relay.now.client(shop) as original, relay.now.client(shop):
+            await original.wait_closed()
+            await asyncio.sleep(10)
+    await relay.shows("network_site_cloned")
+    clock().leap(QUIET_S)
+    await relay.is_healthy()
+
+    await give_back(relay.now, await lost(relay.now, Membership(shop.id, "admins")))
+    await relay.shows("network_foreign_changes")
+    await relay.run("history --acknowledge")
+    await relay.is_healthy()
