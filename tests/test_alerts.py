@@ -35,7 +35,7 @@ def check(tmp_path):
         (pytest.fail if os.environ.get("REQUIRE_TOOLCHAINS") else pytest.skip)("no promtool: see .ci/toolchains")
 
     def run(step, inputs, firing):
-        query = 'count without (alertstate, job) (ALERTS{alertstate="firing"})'
+        query = 'max without (alertstate, job) (ALERTS{alertstate="firing"})'
         test = {
             "interval": step,
             "input_series": [{"series": name, "values": values} for name, values in inputs.items()],
@@ -97,3 +97,23 @@ def test_a_closed_shop_wakes_nobody_and_is_reported_after_three_days(check):
 
 def test_sites_without_series_are_reported(check):
     check("1h", {"relay_sites_omitted": "3 3 0"}, {"1h": [series(alertname="RmbSitesOmitted", level="look")], "2h": []})
+
+
+def test_with_the_manuals_configuration_only_the_last_relay_wakes_somebody(check):
+    manual = (ROOT / "docs/operations/monitoring.md").read_text()
+    inputs = {series("up", job="rmb-relays", replica_group="another"): "1x70"}
+    for job in yaml.safe_load(re.search(r"(?s)```yaml\n(.*?)```", manual)[1])["scrape_configs"]:
+        (config,) = job["static_configs"]
+        labels = config.get("labels", {})
+        first, second = ({"instance": target} | labels for target in config["targets"])
+        inputs[series("up", job=job["job_name"], **first)] = "0x65 1x5"
+        inputs[series("up", job=job["job_name"], **second)] = "1x61 0x3 1x5"
+    look = [series(alertname="RmbReplicaDown", level="look", **first)]
+    wake = [series(alertname="RmbDown", level="wake", severity="critical", **one) for one in (first, second)]
+    check("1m", inputs, {"5m": [], "60m": look, "64m": look + wake, "67m": []})
+
+
+def test_a_lasting_warning_is_reported_through_the_relays(check):
+    labels = {"site": "porto", "code": "partner_call_denied", "severity": "warning"}
+    inputs = {series("relay_site_problems", instance=relay, **labels): "1x73" for relay in "ab"}
+    check("1h", inputs, {"71h": [], "72h": [series(alertname="RmbLastingWarning", level="look", **labels)]})

@@ -24,19 +24,30 @@ groups:
           description: The program's status command shows the cause and the remedy.
       # A weekend or a partner's typo causes these.
       - alert: RmbLastingWarning
-        expr: rmb_problems{code=~"partner_call_denied|publisher_absent|reader_absent"} > 0
+        expr: >-
+          rmb_problems{code=~"partner_call_denied|publisher_absent|reader_absent"} > 0
+          or max without (instance) (relay_site_problems{code="partner_call_denied"}) > 0
         for: 3d
         labels: {level: look}
         annotations:
-          summary: "{{ $labels.instance }} has had the warning {{ $labels.code }}{{ with $labels.subject }} ({{ . }}){{ end }} for three days"
+          summary: "{{ or $labels.instance $labels.site }} has had the warning {{ $labels.code }}{{ with $labels.subject }} ({{ . }}){{ end }} for three days"
           description: The program's status command shows the cause and the remedy.
       # A stopped program exports no gauge. Give the target of a site that closes the label may_be_off="true".
       - alert: RmbDown
-        expr: up{job=~"rmb.*", may_be_off!="true"} == 0
+        expr: >-
+          up{job=~"rmb.*", may_be_off!="true"} == 0
+          unless on (job, replica_group) up{replica_group!=""} == 1
         for: 2m
         labels: {level: wake, severity: critical}
         annotations:
           summary: "{{ $labels.instance }} does not respond to Prometheus"
+      # Give targets that replace each other, such as the relays of one network, the same label replica_group.
+      - alert: RmbReplicaDown
+        expr: max without (job) (up{job=~"rmb.*", may_be_off!="true", replica_group!=""} == 0)
+        for: 1h
+        labels: {level: look}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.replica_group }} does not respond to Prometheus"
       - alert: RmbAway
         expr: up{job=~"rmb.*", may_be_off="true"} == 0
         for: 3d
