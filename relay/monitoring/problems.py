@@ -103,12 +103,7 @@ def _metric_notices(total: Total) -> Iterator[Notice]:
     for problem in disk_problems(total("relay_store_disk_state") or 0):
         yield Notice(problem, f"{problem.cause}: {problem.remedy}")
     if total("relay_processes_down"):
-        yield notice(
-            "process_down",
-            "A process of the relay has died and is not back",
-            "The log has the reason",
-            severity=Severity.WARNING,
-        )
+        yield notice("process_down", "A process of the relay has died and is not back", "The log has the reason")
     if total("relay_tls_key_replaced"):
         yield notice("tls_key_replaced", "Another host has replaced the relay's TLS key", "Restart the relay here")
     if expiry := total("relay_tls_certificate_state"):
@@ -145,7 +140,7 @@ def _metric_notices(total: Total) -> Iterator[Notice]:
             yield notice("registry_outdated", cause, remedy, severity=Severity.WARNING, joint=None)
         elif copy["state"] not in ("current", "copying"):
             remedy = "Check that the registry's relay runs, and that its --registry-read-from has this relay's address"
-            yield notice("registry_copy_failing", cause, remedy, severity=Severity.WARNING, joint=None)
+            yield notice("registry_copy_failing", cause, remedy, joint=None)
 
 
 def _federation_notices(failing: Iterable[FailingRelay]) -> Iterator[Notice]:

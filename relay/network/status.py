@@ -17,7 +17,9 @@ from relay.store.client import Store
 from rmb_peer.protocol.directory.facts import Site, fact_of
 from rmb_peer.protocol.directory.keys_fact import KEYS_PLACE, Keys
 from rmb_peer.protocol.directory.state import Directory
-from rmb_peer.runtime.problems import Severity
+
+_PARTNER_OUTAGES = ("partner_down", "partner_one_way", "partner_outbox_stuck")
+"""These wake somebody, so other problems must not push them off the list."""
 
 DROPPED_SHOWN = 3
 """Number of dropped changes that a problem names."""
@@ -56,7 +58,6 @@ class ListedRelay(NamedTuple):
                 "network_primary_silent",
                 f"No contact with the primary relay, {self.name}, so sites cannot join or be changed from here",
                 "If it is lost for good, run `rmb-relay promote`",
-                severity=Severity.WARNING,
                 detail=detail,
             )
         elif self.is_out_of_contact(now_s):
@@ -64,7 +65,6 @@ class ListedRelay(NamedTuple):
                 "network_relay_silent",
                 f"No contact with the relay {self.name}, which may not know of recent changes",
                 f"If it is lost for good, run `rmb-relay relays remove {self.name}`",
-                severity=Severity.WARNING,
                 detail=detail,
             )
 
@@ -131,13 +131,7 @@ class NetworkStatus:
         if dropped := self.report.dropped:
             named = "; ".join(dropped[:DROPPED_SHOWN])
             cause = f"A promotion has dropped changes ({len(dropped)}), which `rmb-relay relays` lists: {named}"
-            yield notice(
-                "network_changes_dropped",
-                cause,
-                "Repeat the changes that you still need",
-                severity=Severity.WARNING,
-                joint=None,
-            )
+            yield notice("network_changes_dropped", cause, "Repeat the changes that you still need", joint=None)
         for site in self.cloned:
             cause = f"Two gateways take turns as the site {site.name or site.twin}, from {', '.join(site.clones)}"
             yield notice("network_site_cloned", cause, ADVICE, joint=": ")
@@ -154,13 +148,11 @@ class NetworkStatus:
                 f"Run `rmb-relay remove {twin_id}`, or `rmb-relay twins resume {twin_id}` if it is the replacement",
             )
         of_partners = [one for partner in self.partners for one in partner.notices(self.now_s)]
-        of_partners.sort(key=lambda one: one.problem.severity is Severity.WARNING)  # warnings must not hide an error
+        of_partners.sort(key=lambda one: one.problem.code not in _PARTNER_OUTAGES)
         yield from of_partners[:PARTNER_PROBLEMS_SHOWN]
         if (left := len(of_partners) - PARTNER_PROBLEMS_SHOWN) > 0:
             cause = f"Partners have {left} more problems, which `rmb-relay partner list` shows"
-            yield notice(
-                "partner_more_problems", cause, "Run `rmb-relay partner list`", severity=Severity.WARNING, joint=None
-            )
+            yield notice("partner_more_problems", cause, "Run `rmb-relay partner list`", joint=None)
 
     def gauges(self) -> Iterator[tuple[str, str, float]]:
         """Yield the name, help text and value of each metric."""

@@ -406,9 +406,9 @@ class Bridge:
             for texts in self._admission.guest_problems():
                 yield Problem("partner_call_denied", Severity.WARNING, *texts)
             for texts in self._admission.closed.problems():
-                yield Problem("access_held_closed", Severity.WARNING, *texts)
+                yield Problem("access_held_closed", Severity.ERROR, *texts)
         for texts in reload_problems(self.reload_failure):
-            yield Problem("reload_rejected", Severity.WARNING, *texts)
+            yield Problem("reload_rejected", Severity.ERROR, *texts)
 
     def _status(self, clock: Callable[[], float], positions_error: str) -> dict[str, Any]:
         nats = self._nats
@@ -418,7 +418,7 @@ class Bridge:
         path_to = self._carrier.paths.in_use if self._carrier and self._carrier.paths else None
         streams = {"published": [], "subscribed": []} if self._streams is None else self._streams.status(clock())
         of_roles = [
-            Problem("standby_unreliable", Severity.WARNING, *texts) for texts in member_problems(members, "bridge")
+            Problem("standby_unreliable", Severity.ERROR, *texts) for texts in member_problems(members, "bridge")
         ]
         of_settings = list(self._settings_problems(is_waiting))
         status: dict[str, Any] = {

@@ -17,8 +17,8 @@ NOT_SENT = "not sent: "
 
 _OBJECT_STATES = ("left_out", "replaced", "held_deletions", "source_unreadable", "source_archived")
 
-_FAILING_WARNINGS = ("publisher_absent", "standby_not_ready")
-"""They wake nobody, but released probes take a healthy bridge to be up to date, or able to take over."""
+_FAILING_WARNINGS = ("publisher_absent",)
+"""They wake nobody, but released probes take a healthy bridge to be up to date."""
 
 
 def problems(status: Status) -> list[str]:

@@ -30,7 +30,7 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
     if cause := status.get("lease_error"):
         yield Problem("lease_unavailable", Severity.CRITICAL, cause, "check the server that holds the lease")
     if cause := status.get("standby_error"):
-        yield Problem("standby_not_ready", Severity.WARNING, cause, "check its relay settings and its network")
+        yield Problem("standby_not_ready", Severity.ERROR, cause, "check its relay settings and its network")
     for cause in status.get("name_problems", ()):
         yield Problem("name_conflict", Severity.ERROR, cause, "check which twin should have the name")
     for entry in (*status["published"], *status["buckets"]["published"]):

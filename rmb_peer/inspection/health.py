@@ -109,11 +109,9 @@ def gateway_problems(
     if live.get("state") == "stopping":
         yield Problem("gateway_stopping", Severity.ERROR, "The gateway is stopping", "start it again once it has ended")
     members = [Member(**gateway) for gateway in live.get("gateways", ())]
-    yield from (
-        Problem("standby_unreliable", Severity.WARNING, *texts) for texts in member_problems(members, "gateway")
-    )
+    yield from (Problem("standby_unreliable", Severity.ERROR, *texts) for texts in member_problems(members, "gateway"))
     if live.get("persistence", {}).get("durable_at_risk"):
-        yield Problem("disk_not_persistent", Severity.WARNING, f"Redis {NOT_PERSISTENT}", PERSISTENCE_ADVICE)
+        yield Problem("disk_not_persistent", Severity.ERROR, f"Redis {NOT_PERSISTENT}", PERSISTENCE_ADVICE)
     if store_problem or live.get("store_trouble"):
         text = f"Redis {store_problem or 'failed: ' + str(live['store_trouble'])}"
         advice = advice_if_full(text) or "see the requirements in docs/operations/redis.md"
@@ -145,7 +143,7 @@ def _published_problems(live: Mapping[str, Any]) -> Iterator[Problem]:
         text = f"A `deny` rule names {word}, but the network has no such group, so it denies nobody"
         yield Problem(
             "deny_group_unknown",
-            Severity.WARNING,
+            Severity.ERROR,
             text,
             "correct the name, and reload the gateway: `rmb-relay group list` has the groups",
         )
@@ -172,7 +170,7 @@ def _published_problems(live: Mapping[str, Any]) -> Iterator[Problem]:
     if problem := live.get("registry_problem"):
         yield Problem(
             "registry_unavailable",
-            Severity.WARNING,
+            Severity.ERROR,
             f"The registry is unavailable: {problem}",
             rejoin or "check the relay that hosts it",
         )
@@ -240,7 +238,7 @@ def _advice_if_unknown(live: Mapping[str, Any]) -> str | None:
 def _network_problems(network: Mapping[str, Any], unread_advice: str) -> Iterator[Problem]:
     if mismatch := network.get("name_mismatch"):
         text, _, advice = str(mismatch).partition(": ")
-        yield Problem("name_ignored", Severity.WARNING, f"The setting `name` is ignored: {text}", advice)
+        yield Problem("name_ignored", Severity.ERROR, f"The setting `name` is ignored: {text}", advice)
     if network.get("other_recovery_key"):
         text = "The network key has endorsed a second recovery key, so someone else may hold the network key"
         yield Problem(
@@ -251,12 +249,12 @@ def _network_problems(network: Mapping[str, Any], unread_advice: str) -> Iterato
         )
     if network.get("replacing_key"):
         text = "The network has a new signing key, but this site has not read the new directory yet"
-        yield Problem("directory_key_replaced", Severity.WARNING, text, unread_advice)
+        yield Problem("directory_key_replaced", Severity.ERROR, text, unread_advice)
     if network.get("overdue"):
         age_s = network.get("confirmed_s_ago")
         when = "yet" if age_s is None else f"for {span_text(age_s)}"
         text = f"No relay has confirmed the network's directory {when}, so removals may be missing here"
-        yield Problem("directory_overdue", Severity.WARNING, text, unread_advice)
+        yield Problem("directory_overdue", Severity.ERROR, text, unread_advice)
 
 
 def _connection_problems(connections: Mapping[str, Any]) -> Iterator[Problem]:
@@ -264,19 +262,19 @@ def _connection_problems(connections: Mapping[str, Any]) -> Iterator[Problem]:
         text = f"The gateway has no local socket ({problem}), so connections use the slower Redis lists"
         yield Problem(
             "connections_without_socket",
-            Severity.WARNING,
+            Severity.ERROR,
             text,
             "let the gateway listen on a Unix socket, and restart it",
         )
     if connections.get("is_socket_full"):
         text = "Local programs hold half of the gateway's open files, so further ones use the slower Redis lists"
         advice = "raise the gateway's limit of open files (`ulimit -n`), and restart it"
-        yield Problem("connections_without_socket", Severity.WARNING, text, advice)
+        yield Problem("connections_without_socket", Severity.ERROR, text, advice)
     if connections.get("is_dropping"):
         text = f"Frames of connections are being dropped ({connections.get('dropped')} since the start)"
         yield Problem(
             "connections_dropping",
-            Severity.WARNING,
+            Severity.ERROR,
             text,
             "they are sent again; check Redis, the relays and the programs at both ends",
         )
@@ -286,8 +284,7 @@ def _dead_letter_problems(summary: Mapping[str, Any]) -> Iterator[Problem]:
     if dropped := summary.get("unacknowledged"):
         causes = "; ".join(f"{count} {CAUSES[cause]}" for cause, count in dropped.items())
         advice = "retry or purge the others, or raise the limit; then run `rmb-peer dead acknowledge`"
-        severity = Severity.WARNING if set(dropped) == {"twin-quota"} else Severity.ERROR  # any twin can cause that
-        yield Problem("dead_letters_dropped", severity, f"Dead letters were dropped: {causes}", advice)
+        yield Problem("dead_letters_dropped", Severity.ERROR, f"Dead letters were dropped: {causes}", advice)
     for limit in summary.get("near_limits", ()):
         percent = summary["used_percent"][limit]
         if limit == "copies":  # a site whose services never respond is always there
@@ -297,7 +294,7 @@ def _dead_letter_problems(summary: Mapping[str, Any]) -> Iterator[Problem]:
         else:
             text = f"Dead letters use {percent} % of {LIMITS[limit]}; above it the oldest are deleted"
             advice = "retry or purge them, or accept that with `rmb-peer dead acknowledge`"
-            yield Problem("dead_letters_near_limit", Severity.WARNING, text, advice)
+            yield Problem("dead_letters_near_limit", Severity.ERROR, text, advice)
 
 
 def _objects(value: object) -> list[dict[str, Any]]:

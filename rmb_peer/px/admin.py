@@ -149,7 +149,7 @@ class AdminHandler:
             yield Problem("certificate_doubtful", Severity.WARNING, cause, "see `px certs --help`")
         if self._reload_failure:
             cause = f"the changed files were rejected, so the old settings still apply: {self._reload_failure}"
-            yield Problem("reload_rejected", Severity.WARNING, cause, "correct them before the next start")
+            yield Problem("reload_rejected", Severity.ERROR, cause, "correct them before the next start")
 
     def _membership_problems(self) -> Iterator[Problem]:
         replica = self._replica

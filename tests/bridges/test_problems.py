@@ -145,12 +145,12 @@ SEVERITIES = {
     publication_failing: "error",
     subscription_failing: "error",
     positions_unsaved: "error",
-    standby_not_ready: "warning",
-    standby_unreliable: "warning",
+    standby_not_ready: "error",
+    standby_unreliable: "error",
     name_conflict: "error",
     group_unusable: "warning",
-    access_held_closed: "warning",
-    reload_rejected: "warning",
+    access_held_closed: "error",
+    reload_rejected: "error",
     partner_call_denied: "warning",
     keys_unequal: "warning",
     share_partial: "warning",
@@ -179,13 +179,16 @@ async def check_outputs(bridge, code, severity, capsys):
         is_printed = any(problem["cause"] in text and problem["remedy"] in text for problem in with_code(listed))
         return is_printed and exits == {0 if is_healthy else EXIT_TROUBLE}
 
-    is_healthy = severity == "warning" and code != "standby_not_ready"
+    is_healthy = severity == "warning"
+    passes_probe = is_healthy or code in ("access_held_closed", "reload_rejected", "standby_unreliable")
     await until(lambda: with_code(health(bridge.status())[1]["problems"]))
     status = bridge.status()
-    assert health(status)[0] == (200 if is_healthy else 500), code
+    assert health(status)[0] == (200 if passes_probe else 500), code
+    if code == "reload_rejected":
+        assert health(status, liveness=True)[0] == 200, "rhio's chart would restart a working bridge"
     subject = ',subject="twin 7"' if code == "reader_absent" else ""
     assert f'rmb_problems{{code="{code}",severity="{severity}"{subject}}} 1' in metrics(status).decode()
-    assert f"\nbridge_healthy {is_healthy:d}" in metrics(status).decode(), code
+    assert f"\nbridge_healthy {passes_probe:d}" in metrics(status).decode(), code
     if not is_healthy:
         del status["problems"]  # as an earlier release saves it
         assert problems(status), code

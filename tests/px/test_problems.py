@@ -143,7 +143,7 @@ ROWS = [
     (commits_stalled, "critical", 1),
     (disk_stalled, "error", 1),
     (output_failed, "error", 1),
-    (reload_rejected, "warning", 0),
+    (reload_rejected, "error", 1),
     (disk_lost, "warning", 1),  # it lasts only without a majority
     (voter_unlisted, "warning", 1),  # the majority needs that voter
     (member_disconnected, "warning", 0),

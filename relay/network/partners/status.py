@@ -156,7 +156,6 @@ class PartnerStatus:
                 f"{span_text(max(0, self.partner.resume_until_s - now_s))}, and then gets back {_some(self.dormant)}",
                 f"Unless its key has leaked, run `rmb-relay partner end {name}`. "
                 f"`rmb-relay partner unshare {name} SITE` ends one share",
-                severity=Severity.WARNING,
             )
         if self.link(now_s) == "down":
             yield notice(
@@ -179,7 +178,6 @@ class PartnerStatus:
                 f"{name} runs 0.4.0, which gets only the first {SHARED_MAX} sites that were ever shared with it. "
                 f"It lacks {self.in_slots}",
                 "ask its operator to upgrade",
-                severity=Severity.WARNING,
                 joint=": ",
             )
         for outbox in (outbox for outbox in self.outboxes if outbox.is_stuck):
@@ -206,7 +204,6 @@ class PartnerStatus:
                 f"Sites of {name} are not imported, because their ids are or were in use here: "
                 f"{_some(state.not_imported)}",
                 "Ask its operator to remove them, invite them again and share them",
-                severity=Severity.WARNING,
             )
         if there := [self.exported[twin] for twin in state.not_imported_there if twin in self.exported]:
             yield notice(
@@ -214,32 +211,17 @@ class PartnerStatus:
                 f"{name} reports that it cannot import sites, because their ids are or were in use there: "
                 f"{_some(there)}",
                 "To give them new ids, remove them, invite them again and share them",
-                severity=Severity.WARNING,
             )
         limit = f"a partnership has at most {SHARED_MAX} in each direction"
         if state.over_limit:
             cause = f"Sites of {name} are not imported, because {limit}: {_some(state.over_limit)}"
-            yield notice(
-                "partner_import_limit",
-                cause,
-                "Ask its operator to share fewer sites",
-                severity=Severity.WARNING,
-                joint=None,
-            )
+            yield notice("partner_import_limit", cause, "Ask its operator to share fewer sites", joint=None)
         if state.not_exported:
             cause = f"{state.not_exported} sites are not shared with {name}, because {limit}"
-            yield notice(
-                "partner_export_limit",
-                cause,
-                "Share fewer, with `rmb-relay partner unshare`",
-                severity=Severity.WARNING,
-                joint=None,
-            )
+            yield notice("partner_export_limit", cause, "Share fewer, with `rmb-relay partner unshare`", joint=None)
         for text in state.problems:
             cause = f"A part of the data of {name} is not used: {_quoted(text)}"
-            yield notice(
-                "partner_data_unused", cause, "If this lasts, tell its operator", severity=Severity.WARNING, joint=None
-            )
+            yield notice("partner_data_unused", cause, "If this lasts, tell its operator", joint=None)
 
     def cells(self, now_s: float) -> tuple[str, ...]:
         """Return the columns `HEADS`. The last is untrusted text."""

@@ -155,9 +155,9 @@ class LiveRules:
     def problems(self) -> Iterator[Problem]:
         """Yield a problem for each setting that does not work as it suggests, and for rejected calls."""
         for cause, remedy in reload_problems(self._reloads.failure):
-            yield Problem("reload_rejected", Severity.WARNING, cause, remedy)
+            yield Problem("reload_rejected", Severity.ERROR, cause, remedy)
         if self._closed.held:
-            yield Problem("access_held_closed", Severity.WARNING, _HELD, OWN_SITES_ADVICE)
+            yield Problem("access_held_closed", Severity.ERROR, _HELD, OWN_SITES_ADVICE)
         if (names := self._names()) is not None:
             yield from (Problem("name_conflict", Severity.ERROR, *texts) for texts in names.changes.problems())
             yield from self.refresher.problems(self._reloads.config, names)
@@ -168,7 +168,7 @@ class LiveRules:
             # Any twin can choose such a session id.
             yield from (Problem("session_unsafe", Severity.WARNING, *texts) for texts in gate.session_problems())
         if self.topics is not None:
-            yield from (Problem("topic_without_partner", Severity.WARNING, *texts) for texts in self.topics.problems())
+            yield from (Problem("topic_without_partner", Severity.ERROR, *texts) for texts in self.topics.problems())
         if self.topics is not None and self._enforced_at is not None:
             own_twin = self._enforced_at[1]
             yield from self._topic_problems.find(self.topics.joined(), self.closed_topics, self.access, own_twin)

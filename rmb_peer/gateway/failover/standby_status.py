@@ -102,7 +102,7 @@ class StandbyStatus:
     def _waiting_problems(self) -> Iterator[Problem]:
         if (obstacle := self._standby.obstacle) is not None:
             cause = f"This standby cannot take over: {obstacle}"
-            yield Problem("standby_blocked", Severity.WARNING, cause, "check its connections to Redis and the registry")
+            yield Problem("standby_blocked", Severity.ERROR, cause, "check its connections to Redis and the registry")
 
     async def _why_refused(self) -> str | None:
         lease = self._standby.lease

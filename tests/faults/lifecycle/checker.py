@@ -245,10 +245,9 @@ def relay_health(model: Model, relay: Relay, code: int, status: dict) -> Iterato
     problems = status.get("network", {}).get("problems", [])
     text = f"`status --check` at {relay.id} exits with {code}: {problems}"
     if lost := lost_contacts(model, relay):
-        must_fail = "No contact with the partner" in lost  # a stopped relay of its own network is a warning
-        if (must_fail and not code) or not all(re.search(pattern, str(problems)) for pattern in lost):
+        if not (code and all(re.search(pattern, str(problems)) for pattern in lost)):
             yield Violation("relay-healthy-but-cut-off", text)
-    elif code or problems:
+    elif code:
         yield Violation("relay-unhealthy", text)
 
 

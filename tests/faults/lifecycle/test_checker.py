@@ -130,14 +130,12 @@ def test_health_of_a_site():
         ("", 0, [], []),
         ("", 1, ["No contact with the partner"], ["relay-unhealthy"]),
         ("stop globex-r1", 1, ["No contact with the partner"], []),
-        ("", 0, ["No contact with the relay"], ["relay-unhealthy"]),
-        ("add-relay acme-r2; stop acme-r2", 0, ["No contact with the relay"], []),
         ("stop globex-r1", 0, [], ["relay-healthy-but-cut-off"]),
         ("add-relay acme-r2; stop acme-r2", 1, ["No contact with the partner"], ["relay-healthy-but-cut-off"]),
     ],
 )
 def test_health_of_a_relay(actions, code, problems, expected):
-    """The check names each lost contact and nothing else, and fails for a lost partner."""
+    """The check fails while a contact is lost, names it, and passes otherwise."""
     model = after(actions)
     status = {"network": {"problems": problems}}
     assert kinds(checker.relay_health(model, model.relays["acme-r1"], code, status)) == expected

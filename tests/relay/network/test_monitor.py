@@ -89,9 +89,9 @@ async def test_a_running_relay_shows_its_network(tmp_path, monkeypatch, capsys):
             assert "porto" not in text
             return "relay_network_problems 2\n" in text and "relay_network_sites 2\n" in text
 
-        async def status(*flags):
+        async def status(*flags, code=0):
             urls = ("--url", f"http://{relay.name}", "--admin-url", admin)
-            assert await asyncio.to_thread(main, ["status", "--interval-s", "0", *urls, *flags]) == 0
+            assert await asyncio.to_thread(main, ["status", "--interval-s", "0", *urls, *flags]) == code
             return capsys.readouterr().out
 
         assert await contact() == (None, False, False)
@@ -113,7 +113,7 @@ async def test_a_running_relay_shows_its_network(tmp_path, monkeypatch, capsys):
         (config := tmp_path / "relay.toml").write_text(f'redis = "{relay.redis_url}"\n')
         shown = await status("--config", str(config))
         assert "No contact with the relay 127.0.0.1:1" in shown and "faro joined ops" in shown and "porto" in shown
-        await status("--check")  # both problems are warnings
-        await status("--check", "--config", str(config))
+        await status("--check", code=1)
+        await status("--check", "--config", str(config), code=1)
         brief = json.loads(await status("--json"))["network"]
         assert (brief["name"], brief["role"], brief["site_count"], len(brief["problems"])) == ("acme", "primary", 2, 1)
