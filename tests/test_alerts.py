@@ -52,11 +52,13 @@ def check(tmp_path):
     return run
 
 
-def test_the_rules_list_the_warnings_that_wake():
+def test_the_rules_list_the_warnings_that_wake_and_the_errors_that_do_not():
     assert {level for _, _, level in ROWS} == {"wake", "look"}
     waking = {code for code, severity, level in ROWS if (severity, level) == ("warning", "wake")}
-    for codes in re.findall(r'code[=!]~"(.*?)"', RULES.read_text()):
-        assert set(codes.split("|")) in (waking, HARMLESS_AT_FIRST)
+    can_wait = {code for code, severity, level in ROWS if severity != "warning" and level == "look"}
+    rules = RULES.read_text()
+    assert [set(codes.split("|")) for codes in re.findall(r'code=~"(.*?)"', rules)] == [waking, HARMLESS_AT_FIRST]
+    assert "|".join(re.findall(r'code!~"(.*?)"', rules)).split("|") == sorted(can_wait)
 
 
 def test_each_problem_alerts_once_at_its_level_until_it_ends(check):

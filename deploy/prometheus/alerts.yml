@@ -3,10 +3,26 @@
 groups:
   - name: rmb
     rules:
-      - alert: RmbProblem
+      # Errors wake somebody, except those in the first list. Of the warnings, only those in the second list do.
+      - record: rmb:waking_codes
         expr: >-
-          rmb_problems{severity!="warning"} > 0
-          or rmb_problems{code=~"access_denies_all|certificate_expired|disk_exhausted|durable_failed|retries_ending"} > 0
+          count by (code, severity) ({__name__=~"rmb_problems|relay_site_problems", severity!="warning",
+          code!~"access_held_closed|connections_dropping|connections_without_socket|dead_letters_near_limit",
+          code!~"deny_group_unknown|directory_key_replaced|directory_overdue|disk_not_persistent|name_ignored",
+          code!~"network_changes_dropped|network_primary_silent|network_relay_silent|partner_data_unused",
+          code!~"partner_export_limit|partner_ids_used_here|partner_ids_used_there|partner_import_limit",
+          code!~"partner_may_resume|partner_more_problems|partner_outdated|process_down|registry_copy_failing",
+          code!~"registry_unavailable|reload_rejected|standby_blocked|standby_not_ready|standby_unreliable",
+          code!~"topic_without_partner"}
+          or {__name__=~"rmb_problems|relay_site_problems",
+          code=~"access_denies_all|certificate_expired|disk_exhausted|durable_failed|retries_ending"})
+      # A weekend or a partner's typo causes these.
+      - record: rmb:harmless_at_first_codes
+        expr: >-
+          count by (code) ({__name__=~"rmb_problems|relay_site_problems",
+          code=~"partner_call_denied|publisher_absent|reader_absent"})
+      - alert: RmbProblem
+        expr: rmb_problems > 0 and on (code, severity) rmb:waking_codes
         for: 2m
         labels: {level: wake}
         annotations:
@@ -14,19 +30,17 @@ groups:
           description: The program's status command shows the cause and the remedy.
       - alert: RmbWarning
         expr: >-
-          rmb_problems{severity="warning",
-          code!~"access_denies_all|certificate_expired|disk_exhausted|durable_failed|retries_ending",
-          code!~"partner_call_denied|publisher_absent|reader_absent"} > 0
+          rmb_problems > 0
+          unless on (code, severity) rmb:waking_codes unless on (code) rmb:harmless_at_first_codes
         for: 1h
         labels: {level: look}
         annotations:
-          summary: "{{ $labels.instance }} has the warning {{ $labels.code }}{{ with $labels.subject }} ({{ . }}){{ end }}"
+          summary: "{{ $labels.instance }} has the problem {{ $labels.code }}{{ with $labels.subject }} ({{ . }}){{ end }}"
           description: The program's status command shows the cause and the remedy.
-      # A weekend or a partner's typo causes these.
       - alert: RmbLastingWarning
         expr: >-
-          rmb_problems{code=~"partner_call_denied|publisher_absent|reader_absent"} > 0
-          or max without (instance) (relay_site_problems{code="partner_call_denied"}) > 0
+          (rmb_problems > 0 or max without (instance) (relay_site_problems) > 0)
+          and on (code) rmb:harmless_at_first_codes
         for: 3d
         labels: {level: look}
         annotations:
@@ -56,9 +70,7 @@ groups:
           summary: "{{ $labels.instance }} has not responded to Prometheus for three days"
       # What the relays know of the sites. Scrape the relays of one network in one job, with the same labels.
       - alert: RmbSiteProblem
-        expr: >-
-          max without (instance) (relay_site_problems{severity!="warning"}
-          or relay_site_problems{code=~"access_denies_all|certificate_expired|disk_exhausted|durable_failed|retries_ending"}) > 0
+        expr: max without (instance) (relay_site_problems) > 0 and on (code, severity) rmb:waking_codes
         for: 2m
         labels: {level: wake}
         annotations:
@@ -66,13 +78,12 @@ groups:
           description: The program's status command shows the cause and the remedy.
       - alert: RmbSiteWarning
         expr: >-
-          max without (instance) (relay_site_problems{severity="warning",
-          code!~"access_denies_all|certificate_expired|disk_exhausted|durable_failed|retries_ending",
-          code!~"partner_call_denied|publisher_absent|reader_absent"}) > 0
+          max without (instance) (relay_site_problems) > 0
+          unless on (code, severity) rmb:waking_codes unless on (code) rmb:harmless_at_first_codes
         for: 1h
         labels: {level: look}
         annotations:
-          summary: "{{ $labels.site }} has the warning {{ $labels.code }}"
+          summary: "{{ $labels.site }} has the problem {{ $labels.code }}"
           description: The program's status command shows the cause and the remedy.
       - alert: RmbSiteAway
         expr: time() - max without (instance) (relay_site_last_contact_timestamp_seconds) > 3 * 86400
