@@ -15,6 +15,7 @@ from rmb_peer.bridges.health import health, metrics, problems
 from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.objects.status import of_unknown
+from rmb_peer.bridges.problems import listed_problems
 from rmb_peer.bridges.runner import RunningBridge
 from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.commands.bridge_status import EXIT_TROUBLE, running_status, show_status
@@ -191,7 +192,8 @@ async def check_outputs(bridge, code, severity, capsys):
     assert f"\nbridge_healthy {passes_probe:d}" in metrics(status).decode(), code
     if not is_healthy:
         del status["problems"]  # as an earlier release saves it
-        assert problems(status), code
+        assert bool(problems(status)) != passes_probe, code
+        assert any(one.severity != "warning" for one in listed_problems(status)), code
     if code != "positions_unsaved":  # the command reads the status from the same storage
         await until(command_shows_it)
 
