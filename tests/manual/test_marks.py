@@ -29,13 +29,15 @@ def test_every_example_without_a_mark_can_be_run():
 def test_an_example_with_a_mark_is_parsed():
     """Not the files of Caddy and nginx. tests/test_helm.py also gives the chart's values to Helm.
 
-    tests/workers runs the JavaScript.
+    tests/workers runs the JavaScript, and tests/frameworks the Python.
     """
     marked = [example for example in all_examples() if example.reason]
-    assert {example.language for example in marked} <= {"sh", "yaml", "js", "caddyfile", "nginx"}
+    assert {example.language for example in marked} <= {"sh", "yaml", "js", "python", "caddyfile", "nginx"}
     for example in marked:
         if example.language == "yaml":
             assert isinstance(yaml.safe_load(example.code), dict)
+        elif example.language == "python":
+            assert example.reason == "copy of an example"
         elif example.language == "sh":
             subprocess.run(["bash", "-n", "-c", example.code], check=True)
             for command in example.code.split(" && "):
