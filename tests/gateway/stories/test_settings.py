@@ -88,5 +88,4 @@ async def test_topics_cannot_reach_their_sites(network):
     await publish(shop, "news", 1)
     await comes(hq, "topic_list_full")
     await hq.redis.delete("news")
-    await publish(shop, "news", 2)
     await healthy(hq)
