@@ -11,6 +11,7 @@ local MOVING = DURABLE .. "moving" -- exists only between `dequeue` and `keep_co
 local RECEIPTS = DURABLE .. "receipts"
 local SPARE_OVERHEAD_BYTES, LEADER = 300, "first "
 local QUEUED_BYTES_MAX = 4 * SPARE_BYTES_MAX -- `quota.py`
+local LIBRARY_LIST_PREFIX, LIBRARY_LIST_S = "rmb-call.lib.", 3600 -- `queues/keys.py`
 local OPTIONAL_REPEATS_MAX = 16
 local actions, held = {}, ""
 
@@ -85,6 +86,7 @@ end
 function actions.tell(list, value, uid, ttl_s)
   local length = redis.pcall("LPUSH", list, value)
   if type(length) == "number" then
+    if list:find(LIBRARY_LIST_PREFIX, 1, true) == 1 then ttl_s = LIBRARY_LIST_S end
     if ttl_s then redis.call("EXPIRE", list, ttl_s) elseif length > 1 then redis.call("PERSIST", list) end
   elseif redis.pcall("GET", list) ~= GONE then
     actions.bury("kind", "response", "reason", "it could not be pushed to the list '" .. list .. "': " .. length.err,

@@ -125,7 +125,9 @@ end
 -- A service's list expires with its newest request, since its command may never be served. A list without an expiry
 -- holds messages that a local program pushed, and is kept.
 local function set_expiry(list)
-  if list.has_response or list.life_s == 0 then -- an unread error or an earlier configuration may have set one
+  if list.name:find(keys.LIBRARY_LIST_PREFIX, 1, true) == 1 then
+    redis.call("EXPIRE", list.name, keys.LIBRARY_LIST_S)
+  elseif list.has_response or list.life_s == 0 then -- an unread error or an earlier configuration may have set one
     if list.had_entries then redis.call("PERSIST", list.name) end
   elseif list.life_s then
     local left_s = list.had_entries and redis.call("TTL", list.name) or 0

@@ -1,9 +1,11 @@
 """The script `deliver.lua`: its arguments and results. No I/O."""
 
+import re
 from collections.abc import Collection, Sequence
 
 import orjson
 
+from rmb_peer.protocol.causes import cause_of
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter, Delivery, DeliveryResult
 from rmb_peer.queues.marks import digests_and_names
@@ -17,6 +19,8 @@ MARKS_SPARE_S = 60
 _SOURCE = with_constants("marks.lua", "answered.lua", "deliver.lua")
 DELIVER = Script(_SOURCE, [])
 DELIVER_DESPITE_FULL = Script(DESPITE_FULL + _SOURCE, [keys.PROBE])
+
+_WITHOUT_PAYLOAD = re.compile(rb'{"ver":1,"ref":"[^"]*","dat":"","src":')
 
 REJECTIONS = {
     1: DeliveryResult.REPEATED,
@@ -51,7 +55,7 @@ def deliver_arguments(
     all_marks: list[str] = []
     values = []
     for (name, value, marks, ttl_s, ending, _, _), mode, life_s in zip(deliveries, modes, lives_s, strict=True):
-        values.append(b"" if mode == "x" else value)
+        values.append(b"" if mode == "x" else _with_not_run(name, value))
         all_marks += marks
         if ending is None:
             words += name, len(marks), ttl_s, mode, life_s, "", "", "", ""
@@ -67,3 +71,15 @@ def deliver_arguments(
         plan += described, list(entries), [keys.OUTBOX_LARGE_PREFIX + entry for entry in large_entries]
         values += [letter.raw for letter in letters]
     return orjson.dumps(plan), *values
+
+
+def _with_not_run(list_name: str, value: bytes) -> bytes:
+    """Add `not_run` to an error for a library, if it shows that no handler got the request."""
+    if not list_name.startswith(keys.LIBRARY_LIST_PREFIX) or not _WITHOUT_PAYLOAD.match(value):
+        return value
+    response = orjson.loads(value)
+    error = response["err"]
+    is_accepted = "uid" in response  # an earlier attempt of a durable message may have arrived
+    if not error or is_accepted or cause_of(response["src"], error["code"], error["message"]).may_have_run:
+        return value
+    return orjson.dumps(response | {"not_run": True})

@@ -196,6 +196,12 @@ CALLER_GONE = "the caller has gone"
 Later responses are then dropped instead of creating a list that has no reader.
 """
 
+LIBRARY_LIST_PREFIX = "rmb-call.lib."
+"""Prefix of the reply lists of the libraries in clients/. Each has one reader, and is of no use after that has ended."""
+
+LIBRARY_LIST_S = 3600
+"""Seconds after its last response until such a list expires. It is twice the longest lifetime of a request."""
+
 UNREAD_ERROR_S = 24 * 3600
 """Seconds until a caller's reply list expires if it holds only an error from the gateway.
 

@@ -49,9 +49,10 @@ return 1
 """
 _HELD = script_source("held.lua")
 _LOG = get_logger("leases")
-_FILES = ("expiry.lua", "requeued.lua", "keep_failed.lua", "retry.lua", "worker.lua")
+_FILES = ("expiry.lua", "caller.lua", "requeued.lua", "keep_failed.lua", "retry.lua", "worker.lua")
 _SOURCE = (FILE_STATE + with_constants(*_FILES)).encode()
-_SCRIPT = f'local VERSION = "{hashlib.sha256(_SOURCE).hexdigest()[:16]}" -- {CAN_RETRY}\n'.encode() + _SOURCE
+_FEATURES = f"{CAN_RETRY}, libraries"  # the SDK and the libraries in clients/ look for these words in the first line
+_SCRIPT = f'local VERSION = "{hashlib.sha256(_SOURCE).hexdigest()[:16]}" -- {_FEATURES}\n'.encode() + _SOURCE
 
 
 async def publish_script(redis: Redis) -> None:

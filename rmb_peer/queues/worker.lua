@@ -7,6 +7,10 @@
 --         or 2 if no retry is possible, and the response was sent
 --       "next", seconds: like "take"
 --       "next", seconds, SHA-1 of the request, response: finishes and takes; returns 0 if the lease lacks that request
+-- The steps of the libraries in clients/ take several lease lists of one worker and command:
+--       "work", seconds, 1 to take or 0, then SHA-1 and response for the first lists: returns a result of "next" for each list
+--       "leave": requeues what the lists hold, deletes the heartbeat, and returns 1
+local SLOTS_MAX, TAKEN_BYTES_MAX = 1000, 1048576
 local REPLIES, RESPONSES_MAX = "msgbus.system.reply", 16
 local SKIPPED_MAX, SKIPPED_BYTES_MAX = 250, 1048576
 local STOPPING = "rmb:alive:gateway:stopping" -- `keys.py`
@@ -16,9 +20,11 @@ if not worker or #worker > 64 or #slot > 16 then
   return redis.error_reply("ERR the key must be rmb:lease:<worker>:<slot>:<command>, with up to 64 and 16 of A-Za-z0-9_.-")
 end
 local queue = "msgbus." .. command
+local alive = "rmb:alive:" .. worker
+local now
 
 local function has_expired(entry)
-  local now = gateway_time()
+  now = now or gateway_time()
   if not now then return false end
   local request = read(entry, 1)
   return request.list == queue and request.ends <= now and not is_earlier(request)
@@ -83,26 +89,55 @@ if step == "finish" and #ARGV == 3 then
   return 1
 end
 
-local has_response = step == "next" and #ARGV == 4
-local seconds = (#ARGV == 2 or has_response) and tonumber(ARGV[2]:match("^%d+$") or "") or 0
-if (step ~= "take" and step ~= "next" and step ~= "renew") or seconds < 1 or seconds > 86400 then
-  return redis.error_reply("ERR use take SECONDS, renew SECONDS (1 to 86400), next SECONDS [SHA1 RESPONSE], retry REQUEST RESPONSE [SECONDS], or finish REQUEST RESPONSE")
+local function give_back(list, count)
+  for _ = 1, count do redis.call("LMOVE", list, queue, "LEFT", "RIGHT") end
 end
-if step == "next" then -- a worker that uses only "take" may be unable to load the script again
-  local published = redis.call("GETRANGE", "rmb:worker-script", 0, 63) -- `lease_upkeep.py` puts VERSION first
-  if published ~= "" and not published:find(VERSION, 1, true) then
-    return redis.error_reply("NOSCRIPT the gateway has replaced rmb:worker-script: load it again")
+
+local lists = (step == "work" or step == "leave") and KEYS or { lease }
+for index = 2, #lists do
+  local its_worker, its_slot, its_command = lists[index]:match(NAME)
+  if its_worker ~= worker or its_command ~= command or #its_slot > 16 or index > SLOTS_MAX then
+    return redis.error_reply("ERR the keys must be up to " .. SLOTS_MAX .. " lease lists of one worker and command")
   end
 end
-local alive = "rmb:alive:" .. worker
-local only_takes = step ~= "renew" and not has_response
-if only_takes and redis.call("EXISTS", lease, queue) == 0 and redis.call("SISMEMBER", LEASES, lease) == 1 then
+
+if step == "leave" then
+  redis.call("DEL", alive) -- first, because a full Redis then runs the rest
+  for index = #lists, 1, -1 do give_back(lists[index], redis.call("LLEN", lists[index])) end
+  return 1
+end
+
+local is_batch = step == "work"
+local pairs_at = is_batch and 4 or 3
+local responses = (#ARGV + 1 - pairs_at) / 2
+local responses_max = (is_batch or step == "next") and #lists or (step == "take" or step == "renew") and 0 or -1
+local is_valid = responses >= 0 and responses <= responses_max and responses % 1 == 0
+local seconds = is_valid and tonumber(ARGV[2]:match("^%d+$") or "") or 0
+if seconds < 1 or seconds > 86400 then
+  if is_batch then return redis.error_reply("ERR use work SECONDS (1 to 86400) TAKE [SHA1 RESPONSE]...") end
+  return redis.error_reply("ERR use take SECONDS, renew SECONDS (1 to 86400), next SECONDS [SHA1 RESPONSE], retry REQUEST RESPONSE [SECONDS], or finish REQUEST RESPONSE")
+end
+-- A worker that uses only "take" may be unable to load the script again.
+if (is_batch or step == "next") and is_replaced() then return redis.error_reply(REPLACED) end
+
+local results = {}
+for index = 1, #lists do results[index] = "" end
+local function reply() return is_batch and results or results[1] end
+
+local function is_registered()
+  for _, list in ipairs(lists) do
+    if redis.call("SISMEMBER", LEASES, list) == 0 then return false end
+  end
+  return true
+end
+
+if step ~= "renew" and responses == 0 and redis.call("EXISTS", queue, unpack(lists)) == 0 and is_registered() then
   local left_s = redis.call("TTL", alive)
-  if left_s > seconds * 2 / 3 then return "" end
+  if left_s > seconds * 2 / 3 then return reply() end
   -- This heartbeat protects no request, so it need not be on disk (`store/heartbeats.py`).
   if redis.pcall("GET", alive) == "script" and file_state() and not holds_request() then
     write(false, "EXPIRE", alive, seconds)
-    return ""
+    return reply()
   end
 end
 local is_full = redis.pcall("SET", alive, "script", "EX", seconds).err
@@ -110,41 +145,60 @@ if is_full then -- after a write that it allows, a full Redis runs the rest (`st
   redis.call("DEL", alive)
   redis.call("SET", alive, "script", "EX", seconds)
 end
-redis.call("SADD", LEASES, lease)
+redis.call("SADD", LEASES, unpack(lists))
 redis.call("SADD", "rmb:commands", command)
 redis.pcall("HSETNX", "rmb:retries", command, 3) -- the default; it marks a command with leases (`offered_commands.py`)
 if step == "renew" then return 1 end
 
-if has_response then -- after the heartbeat, because only the first write shows whether Redis is full
-  local request = redis.call("LINDEX", lease, -1)
-  if not request or redis.sha1hex(request) ~= ARGV[3] then return 0 end
-  respond(request, ARGV[4], "rmb:tries:" .. ARGV[3])
-  redis.call("LTRIM", lease, 0, -2)
+for index = 1, responses do -- after the heartbeat, because only the first write shows whether Redis is full
+  local digest, response = unpack(ARGV, pairs_at + 2 * index - 2, pairs_at + 2 * index - 1)
+  local request = redis.call("LINDEX", lists[index], "-1")
+  if request and redis.sha1hex(request) == digest then
+    respond(request, response, "rmb:tries:" .. digest)
+    redis.call("LTRIM", lists[index], "0", "-2")
+  else
+    results[index] = 0
+  end
 end
+if is_batch and ARGV[3] == "0" then return results end
 
 -- After "", a worker's wait would move the request again at once. After an error, it pauses.
 -- A step that has also finished a request must not fail here: its worker could not tell that it may exit.
 if redis.pcall("EXISTS", STOPPING) == 1 then
-  for _ = 1, redis.call("LLEN", lease) do redis.call("LMOVE", lease, queue, "LEFT", "RIGHT") end
-  if has_response then return "" end
+  for index = #lists, 1, -1 do
+    if results[index] == "" then give_back(lists[index], redis.call("LLEN", lists[index])) end
+  end
+  if responses > 0 then return reply() end
   return redis.error_reply("ERR the gateway is stopping and hands out no requests: try again in a second")
 end
 
--- A repeated wait has moved several requests. All but the oldest go back, in order.
-for _ = 2, redis.call("LLEN", lease) do redis.call("LMOVE", lease, queue, "LEFT", "RIGHT") end
-local may_take, bytes = not is_full or redis.call("LLEN", REPLIES) < RESPONSES_MAX, 0
-for _ = 1, SKIPPED_MAX do
-  local held = redis.call("LINDEX", lease, -1)
-  local entry = held or may_take and redis.call("LMOVE", queue, lease, "RIGHT", "LEFT")
-  if not entry then break end
-  local is_known, is_expired = pcall(has_expired, entry)
-  if not (is_known and is_expired) then return entry end
-  if held and read(entry, 1).is_durable then -- this worker may have run it before a crash
-    redis.call("SET", tries_key(entry), 1, "NX", "EX", TRIES_SPARE_S)
+-- Returns "" if there is no request, or too many have expired. If some are left, the worker's wait ends at once.
+local function take(list, may_take)
+  local length, bytes = redis.call("LLEN", list), 0
+  give_back(list, length - 1) -- a repeated wait has moved several requests
+  for attempt = 1, SKIPPED_MAX do
+    local held = attempt == 1 and length > 0 and redis.call("LINDEX", list, "-1")
+    local entry = held or may_take and redis.call("LMOVE", queue, list, "RIGHT", "LEFT")
+    if not entry then break end
+    local is_known, is_expired = pcall(has_expired, entry)
+    if not (is_known and is_expired) then return entry end
+    if held and read(entry, 1).is_durable then -- this worker may have run it before a crash
+      redis.call("SET", tries_key(entry), 1, "NX", "EX", TRIES_SPARE_S)
+    end
+    set_aside(entry) -- only the gateway deletes a request
+    redis.call("RPOP", list)
+    bytes = bytes + #entry
+    if bytes > SKIPPED_BYTES_MAX then break end
   end
-  set_aside(entry) -- only the gateway deletes a request
-  redis.call("RPOP", lease)
-  bytes = bytes + #entry
-  if bytes > SKIPPED_BYTES_MAX then break end
+  return ""
 end
-return "" -- if requests are left, the worker's wait ends at once
+
+local may_take, bytes = not is_full or redis.call("LLEN", REPLIES) < RESPONSES_MAX, 0
+for index, list in ipairs(lists) do
+  if results[index] == "" then
+    results[index] = take(list, may_take)
+    bytes = bytes + #results[index]
+    may_take = may_take and results[index] ~= "" and bytes < TAKEN_BYTES_MAX
+  end
+end
+return reply()

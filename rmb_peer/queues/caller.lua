@@ -1,0 +1,34 @@
+-- The steps of a caller, for the libraries in clients/. Each is safe to repeat, and runs while Redis is full.
+-- They are part of the workers' script, because existing logins can read no other. This follows `expiry.lua`.
+-- KEYS: reply list
+-- ARGV: "clock": returns the value for a request's `now`
+--       "read", SHA-1 of the oldest entry, count: removes that many entries; returns the next ones, the oldest first
+local READ_MAX, READ_BYTES_MAX = 64, 1048576
+local REPLACED = "NOSCRIPT the gateway has replaced rmb:worker-script: load it again"
+
+local function is_replaced()
+  local published = redis.call("GETRANGE", "rmb:worker-script", "0", "63") -- `lease_upkeep.py` puts VERSION first
+  return published ~= "" and not published:find(VERSION, 1, true)
+end
+
+if ARGV[1] == "clock" then
+  if is_replaced() then return redis.error_reply(REPLACED) end
+  local now = gateway_time()
+  return now and math.floor(now) + 2 or 0 -- rounded up, and the caller may use it for a second
+end
+
+if ARGV[1] == "read" then
+  local list, count = KEYS[1], #ARGV == 3 and tonumber(ARGV[3]:match("^%d+$") or "")
+  if not (list and count) then return redis.error_reply("ERR use read SHA1 COUNT, with the reply list as the key") end
+  local oldest = count > 0 and redis.call("LINDEX", list, "-1")
+  if oldest and redis.sha1hex(oldest) == ARGV[2] then redis.call("LTRIM", list, "0", -1 - count) end
+  local entries, bytes = {}, 0
+  for index = 1, READ_MAX do
+    local entry = bytes < READ_BYTES_MAX and redis.call("LINDEX", list, -index)
+    if not entry then break end
+    entries[index] = entry
+    bytes = bytes + #entry
+  end
+  return entries
+end
+
