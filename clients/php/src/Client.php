@@ -1,0 +1,129 @@
+<?php
+
+declare(strict_types=1);
+
+namespace RmbPeer;
+
+use Closure;
+use InvalidArgumentException;
+use Redis;
+use RmbPeer\Internal\Connection;
+use RmbPeer\Internal\Entry;
+use RmbPeer\Internal\Exchange;
+use RmbPeer\Internal\RedisUrl;
+use RmbPeer\Internal\Socket;
+use SensitiveParameter;
+
+/** Calls commands at other sites. A payload is a `Payload`, or any value for `json_encode`. Times are in seconds. */
+final class Client
+{
+    private readonly Connection $connection;
+
+    /** The URL is from `rmb-peer app add`, by default in RMB_REDIS. The first call connects. */
+    public function __construct(#[SensitiveParameter] ?string $url = null)
+    {
+        $this->connection = new Connection(new RedisUrl($url));
+    }
+
+    /**
+     * Call a command at one site, and return its result.
+     *
+     * @param bool $failFast fail if the site is offline, instead of waiting for it
+     * @param bool $needWorker fail if the command has no worker
+     * @param ?Closure(): bool $cancelled is polled during the call, and cancels it by returning true
+     * @throws RmbError
+     */
+    public function call(
+        string $site,
+        string $command,
+        mixed $payload = null,
+        float $timeout = 30,
+        bool $failFast = false,
+        bool $needWorker = false,
+        ?Closure $cancelled = null,
+    ): Payload {
+        [$outcome] = $this->callMany([$site], $command, $payload, $timeout, $failFast, $needWorker, $cancelled);
+        return $outcome->result ?? throw $outcome->error;
+    }
+
+    /**
+     * Call several sites at once. The options are those of `call`.
+     *
+     * @param list<string>|string $sites a list of sites, or a group such as '@shops'
+     * @return list<Outcome> one for each site
+     * @throws RmbError if the call fails as a whole
+     */
+    public function callMany(
+        array|string $sites,
+        string $command,
+        mixed $payload = null,
+        float $timeout = 30,
+        bool $failFast = false,
+        bool $needWorker = false,
+        ?Closure $cancelled = null,
+    ): array {
+        if (is_array($sites) && preg_grep('~^@~', $sites)) {
+            throw new InvalidArgumentException("a group is not a site: use callMany('@group', ...)");
+        }
+        if ($sites === []) {
+            return [];
+        }
+        $names = array_map('strval', array_values(array_unique((array) $sites)));
+        $tags = array_keys(array_filter(['fail-fast' => $failFast, 'need-worker' => $needWorker]));
+        $fields = ['cmd' => $command, 'tag' => implode(',', $tags) ?: null];
+        $exchange = new Exchange($this->connection, $timeout, $cancelled);
+        $outcomes = [];
+        foreach ($exchange->run($names, $fields, $payload) as $index => $response) {
+            $error = Entry::error($response);
+            $site = str_starts_with($names[0], '@') ? ($response['member'] ?? throw $error) : $names[$index];
+            $outcomes[] = new Outcome($site, $error ? null : Entry::payload($response), $error);
+        }
+        return $outcomes;
+    }
+
+    /**
+     * Send a durable one-way message to a site or group. Returns once your own gateway has stored it.
+     *
+     * @param int $keep how long it may wait for its receiver
+     * @param ?string $key an idempotency key: the receiver delivers only the first message that has it
+     * @param ?string $orderingKey the message keeps its order only with those that have the same one
+     * @throws RmbError
+     */
+    public function send(
+        string $site,
+        string $command,
+        mixed $payload = null,
+        int $keep = 7 * 86400,
+        ?string $key = null,
+        ?string $orderingKey = null,
+        float $timeout = 30,
+    ): Receipt {
+        $fields = ['cmd' => $command, 'exp' => 0, 'keep' => $keep, 'one_way' => true, 'receipt' => 'accepted'];
+        $fields += array_filter(['key' => $key, 'ordering_key' => $orderingKey], 'is_string');
+        $exchange = new Exchange($this->connection, $timeout);
+        $responses = $exchange->run([$site], $fields, $payload);
+        foreach ($responses as $response) {
+            $error = Entry::error($response);
+            if ($error) {
+                throw new RmbError($error->getCode(), $error->getMessage(), $error->mayHaveRun || isset($responses[1]));
+            }
+        }
+        return new Receipt($responses[0]['uid'], $responses[0]['receipt']);
+    }
+
+    /**
+     * Open a further connection, for the plain Redis API. phpredis itself does not read URLs.
+     *
+     * @throws \RedisException
+     */
+    public function redis(): Redis
+    {
+        return Socket::plain($this->connection->url);
+    }
+
+    /** Disconnect now instead of when the client is freed. A later call connects again. */
+    public function close(): void
+    {
+        $this->connection->close();
+    }
+}

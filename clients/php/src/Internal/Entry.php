@@ -1,0 +1,51 @@
+<?php
+
+declare(strict_types=1);
+
+namespace RmbPeer\Internal;
+
+use RmbPeer\Payload;
+use RmbPeer\RmbError;
+
+/** @internal The JSON entries of the Redis API. No I/O. */
+final class Entry
+{
+    private const FLAGS = JSON_THROW_ON_ERROR | JSON_PRESERVE_ZERO_FRACTION
+        | JSON_UNESCAPED_SLASHES | JSON_UNESCAPED_UNICODE;
+
+    public static function encode(array $fields, mixed $payload): string
+    {
+        $body = $payload instanceof Payload
+            ? ['ver' => 1, 'now' => 0, 'dat' => base64_encode($payload->bytes), 'shm' => $payload->contentType]
+            : ['json' => $payload];
+        return json_encode($fields + $body, self::FLAGS);
+    }
+
+    public static function encodeError(array $fields, int $code, string $message): string
+    {
+        $fields['err'] = ['code' => $code, 'message' => $message];
+        return json_encode($fields, self::FLAGS | JSON_INVALID_UTF8_SUBSTITUTE);
+    }
+
+    /** Leaves out `json`, the last key: PHP rejects some valid JSON, and `dat` has the same payload. */
+    public static function decode(string $entry): array
+    {
+        $head = strstr($entry, ',"json":', before_needle: true);
+        return json_decode($head === false ? $entry : $head . '}', true, flags: JSON_THROW_ON_ERROR);
+    }
+
+    public static function payload(array $fields): Payload
+    {
+        return new Payload(base64_decode($fields['dat']), $fields['shm'] ?? null);
+    }
+
+    public static function error(array $response): ?RmbError
+    {
+        if (!isset($response['err'])) {
+            return null;
+        }
+        $explanation = isset($response['explanation']) ? ": {$response['explanation']}" : '';
+        $message = $response['err']['message'] . $explanation;
+        return new RmbError($response['err']['code'], $message, mayHaveRun: empty($response['not_run']));
+    }
+}

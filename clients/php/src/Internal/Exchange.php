@@ -1,0 +1,174 @@
+<?php
+
+declare(strict_types=1);
+
+namespace RmbPeer\Internal;
+
+use Closure;
+use InvalidArgumentException;
+use RmbPeer\RmbError;
+
+/** @internal Pushes one request per destination, at most once, and collects the responses. */
+final class Exchange
+{
+    private const REQUESTS = 'msgbus.system.local';
+    private const GROUP_GRACE_SECONDS = 10; // only the gateway's timeout errors name the silent members
+
+    private readonly ReplyList $replies;
+    private Deadline $deadline;
+    /** @var array<int, string> by `ref`, the requests that still lack a response */
+    private array $open = [];
+
+    public function __construct(
+        private readonly Connection $connection,
+        private readonly float $timeout,
+        private readonly ?Closure $cancelled = null,
+    ) {
+        if (!is_finite($timeout) || $timeout <= 0) {
+            throw new InvalidArgumentException('the timeout must be more than 0 seconds');
+        }
+        $this->replies = new ReplyList($connection);
+        $this->endIn($timeout);
+    }
+
+    /**
+     * @param list<string> $destinations distinct sites, or one group
+     * @return list<array> one response for each site or member
+     */
+    public function run(array $destinations, array $fields, mixed $payload): array
+    {
+        do {
+            $timing = ['now' => $this->waitForGateway(), 'exp' => max(1, (int) ceil($this->deadline->secondsLeft()))];
+            foreach ($destinations as $ref => $destination) {
+                $address = ['ref' => (string) $ref, 'dst' => $destination, 'ret' => $this->replies->key];
+                $this->open[$ref] = Entry::encode($fields + $timing + $address, $payload);
+            }
+        } while (!$this->push());
+        if (str_starts_with($destinations[0], '@') && !isset($fields['keep'])) {
+            $this->endIn($this->deadline->secondsLeft() + self::GROUP_GRACE_SECONDS);
+        }
+        try {
+            $this->waitForReplicas();
+            return $this->collect();
+        } finally {
+            $this->replies->delete();
+        }
+    }
+
+    /** Return the gateway's time. This also replaces a dead connection before the push, which cannot be repeated. */
+    private function waitForGateway(): int
+    {
+        while (!$this->isCancelled()) {
+            try {
+                return $this->connection->step($this->replies->key, 'clock');
+            } catch (RedisFailure $failure) {
+                if ($failure->rejectsLogin()) {
+                    throw self::unavailable('Redis rejected the login; check the URL', $failure, mayHaveRun: false);
+                }
+                usleep(200_000);
+                if ($this->deadline->hasPassed()) {
+                    throw self::unavailable('cannot reach the gateway', $failure, mayHaveRun: false);
+                }
+            }
+        }
+        throw new RmbError(RmbError::CANCELLED, 'the call was cancelled', mayHaveRun: false);
+    }
+
+    /** Return false if a former primary has rejected the push, and there is time to find the new one. */
+    private function push(): bool
+    {
+        try {
+            $this->connection->command('LPUSH', self::REQUESTS, ...$this->open);
+            return true;
+        } catch (RedisFailure $failure) {
+            if ($failure->reply === 'READONLY' && $this->deadline->secondsLeft() > 0.2) {
+                usleep(200_000);
+                return false;
+            }
+            throw $failure->reply === null
+                ? self::unavailable('Redis did not confirm the request', $failure, mayHaveRun: true)
+                : self::unavailable('Redis rejected the request', $failure, mayHaveRun: false);
+        }
+    }
+
+    private function waitForReplicas(): void
+    {
+        $replicas = $this->connection->url->replicas;
+        try {
+            if ($replicas > 0 && $this->connection->command('WAIT', $replicas, 2000) < $replicas) {
+                throw new RedisFailure("the URL asks for $replicas");
+            }
+        } catch (RedisFailure $failure) {
+            throw self::unavailable('too few replicas confirmed the request', $failure, mayHaveRun: true);
+        }
+    }
+
+    private function collect(): array
+    {
+        $responses = array_fill(0, count($this->open), []);
+        while ($this->open && !$this->deadline->hasPassed()) {
+            if ($this->isCancelled()) {
+                $mayHaveRun = count($this->withdraw(cancel: true)) < count($responses);
+                throw new RmbError(RmbError::CANCELLED, 'the call was cancelled', $mayHaveRun);
+            }
+            $seconds = min($this->cancelled ? 0.1 : 2, $this->deadline->secondsLeft());
+            foreach ($this->replies->read($seconds) as $response) {
+                $ref = $response['ref'];
+                $responses[$ref][$response['member'] ?? ''] ??= $response;
+                if (count($responses[$ref]) >= ($response['expected'] ?? 1)) {
+                    unset($this->open[$ref]);
+                }
+            }
+        }
+        return array_merge(...array_map('array_values', array_replace($responses, $this->timeOut())));
+    }
+
+    /** Return, by `ref`, an error response for each open request. */
+    private function timeOut(): array
+    {
+        $withdrawn = $this->withdraw(cancel: false);
+        $responses = [];
+        foreach (array_keys($this->open) as $ref) {
+            $cause = isset($withdrawn[$ref]) ? 'the gateway did not take the request' : 'no response';
+            $error = ['code' => RmbError::TIMEOUT, 'message' => "$cause within $this->timeout s"];
+            $responses[$ref] = [['err' => $error, 'not_run' => isset($withdrawn[$ref])]];
+        }
+        return $responses;
+    }
+
+    /** Remove and return the open requests that the gateway has not taken. `cancel` cancels the others. */
+    private function withdraw(bool $cancel): array
+    {
+        $this->endIn(0);
+        $withdrawn = [];
+        try {
+            foreach ($this->open as $ref => $entry) {
+                if ($this->connection->command('LREM', self::REQUESTS, -1, $entry) === 1) {
+                    $withdrawn[$ref] = $entry;
+                } elseif ($cancel) {
+                    $cancellation = json_encode(['ref' => (string) $ref, 'ret' => $this->replies->key]);
+                    $this->connection->command('LPUSH', 'msgbus.system.cancel', $cancellation);
+                }
+            }
+        } catch (RedisFailure) {
+            // The caller learns that the remaining requests may have run.
+        }
+        return $withdrawn;
+    }
+
+    private function endIn(float $seconds): void
+    {
+        $this->deadline = new Deadline($seconds);
+        $this->connection->deadline = $this->deadline;
+    }
+
+    private function isCancelled(): bool
+    {
+        return $this->cancelled !== null && ($this->cancelled)();
+    }
+
+    private static function unavailable(string $what, RedisFailure $failure, bool $mayHaveRun): RmbError
+    {
+        return new RmbError(RmbError::UNAVAILABLE, "$what: {$failure->getMessage()}", $mayHaveRun);
+    }
+}

@@ -1,0 +1,25 @@
+<?php
+
+declare(strict_types=1);
+
+namespace RmbPeer;
+
+/** The bytes of a request or result. Create one to send text or bytes instead of JSON. */
+final class Payload
+{
+    public function __construct(
+        public readonly string $bytes = '',
+        public readonly ?string $contentType = 'application/octet-stream',
+    ) {
+    }
+
+    /**
+     * Decode the payload. An empty one gives null.
+     *
+     * @throws \JsonException
+     */
+    public function json(bool $associative = true): mixed
+    {
+        return $this->bytes === '' ? null : json_decode($this->bytes, $associative, flags: JSON_THROW_ON_ERROR);
+    }
+}
