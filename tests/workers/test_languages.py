@@ -303,6 +303,7 @@ async def examine(root, name, directory):
     source = "node" if name == "naive" else name
     language = LANGUAGES[source]
     shutil.copytree(ROOT / "examples" / source, directory)
+    shutil.copytree(ROOT / "clients", directory.parents[1] / "clients")
     shell = partial(Terminal.start, directory=directory, variables=download_environment(), log=root / f"{name}.log")
     if await (await shell(language.probe)).end() != 0:
         return None
@@ -316,7 +317,7 @@ async def examine(root, name, directory):
     if name == "naive":
         shutil.copy(Path(__file__).with_name("naive.mjs"), directory / "worker.mjs")
         steps = {one: one for one in NAIVE_FAILURES}
-    build = await shell(f"{language.build} && chmod -R a+rX ..")
+    build = await shell(f"{language.build} && chmod -R a+rX ../..")
     async with Site(root, name, language.worker, directory, language.renews) as site:
         assert await build.process.wait() == 0, str(build)
         return {check: await failure_of(step, site) for check, step in steps.items()}
@@ -329,7 +330,7 @@ def failures(tmp_path_factory):
 
     async def examine_one(name):
         with TemporaryDirectory() as public:  # another user cannot enter pytest's directories
-            return await examine(root, name, Path(public) / name)
+            return await examine(root, name, Path(public) / "examples" / name)
 
     async def examine_all():
         async with relay(root):
