@@ -348,7 +348,7 @@ class _LoopClient(BaseLoopClient):
         self._streams = StreamCalls(
             url, address, self._redis, self._timeouts, take_back_s=take_back_s, clock=self._clock
         )
-        self._list = REPLY_LIST_PREFIX + uuid.uuid4().hex
+        self._list = keys.LIBRARY_LIST_PREFIX + uuid.uuid4().hex  # it expires if this process is killed
         self._replies = ReplyReader(address, self._list, POP_S_MAX)
         self._reader: asyncio.Task[None] | None = None
         self._calls_pending = asyncio.Event()
