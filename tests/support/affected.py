@@ -25,13 +25,14 @@ FEATURES = {
     "gossip/|(commands|sdk)/topic": "gossip|topic|direct",
     "direct/": "direct",
     "http/|connections/|commands/(proxy|forward|tunnel)": "(?<!relay/)(http|connections)|proxy|forward|tunnel|tcp",
-    "durable/|commands/(send|cancel)": "durable|send|cancel|dead|full_redis",
+    "durable/|commands/(send|cancel)": "durable|send|cancel|dead|full_redis|tests/clients/",
     "streaming/": "(?<!bridges/test_)stream|tests/http|tests/connections",
-    "apps/|commands/app": "app|workers",
+    "apps/|commands/app": "app|workers|tests/clients/",
     "testing/": "testing",
 }
 OTHER_FILES = {
-    "examples/": "workers|example|worker|connect-your",
+    "examples/|clients/": "tests/clients/|example|worker|connect-your",
+    "tests/clients/drivers/": "tests/clients/",
     "deploy/|Dockerfile|docker-compose": "helm|deployment|kubernetes|docker|service",
 }
 
@@ -73,7 +74,7 @@ def _affected_by(path):
     if path.endswith(".md") or path.startswith("docs/"):
         readers = {user for user, source in _sources().items() if path in source and "/manual/" not in user}
         return readers | _examples(f"^{re.escape(path)}$")
-    if path.startswith("tests/") and path.endswith(".py"):
+    if re.fullmatch(r"tests/(?!clients/drivers/).*\.py", path):
         return _with_all_users(path)
     for start, words in FEATURES.items():
         if re.match(f"rmb_peer/({start})", path):

@@ -23,6 +23,7 @@ SLOW_FIRST = (
     "direct/test_on_loopback.py",
     "manual",
     "workers",
+    "clients",
     "frameworks",
     "integration/test_tutorial.py",
     "integration/combinations",

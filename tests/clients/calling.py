@@ -1,0 +1,146 @@
+"""Behaviours of `call`, `call many` and `send`. The test is the service."""
+
+import asyncio
+import json
+from base64 import b64encode
+
+import pytest
+
+from tests.support.waiting import until
+
+VALUES = ({"text": 'a "b"\n5 € 🙂', "list": [1, 2.5, None]}, "12", "", 0, False, [], "x" * 100_000)
+BINARY = b64encode(bytes(range(256))).decode()
+TIMEOUTS_S = (2, 8, 40)
+"""For a call that must time out after its request has arrived: try the next one if the machine was too slow."""
+TIMED_OUT = {(408, True), (504, True)}
+"""The library's timeout or the gateway's, whichever comes first."""
+
+
+def failure(outcome):
+    assert "error" in outcome
+    return outcome["error"]["code"], outcome["error"]["may_have_run"]
+
+
+def by_site(outcome):
+    assert "outcomes" in outcome
+    sites = {one["site"]: one["result"] if "result" in one else failure(one) for one in outcome["outcomes"]}
+    assert len(sites) == len(outcome["outcomes"])
+    return sites
+
+
+async def json_arrives_unchanged(bench):
+    for value in VALUES:
+        bench.begin("call", json=value)
+        request = await bench.request()
+        assert request["json"] == value
+        await bench.respond(request, json=value)
+        assert await bench.outcome() == {"result": value}
+
+
+async def bytes_arrive_unchanged(bench):
+    bench.begin("call", bytes=BINARY, **{"as": "bytes"})
+    request = await bench.request()
+    assert request["dat"] == BINARY
+    await bench.respond(request, ver=1, now=0, dat=BINARY, shm=request["shm"])
+    assert await bench.outcome() == {"result": BINARY}
+
+
+async def result_can_be_text_or_empty(bench):
+    for form, text, result in (("text", "5 €\n", "5 €\n"), ("json", "", None)):
+        bench.begin("call", **{"as": form})
+        request = await bench.request()
+        await bench.respond(request, ver=1, now=0, dat=b64encode(text.encode()).decode(), shm="text/plain")
+        assert await bench.outcome() == {"result": result}
+
+
+async def concurrent_calls_get_their_own_results(bench):
+    if not bench.language.concurrent:
+        pytest.skip("this library makes one call at a time")
+    values = list(range(100))
+    bench.begin("calls", values=values)
+    requests = [await bench.request() for _ in values]
+    for request in reversed(requests):
+        await bench.respond(request, json=-request["json"])
+    assert await bench.outcome() == {"results": [-value for value in values]}
+
+
+async def call_times_out(bench):
+    for timeout_s in TIMEOUTS_S:
+        arrival = bench.porto.redis.brpop(f"msgbus.silent{timeout_s}", timeout_s)
+        call = bench.ask("call", command=f"silent{timeout_s}", json=1, timeout=timeout_s)
+        popped, outcome = await asyncio.gather(arrival, call)
+        if popped:
+            break
+    assert failure(outcome) in TIMED_OUT
+    await bench.respond(json.loads(popped[1]), json="late")
+    await bench.round_trip()
+
+
+async def cancellation_removes_the_request(bench):
+    trigger = bench.new_path()
+    bench.begin("call", json=1, cancel_when=str(trigger))
+    await until(lambda: bench.porto.redis.llen("msgbus.manual"))
+    trigger.touch()
+    assert failure(await bench.outcome()) == (499, True)
+    await until(lambda: bench.porto.redis.llen("msgbus.manual"), equals=0)
+    await bench.round_trip()
+
+
+async def offline_site_fails_fast(bench):
+    outcome = await bench.ask("call", site="faro", json=1, fail_fast=True)
+    assert failure(outcome)[1] is False
+    assert "offline" in outcome["error"]["message"]
+
+
+async def list_has_one_outcome_per_site(bench):
+    bench.begin("many", sites=["nowhere", "porto"], json=1)
+    await bench.respond(await bench.request(), json=2)
+    assert by_site(await bench.outcome()) == {"nowhere": (103, False), "porto": 2}
+
+
+async def group_has_one_outcome_per_member(bench):
+    for timeout_s in TIMEOUTS_S:
+        bench.begin("many", sites="@shops", command=f"group{timeout_s}", json=1, timeout=timeout_s)
+        if popped := await bench.porto.redis.brpop(f"msgbus.group{timeout_s}", timeout_s):
+            await bench.respond(json.loads(popped[1]), json=2)
+        outcome = await bench.outcome()
+        if "outcomes" in outcome and by_site(outcome).get("porto") == 2:
+            break
+    sites = by_site(outcome)
+    assert sites.pop("faro") in TIMED_OUT
+    assert sites == {"porto": 2}
+    assert failure(await bench.ask("many", sites="@nobody", json=1))[0] == 103
+
+
+async def send_returns_the_receipt(bench):
+    receipt = await bench.ask("send", json=[1], keep=7200, key="order-1", ordering_key="customer-1")
+    request = await bench.request()
+    assert receipt == {"uid": request["ref"]}
+    assert (request["json"], request["key"], request["one_way"]) == ([1], "order-1", True)
+    pushed = b"".join(bench.lisbon.line.sent.values())
+    assert b'"keep":7200' in pushed
+    assert b'"ordering_key":"customer-1"' in pushed
+    await bench.respond(request)
+    assert "uid" in await bench.ask("send", site="faro", json="for an offline site")
+
+
+async def repeated_key_is_delivered_once(bench):
+    for key in ("first", "first", "second"):
+        assert "uid" in await bench.ask("send", json=key, key=key)
+    for key in ("first", "second"):
+        request = await bench.request()
+        assert request["json"] == key
+        await bench.respond(request)
+
+
+async def unknown_site_has_not_run(bench):
+    assert failure(await bench.ask("call", site="nowhere", json=1)) == (103, False)
+
+
+async def error_of_a_service_may_have_run(bench):
+    """Also if it looks like an error of the gateway or the relay."""
+    bench.begin("call", json=1)
+    await bench.respond(await bench.request(), err={"code": 103, "message": "destination offline"})
+    outcome = await bench.outcome()
+    assert failure(outcome) == (103, True)
+    assert "destination offline" in outcome["error"]["message"]

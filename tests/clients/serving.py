@@ -1,0 +1,93 @@
+"""Behaviours of `serve`. tests/workers has the faults of a worker's connection."""
+
+import json
+
+from tests.clients.calling import BINARY, VALUES, failure
+from tests.support.waiting import NEVER_S, until
+from tests.workers.site import LEASE_S, kill
+
+
+async def _push_jobs(bench, name, count):
+    """Return the jobs' ids, and the file for which their handlers wait."""
+    release = bench.new_path()
+    ids = [f"{name}-{number}" for number in range(count)]
+    for one in ids:
+        job = {"id": one, "until": str(release), "do": "json", "value": one}
+        request = {"cmd": "work", "dst": "porto", "json": job, "ret": name, "exp": NEVER_S}
+        await bench.lisbon.redis.lpush("msgbus.system.local", json.dumps(request))
+    return ids, release
+
+
+async def _expect_results(bench, name, ids):
+    await until(lambda: bench.lisbon.redis.llen(name), equals=len(ids))
+    responses = await bench.lisbon.redis.rpop(name, len(ids))
+    assert {json.loads(response).get("json") for response in responses} == set(ids)
+
+
+async def handler_returns_json_bytes_or_nothing(bench):
+    for value in VALUES:
+        assert await bench.work("json", value) == {"result": value}
+    assert await bench.work("bytes", BINARY, **{"as": "bytes"}) == {"result": BINARY}
+    assert await bench.work("empty") == {"result": None}
+
+
+async def handler_knows_the_caller(bench):
+    assert await bench.work("caller") == {"result": "lisbon"}
+
+
+async def errors_of_a_handler_reach_the_caller(bench):
+    assert failure(await bench.work("crash")) == (500, True)
+    outcome = await bench.work("fail", "no such item")
+    assert failure(outcome) == (422, True)
+    assert "no such item" in outcome["error"]["message"]
+
+
+async def retry_later_runs_the_job_again(bench):
+    assert await bench.work("retry", 1) == {"result": 2}
+
+
+async def worker_takes_one_job_per_free_handler(bench):
+    await bench.serve()
+    ids, release = await _push_jobs(bench, "busy", bench.handlers + 3)
+    await until(lambda: bench.runs("busy"), equals=ids[: bench.handlers])
+    await bench.round_trip()
+    await until(lambda: bench.porto.redis.llen("msgbus.work"), equals=3)
+    release.touch()
+    await _expect_results(bench, "busy", ids)
+    assert bench.runs("busy") == ids
+
+
+async def stop_finishes_the_running_jobs(bench):
+    await bench.serve()
+    ids, release = await _push_jobs(bench, "last", bench.handlers)
+    await until(lambda: bench.runs("last"), equals=ids)
+    bench.worker.process.terminate()
+    await bench.round_trip()
+    assert bench.worker.runs
+    release.touch()
+    assert await bench.worker.end() == 0
+    await _expect_results(bench, "last", ids)
+    assert not await bench.porto.redis.keys("rmb:lease:*")
+
+
+async def lease_is_renewed_and_ends_after_a_crash(bench):
+    redis = bench.porto.redis
+    deadlines = set()
+
+    async def is_renewed():
+        for lease in await redis.keys("rmb:lease:*"):
+            deadlines.add(await redis.pexpiretime(b"rmb:alive:" + lease.split(b":")[2]))
+        return sum(deadline > 0 for deadline in deadlines) > 1
+
+    if bench.worker and bench.worker.runs:
+        bench.worker.process.terminate()
+        await bench.worker.end()
+    ids, release = await _push_jobs(bench, "crashed", bench.handlers)  # a free handler would also set the heartbeat
+    doomed = await bench.start_worker(bench.porto.direct_url, LEASE_S)
+    await until(lambda: len(bench.runs("crashed")), equals=len(ids))
+    if bench.language.concurrent:
+        await doomed.until(is_renewed)
+    await kill(doomed)
+    release.touch()
+    await bench.serve()
+    await _expect_results(bench, "crashed", ids)
