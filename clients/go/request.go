@@ -1,0 +1,142 @@
+package rmb
+
+import (
+	"context"
+	"strings"
+	"time"
+)
+
+const (
+	defaultTimeout = 30 * time.Second
+	defaultKeep    = 7 * 24 * time.Hour
+	// Only the gateway knows the silent members of a group. It names them a few seconds after the request expires.
+	groupReportTime    = 5 * time.Second
+	groupReportTimeMax = 10 * time.Second
+)
+
+// CallOptions are the options of Call and CallMany. Nil gives the defaults.
+type CallOptions struct {
+	// Timeout defaults to the context's deadline, or to 30 seconds if there is none.
+	Timeout time.Duration
+	// FailFast fails the call if the site is offline, instead of waiting for it.
+	FailFast bool
+	// NeedWorker fails the call if no worker serves the command.
+	NeedWorker bool
+}
+
+// SendOptions are the options of Send. Nil gives the defaults.
+type SendOptions struct {
+	// Timeout limits the wait for the receipt, and has the same default as for a call.
+	Timeout time.Duration
+	// Keep is how long the message may wait for the site. The default is seven days.
+	Keep time.Duration
+	// Key is an idempotency key: the site delivers only the first message that has it.
+	Key string
+	// OrderingKey keeps the message in order only with those that have the same one.
+	OrderingKey string
+}
+
+// request is a message for a site or a group.
+type request struct {
+	ref       string
+	fields    message
+	isDurable bool
+	expires   time.Time     // it is not pushed after this time
+	grace     time.Duration // how much longer the caller waits for responses
+}
+
+func newRequest(ctx context.Context, site, command string, payload any, timeout time.Duration) (*request, error) {
+	fields, err := newMessage(payload)
+	if err != nil {
+		return nil, err
+	}
+	ref := randomName()
+	fields["ref"] = ref
+	fields["dst"] = site
+	fields["cmd"] = command
+	deadline, hasDeadline := ctx.Deadline()
+	if timeout == 0 && !hasDeadline {
+		timeout = defaultTimeout
+	}
+	expires := time.Now().Add(timeout)
+	if hasDeadline && (timeout == 0 || deadline.Before(expires)) {
+		expires = deadline
+	}
+	return &request{ref: ref, fields: fields, expires: expires}, nil
+}
+
+func newCall(ctx context.Context, site, command string, payload any, options *CallOptions) (*request, error) {
+	if options == nil {
+		options = &CallOptions{}
+	}
+	call, err := newRequest(ctx, site, command, payload, options.Timeout)
+	if err != nil {
+		return nil, err
+	}
+	var tags []string
+	if options.FailFast {
+		tags = append(tags, "fail-fast")
+	}
+	if options.NeedWorker {
+		tags = append(tags, "need-worker")
+	}
+	if tags != nil {
+		call.fields["tag"] = strings.Join(tags, ",")
+	}
+	if isGroup(site) {
+		call.leaveTimeForReport(ctx)
+	}
+	return call, nil
+}
+
+// leaveTimeForReport lets a group's request expire before the context does, unless that takes over half of its time.
+func (r *request) leaveTimeForReport(ctx context.Context) {
+	r.grace = groupReportTimeMax
+	deadline, hasDeadline := ctx.Deadline()
+	latest := deadline.Add(-groupReportTime)
+	if hasDeadline && latest.Before(r.expires) && time.Until(latest) > groupReportTime {
+		r.expires = latest
+	}
+}
+
+func newDurable(ctx context.Context, site, command string, payload any, options *SendOptions) (*request, error) {
+	if options == nil {
+		options = &SendOptions{}
+	}
+	if options.Keep < 0 {
+		return nil, invalid("Keep must not be negative")
+	}
+	durable, err := newRequest(ctx, site, command, payload, options.Timeout)
+	if err != nil {
+		return nil, err
+	}
+	durable.isDurable = true
+	durable.fields["one_way"] = true
+	durable.fields["receipt"] = "accepted"
+	durable.fields["exp"] = 0
+	durable.fields["keep"] = seconds(defaultKeep)
+	if options.Keep != 0 {
+		durable.fields["keep"] = seconds(options.Keep)
+	}
+	if options.Key != "" {
+		durable.fields["key"] = options.Key
+	}
+	if options.OrderingKey != "" {
+		durable.fields["ordering_key"] = options.OrderingKey
+	}
+	return durable, nil
+}
+
+// encode returns the entry to push, given the gateway's time.
+func (r *request) encode(replyList string, now int64) []byte {
+	r.fields["ret"] = replyList
+	r.fields["now"] = now
+	if !r.isDurable {
+		r.fields["exp"] = seconds(time.Until(r.expires))
+	}
+	return r.fields.encode()
+}
+
+func isGroup(site string) bool {
+	return strings.HasPrefix(site, "@")
+}

@@ -1,0 +1,151 @@
+package rmb
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// ServeOptions are the options of Serve. Nil gives the defaults.
+type ServeOptions struct {
+	// URL defaults to $RMB_REDIS.
+	URL string
+	// Concurrency is how many handlers run at once, up to 1000. The default is 1.
+	Concurrency int
+	// Lease is how long a crashed worker keeps its requests. The default is 30 seconds. A handler may run longer.
+	Lease time.Duration
+	// OnError gets the errors that the worker survives, from several goroutines. The default logs them.
+	OnError func(error)
+}
+
+type worker struct {
+	ServeOptions
+	command  string
+	handler  Handler
+	waits    *link
+	finishes *link
+	renewals *link        // an upload must not delay them
+	idle     sync.Mutex   // held by the one free slot that waits in Redis
+	busy     atomic.Int32 // the slots that need renewals
+}
+
+// Serve runs a handler for each request of a command, until ctx ends. It then waits for the running handlers, whose
+// context is not cancelled, and returns nil if it has delivered their responses.
+//
+// It waits while Redis is unreachable. At the start, a rejected login or a gateway before 0.7.0 is an error.
+func Serve(ctx context.Context, command string, handler Handler, options *ServeOptions) error {
+	w := &worker{command: command, handler: handler}
+	if err := w.configure(options); err != nil {
+		return err
+	}
+	target, err := parseURL(w.URL)
+	if err != nil {
+		return err
+	}
+	w.waits = newLink(target)
+	defer w.waits.close()
+	w.finishes = newLink(target)
+	defer w.finishes.close()
+	w.renewals = newLink(target)
+	defer w.renewals.close()
+
+	name := randomName()
+	leases := make([]string, w.Concurrency)
+	for index := range leases {
+		leases[index] = fmt.Sprintf("rmb:lease:%s:%d:%s", name, index+1, command)
+	}
+	if err := w.register(ctx, leases); err != nil {
+		return err
+	}
+	err = w.runSlots(ctx, leases)
+	cleanUp(func(ctx context.Context) bool { // if this fails, the leases expire
+		return w.renewals.step(ctx, leases, "leave").Err() == nil
+	})
+	return err
+}
+
+func (w *worker) configure(options *ServeOptions) error {
+	if options != nil {
+		w.ServeOptions = *options
+	}
+	if w.Concurrency == 0 {
+		w.Concurrency = 1
+	}
+	if w.Lease == 0 {
+		w.Lease = 30 * time.Second
+	}
+	if w.OnError == nil {
+		w.OnError = func(err error) { log.Printf("rmb: serving %s: %v", w.command, err) }
+	}
+	switch {
+	case w.command == "" || w.handler == nil:
+		return invalid("Serve needs a command and a handler")
+	case w.Concurrency < 1 || w.Concurrency > 1000:
+		return invalid("Concurrency must be from 1 to 1000")
+	case w.Lease < time.Second || w.Lease > 24*time.Hour:
+		return invalid("Lease must be from time.Second to 24 * time.Hour")
+	}
+	return nil
+}
+
+// register waits for the gateway. It fails only if waiting would not help.
+func (w *worker) register(ctx context.Context, leases []string) (failure error) {
+	w.repeat(ctx, func() error {
+		err := w.renew(ctx, leases)
+		if isPermanent(err) {
+			failure = unavailable(err)
+			return nil
+		}
+		return err
+	})
+	return failure
+}
+
+func (w *worker) runSlots(ctx context.Context, leases []string) (failure error) {
+	renewing, stopRenewing := context.WithCancel(context.Background())
+	defer stopRenewing()
+	go w.keepRenewing(renewing, leases)
+	ended := make(chan error)
+	for _, lease := range leases {
+		go func(one slot) { ended <- one.run(ctx) }(slot{w, []string{lease}})
+	}
+	for range leases {
+		if err := <-ended; err != nil {
+			failure = err
+		}
+	}
+	return failure
+}
+
+func (w *worker) keepRenewing(ctx context.Context, leases []string) {
+	for pause(ctx, w.Lease/3) {
+		if w.busy.Load() > 0 {
+			w.repeat(ctx, func() error { return w.renew(ctx, leases) })
+		}
+	}
+}
+
+// renew sets the heartbeat, which all slots share.
+func (w *worker) renew(ctx context.Context, leases []string) error {
+	return w.renewals.step(ctx, leases[:1], "renew", seconds(w.Lease)).Err()
+}
+
+// repeat runs an action until it succeeds, and returns false if ctx ends first.
+func (w *worker) repeat(ctx context.Context, action func() error) bool {
+	reported := ""
+	for delay := shortPause; ctx.Err() == nil; delay = time.Second {
+		err := action()
+		if err == nil {
+			return true
+		}
+		if ctx.Err() == nil && err.Error() != reported {
+			reported = err.Error()
+			w.OnError(fmt.Errorf("waiting for the gateway: %w", err))
+		}
+		pause(ctx, delay)
+	}
+	return false
+}

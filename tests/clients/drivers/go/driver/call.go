@@ -1,0 +1,147 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"log"
+	"os"
+	"sync"
+
+	"rmb-peer/rmb"
+)
+
+type object = map[string]any
+
+type operation struct {
+	Op, URL, Site, Command, As, Key string
+	JSON, Sites                     json.RawMessage
+	Values                          []json.RawMessage
+	Text                            *string
+	Bytes                           []byte
+	Timeout, Keep                   float64
+	FailFast                        bool   `json:"fail_fast"`
+	NeedWorker                      bool   `json:"need_worker"`
+	CancelWhen                      string `json:"cancel_when"`
+	OrderingKey                     string `json:"ordering_key"`
+}
+
+var client *rmb.Client
+
+func runOperations() error {
+	input := json.NewDecoder(os.Stdin)
+	for input.More() {
+		var next operation
+		if err := input.Decode(&next); err != nil {
+			return err
+		}
+		if err := json.NewEncoder(os.Stdout).Encode(next.run()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (o operation) run() object {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	if o.CancelWhen != "" {
+		go func() {
+			awaitFile(o.CancelWhen)
+			cancel()
+		}()
+	}
+	switch o.Op {
+	case "open":
+		opened, err := rmb.NewClient(o.URL)
+		if err == nil {
+			client = opened
+		}
+		return report(object{}, err)
+	case "close":
+		if client == nil {
+			return object{}
+		}
+		return report(object{}, client.Close())
+	case "calls":
+		return o.callAtOnce(ctx)
+	case "many":
+		return o.callMany(ctx)
+	case "send":
+		options := rmb.SendOptions{Timeout: duration(o.Timeout), Keep: duration(o.Keep), Key: o.Key, OrderingKey: o.OrderingKey}
+		receipt, err := client.Send(ctx, o.Site, o.Command, o.payload(), &options)
+		return report(object{"uid": receipt.UID}, err)
+	}
+	return o.result(client.Call(ctx, o.Site, o.Command, o.payload(), o.options()))
+}
+
+func (o operation) callAtOnce(ctx context.Context) object {
+	results := make([]any, len(o.Values))
+	var calls sync.WaitGroup
+	for index := range o.Values {
+		calls.Add(1)
+		go func(index int) {
+			defer calls.Done()
+			results[index] = o.result(client.Call(ctx, o.Site, o.Command, o.Values[index], o.options()))["result"]
+		}(index)
+	}
+	calls.Wait()
+	return object{"results": results}
+}
+
+func (o operation) callMany(ctx context.Context) object {
+	sites := make([]string, 1)
+	if json.Unmarshal(o.Sites, &sites[0]) != nil {
+		json.Unmarshal(o.Sites, &sites)
+	}
+	outcomes, err := client.CallMany(ctx, sites, o.Command, o.payload(), o.options())
+	reports := make([]object, len(outcomes))
+	for index, outcome := range outcomes {
+		reports[index] = o.result(outcome.Result, outcome.Err)
+		reports[index]["site"] = outcome.Site
+	}
+	return report(object{"outcomes": reports}, err)
+}
+
+func (o operation) options() *rmb.CallOptions {
+	return &rmb.CallOptions{Timeout: duration(o.Timeout), FailFast: o.FailFast, NeedWorker: o.NeedWorker}
+}
+
+func (o operation) payload() any {
+	switch {
+	case o.JSON != nil:
+		return o.JSON
+	case o.Text != nil:
+		return rmb.Text(*o.Text)
+	case o.Bytes != nil:
+		return o.Bytes
+	}
+	return nil
+}
+
+func (o operation) result(result rmb.Payload, err error) object {
+	var value any
+	switch {
+	case o.As == "text":
+		value = result.String()
+	case o.As == "bytes":
+		value = result.Data
+	case err == nil:
+		err = result.Decode(&value)
+	}
+	return report(object{"result": value}, err)
+}
+
+func report(success object, err error) object {
+	if err == nil {
+		return success
+	}
+	for cause := err; cause != nil; cause = errors.Unwrap(cause) {
+		log.Printf("%v (%#v)", cause, cause)
+	}
+	var failure *rmb.Error
+	if errors.As(err, &failure) {
+		return object{"error": object{"code": failure.Code, "message": failure.Message, "may_have_run": failure.MayHaveRun}}
+	}
+	return object{"error": object{"code": nil, "message": err.Error(), "may_have_run": nil}}
+}

@@ -1,0 +1,49 @@
+"""The Go module, installed with the commands of its README."""
+
+import re
+
+import aiohttp
+import pytest
+
+from tests.clients.behaviours import BEHAVIOURS
+from tests.clients.languages import Language
+from tests.support.ports import server_port
+from tests.support.processes import ROOT
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.asyncio(loop_scope="module")]
+
+README = (ROOT / "clients/go/README.md").read_text(encoding="utf-8")
+INSTALL = " && ".join(re.search(r"```sh\n(.*?)```", README, re.S)[1].splitlines())
+BUILD = "CGO_ENABLED=0 go build -trimpath"  # as in tests/workers, so that both use the same cached packages
+LANGUAGE = Language("go", probe="go version", build=f"{INSTALL} && {BUILD} -o bin/ ./...", driver="bin/driver")
+
+
+@pytest.mark.parametrize("behaviour", BEHAVIOURS)
+async def test_behaviour(bench, behaviour):
+    await bench.check(behaviour)
+
+
+@pytest.mark.parametrize("module", ["clients/go", "examples/go"])
+async def test_the_linters_pass(project, module):
+    await project.run(f'cd "$CHECKOUT/{module}" && CGO_ENABLED=0 go vet -trimpath ./...')
+    assert await project.run(f'"$(go env GOROOT)/bin/gofmt" -l "$CHECKOUT/{module}"') == ""
+
+
+async def test_the_code_in_the_readme_compiles(project):
+    code = "".join(re.findall(r"```go\n(.*?)```", README, re.S))
+    imports = '"context"; "errors"; "fmt"; "os"; "os/signal"; "strings"; "syscall"; "rmb-peer/rmb"'
+    source = f"package readme\nimport ({imports})\nfunc run(ctx context.Context) error {{\n{code}}}\n"
+    (project.directory / "readme.go").write_text(source)
+    await project.run(f"{BUILD} readme.go")
+
+
+async def test_a_web_server_calls_a_site(bench):
+    await bench.serve()
+    port = server_port()
+    server = await bench.start("bin/web", PORT=str(port))
+    await server.until("listening")
+    async with aiohttp.ClientSession(f"http://127.0.0.1:{port}") as session:
+        async with session.post("/", json={"do": "text", "value": "5 €"}) as response:
+            assert (response.status, await response.text()) == (200, "5 €")
+        async with session.post("/", json={"do": "fail", "value": "sold out"}) as response:
+            assert (response.status, await response.text()) == (422, "sold out\n")
