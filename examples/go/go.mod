@@ -3,11 +3,13 @@ module examples
 go 1.19
 
 require (
-	github.com/google/uuid v1.6.0
 	github.com/redis/go-redis/v9 v9.14.1
+	rmb-peer/rmb v0.0.0
 )
 
 require (
 	github.com/cespare/xxhash/v2 v2.3.0 // indirect
 	github.com/dgryski/go-rendezvous v0.0.0-20200823014737-9f7001d12a5f // indirect
 )
+
+replace rmb-peer/rmb => ../../clients/go
