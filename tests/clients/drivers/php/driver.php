@@ -1,0 +1,108 @@
+<?php
+
+// Drives the PHP library for the conformance suite.
+
+declare(strict_types=1);
+
+use RmbPeer\{Client, Job, Outcome, Payload, RetryLater, RmbError, ServiceError, Worker};
+
+require __DIR__ . '/vendor/autoload.php';
+
+function describe(Throwable $error): array
+{
+    error_log((string) $error);
+    [$code, $mayHaveRun] = $error instanceof RmbError ? [$error->getCode(), $error->mayHaveRun] : [null, null];
+    return ['error' => ['code' => $code, 'message' => $error->getMessage(), 'may_have_run' => $mayHaveRun]];
+}
+
+function payload(object $order): mixed
+{
+    return match (true) {
+        property_exists($order, 'json') => $order->json,
+        isset($order->text) => new Payload($order->text, 'text/plain'),
+        default => new Payload(base64_decode($order->bytes ?? '')),
+    };
+}
+
+function call(Client $client, object $order): array
+{
+    $result = $client->call(
+        $order->site,
+        $order->command,
+        payload($order),
+        timeout: $order->timeout,
+        failFast: $order->fail_fast ?? false,
+        needWorker: $order->need_worker ?? false,
+        cancelled: isset($order->cancel_when) ? fn () => file_exists($order->cancel_when) : null,
+    );
+    return ['result' => match ($order->as) {
+        'json' => $result->json(associative: false),
+        'text' => $result->bytes,
+        'bytes' => base64_encode($result->bytes),
+    }];
+}
+
+function many(Client $client, object $order): array
+{
+    $outcomes = $client->callMany($order->sites, $order->command, payload($order), $order->timeout);
+    $show = fn (Outcome $one) => ['site' => $one->site]
+        + ($one->error ? describe($one->error) : ['result' => $one->result->json(associative: false)]);
+    return ['outcomes' => array_map($show, $outcomes)];
+}
+
+function send(Client $client, object $order): array
+{
+    $options = array_intersect_key((array) $order, array_flip(['keep', 'key', 'timeout']));
+    $options['orderingKey'] = $order->ordering_key ?? null;
+    return ['uid' => $client->send($order->site, $order->command, payload($order), ...$options)->uid];
+}
+
+function work(Payload $payload, Job $job): mixed
+{
+    $task = $payload->json(associative: false);
+    echo 'job ' . ($task->id ?? '') . "\n";
+    while (isset($task->until) && !file_exists($task->until)) {
+        $job->renew();
+        usleep(20_000);
+    }
+    return match ($task->do) {
+        'json' => $task->value,
+        'text' => new Payload($task->value, 'text/plain'),
+        'bytes' => new Payload(base64_decode($task->value)),
+        'empty' => new Payload(),
+        'caller' => $job->caller,
+        'fail' => throw new ServiceError(422, $task->value),
+        'crash' => throw new LogicException('crashed'),
+        'retry' => $job->attempt > 1 ? $job->attempt : throw new RetryLater('not yet', $task->value),
+    };
+}
+
+// As in a framework during development: warnings are exceptions, and traces show arguments.
+error_reporting(E_ALL);
+set_error_handler(fn ($level, $message) => error_reporting() & $level ? throw new ErrorException($message) : false);
+ini_set('zend.exception_ignore_args', '0');
+ini_set('zend.exception_string_param_max_len', '200');
+
+if ($argv[1] === 'serve') {
+    $worker = new Worker(lease: (int) getenv('LEASE_SECONDS'));
+    $worker->stopOnSignals();
+    $worker->serve('work', work(...));
+    return;
+}
+$client = null;
+while ($line = fgets(STDIN)) {
+    $order = json_decode($line, flags: JSON_THROW_ON_ERROR);
+    try {
+        $client = $order->op === 'open' ? new Client($order->url) : $client;
+        $reply = match ($order->op) {
+            'open' => null,
+            'close' => $client?->close(),
+            'call' => call($client, $order),
+            'many' => many($client, $order),
+            'send' => send($client, $order),
+        };
+    } catch (Exception $error) {
+        $reply = describe($error);
+    }
+    echo json_encode((object) $reply, JSON_THROW_ON_ERROR), "\n";
+}

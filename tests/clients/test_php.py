@@ -1,0 +1,56 @@
+"""The Composer package, installed with the commands of its README. The project has Packagist turned off."""
+
+import json
+import re
+
+import pytest
+
+from tests.clients.behaviours import BEHAVIOURS
+from tests.clients.languages import Language
+from tests.support.ports import server_port
+from tests.support.processes import ROOT
+from tests.workers.site import kill
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.asyncio(loop_scope="module")]
+
+README = (ROOT / "clients/php/README.md").read_text(encoding="utf-8")
+INSTALL, CALL, SERVE = re.findall(r"```\w+\n(.*?)```", README, re.S)
+COMPOSER = 'export COMPOSER_HOME="$PWD/.composer" COMPOSER_NO_INTERACTION=1 COMPOSER_DISABLE_NETWORK=1'
+LANGUAGE = Language(
+    "php",
+    probe="php --ri redis && type composer",
+    build=" && ".join([COMPOSER, *INSTALL.splitlines()]),
+    driver="php driver.php",
+    concurrent=False,
+)
+
+
+@pytest.mark.parametrize("behaviour", BEHAVIOURS)
+async def test_behaviour(bench, behaviour):
+    await bench.check(behaviour)
+
+
+async def test_the_linters_pass(project):
+    await project.require("type phpcs phpmd")
+    linters = "composer validate --strict && phpcs && phpmd src text unusedcode"
+    await project.run(f'{COMPOSER} && cd "$CHECKOUT/clients/php" && {linters}')
+
+
+async def test_a_web_request_uses_the_package_and_the_example(bench, project):
+    await bench.serve()
+    address = f"127.0.0.1:{server_port()}"
+    server = await bench.start(f"php -S {address} index.php")
+    await server.until("started")
+    for text in ("first", "second"):
+        page = await project.run(f"""php -r 'readfile("http://{address}/?text={text}");'""")
+        assert json.loads(page) == [text, text, True]
+    await kill(server)
+
+
+async def test_the_programs_of_the_readme_work(bench, project):
+    (project.directory / "call.php").write_text(CALL)
+    (project.directory / "serve.php").write_text(SERVE)
+    worker = await bench.start("php serve.php")
+    caller = await bench.start("php call.php")
+    assert await caller.end() == 0 and caller.output == "HELLO", str(caller)
+    await kill(worker)
