@@ -1,0 +1,105 @@
+import { setMaxListeners } from "node:events";
+import { parseUrl } from "./address.js";
+import { RmbError } from "./errors.js";
+import { Exchanges, isGroup, type WaitOptions } from "./exchanges.js";
+import { decode, type Format } from "./payload.js";
+import type { Response } from "./receiver.js";
+
+/** A site's name or twin id. */
+export type Site = string | number;
+
+export interface CallOptions extends WaitOptions {
+  /** Fail at once if the site is offline. */
+  failFast?: boolean;
+  /** Fail if the command has no worker. */
+  needWorker?: boolean;
+  /** How to read the result. By default, its content type decides. */
+  as?: Format;
+}
+
+export interface SendOptions extends WaitOptions {
+  /** How long the message may wait for its receiver. The default is seven days. */
+  keepSeconds?: number;
+  /** The receiver runs only the first message with this key. */
+  key?: string;
+  /** The message keeps its order only with those that have the same one. */
+  orderingKey?: string;
+}
+
+export type Outcome<T> = { site: Site; result: T; error?: undefined } | { site: Site; result?: undefined; error: RmbError };
+
+export interface Receipt {
+  uid: string;
+  stage: "accepted";
+}
+
+/** Calls commands at other sites. Share one client: it opens two connections, at the first request. */
+export class Client {
+  #exchanges: Exchanges;
+
+  /** The default URL is in the variable `RMB_REDIS`. */
+  constructor(url?: string) {
+    this.#exchanges = new Exchanges(parseUrl(url));
+  }
+
+  /** Resolves to the command's result, or rejects with an `RmbError`. */
+  async call<T = unknown>(site: Site, command: string, payload?: unknown, options: CallOptions = {}): Promise<T> {
+    if (isGroup(site) || Array.isArray(site)) throw new RmbError(400, "use callMany for a group or a list");
+    const [response] = await this.#request(site, command, payload, options);
+    return resultOf<T>(response, options);
+  }
+
+  /** Calls a list of sites, or a group such as "@shops". Resolves to one outcome for each site. */
+  async callMany<T = unknown>(sites: readonly Site[] | Site, command: string, payload?: unknown, options: CallOptions = {}): Promise<Outcome<T>[]> {
+    if (!isGroup(sites)) {
+      if (options.signal) setMaxListeners(0, options.signal); // each site adds one
+      const distinct = [...new Set([sites].flat())];
+      return Promise.all(distinct.map((site) => outcomeOf(site, () => this.call<T>(site, command, payload, options))));
+    }
+    const responses = await this.#request(sites as string, command, payload, options);
+    const ofGroup = responses.find((response) => response.member === undefined);
+    if (ofGroup) throw errorOf(ofGroup);
+    return Promise.all(responses.map((response) => outcomeOf(response.member!, () => resultOf<T>(response, options))));
+  }
+
+  /** Sends a durable one-way message to a site or a group. Resolves when your gateway has stored it. */
+  async send(site: Site, command: string, payload?: unknown, options: SendOptions = {}): Promise<Receipt> {
+    if (Array.isArray(site)) throw new RmbError(400, "send takes one site or one group");
+    const { keepSeconds = 7 * 86_400, key, orderingKey } = options;
+    const durability = { keep: keepSeconds, key, ordering_key: orderingKey, one_way: true, receipt: "accepted" };
+    const receipts = await this.#exchanges.run({ dst: site, cmd: command, ...durability }, payload, options);
+    const failed = receipts.filter((receipt) => receipt.err);
+    if (!failed.length) return { uid: receipts[0].uid!, stage: "accepted" };
+    const error = errorOf(failed[0]);
+    if (receipts.length === 1) throw error;
+    throw new RmbError(error.code, `failed for ${failed.map(({ member }) => member).join(", ")}: ${error.message}`, true);
+  }
+
+  /** Fails the open requests with error 499, and closes the connections. */
+  close(): Promise<void> {
+    return this.#exchanges.close();
+  }
+
+  #request(dst: Site, cmd: string, payload: unknown, options: CallOptions): Promise<Response[]> {
+    const tags = [options.failFast && "fail-fast", options.needWorker && "need-worker"].filter(Boolean);
+    return this.#exchanges.run({ dst, cmd, tag: tags.join() || undefined }, payload, options);
+  }
+}
+
+function errorOf({ err, explanation, not_run }: Response): RmbError {
+  return new RmbError(err!.code, explanation ? `${err!.message}: ${explanation}` : err!.message, !not_run);
+}
+
+function resultOf<T>(response: Response, options: CallOptions): T {
+  if (response.err) throw errorOf(response);
+  return decode(response, options.as) as T;
+}
+
+async function outcomeOf<T>(site: Site, getResult: () => T | Promise<T>): Promise<Outcome<T>> {
+  try {
+    return { site, result: await getResult() };
+  } catch (error) {
+    if (error instanceof RmbError) return { site, error };
+    throw error;
+  }
+}

@@ -1,0 +1,99 @@
+// Follows each request of a client to its responses, its timeout or its cancellation.
+import { randomUUID } from "node:crypto";
+import type { Address } from "./address.js";
+import { Connection } from "./connection.js";
+import { inRange, RmbError, unavailable } from "./errors.js";
+import { encode } from "./payload.js";
+import { Receiver, type Response } from "./receiver.js";
+import { type Outgoing, Sender } from "./sender.js";
+
+/** Only the gateway's own timeout errors name the silent members of a group. */
+const GROUP_SPARE_MS = 10_000;
+
+export interface WaitOptions {
+  /** The default is 30. It includes the wait for a restarting gateway. */
+  timeoutSeconds?: number;
+  signal?: AbortSignal;
+}
+
+interface Fields {
+  dst: string | number;
+  keep?: number;
+  [name: string]: unknown;
+}
+
+type Interruption = "timeout" | "cancelled" | "closed";
+
+export class Exchanges {
+  #ret = `rmb-call.lib.${randomUUID()}`; // the gateway lets lists with this prefix expire
+  #sender: Sender;
+  #receiver: Receiver;
+  #open = new Map<string, (why: Interruption) => Promise<void>>();
+  #count = 0;
+  #isClosed = false;
+
+  constructor(address: Address) {
+    this.#sender = new Sender(new Connection(address), this.#ret, address.replicas);
+    this.#receiver = new Receiver(new Connection(address), this.#ret);
+  }
+
+  async run(fields: Fields, payload: unknown, { timeoutSeconds = 30, signal }: WaitOptions): Promise<Response[]> {
+    if (this.#isClosed || signal?.aborted) throw this.#error(this.#isClosed ? "closed" : "cancelled", false);
+    const timeoutMs = 1000 * inRange("timeoutSeconds", timeoutSeconds, 0.001, 86_400);
+    const isCall = fields.keep === undefined;
+    const ref = String(this.#count++);
+    const text = encode({ ref, ret: this.#ret, ...fields }, payload);
+    const responses = this.#receiver.expect(ref);
+    const interrupt = (why: Interruption) => void this.#open.get(ref)?.(why);
+    const cancel = () => interrupt("cancelled");
+    let timer = setTimeout(interrupt, timeoutMs, "timeout");
+    signal?.addEventListener("abort", cancel);
+    try {
+      return await new Promise((resolve, reject) => {
+        const deadline = performance.now() + timeoutMs;
+        const onPushed = () => {
+          this.#receiver.start();
+          void responses.then(resolve);
+          if (!isCall || !isGroup(fields.dst)) return;
+          clearTimeout(timer);
+          timer = setTimeout(interrupt, deadline + GROUP_SPARE_MS - performance.now(), "timeout");
+        };
+        const request = { text, deadline: isCall ? deadline : undefined, onPushed, onFailed: reject };
+        this.#open.set(ref, (why) => this.#abandon(ref, request, why).then(reject));
+        this.#sender.add(request);
+      });
+    } finally {
+      clearTimeout(timer);
+      signal?.removeEventListener("abort", cancel);
+      this.#open.delete(ref);
+      this.#receiver.forget(ref);
+    }
+  }
+
+  async close(): Promise<void> {
+    this.#isClosed = true;
+    await Promise.all([...this.#open.values()].map((interrupt) => interrupt("closed")));
+    this.#receiver.close();
+    await this.#sender.close();
+  }
+
+  async #abandon(ref: string, request: Outgoing, why: Interruption): Promise<RmbError> {
+    this.#receiver.forget(ref);
+    const mayHaveRun = !(await this.#sender.withdraw(request));
+    if (why === "cancelled" && mayHaveRun && request.deadline) await this.#sender.cancel(ref);
+    if (why === "timeout" && !request.entry) return unavailable(this.#sender.trouble ?? "no reply in time");
+    return this.#error(why, mayHaveRun);
+  }
+
+  #error(why: Interruption, mayHaveRun: boolean): RmbError {
+    if (why === "closed") return new RmbError(499, "the client is closed", mayHaveRun);
+    if (why === "cancelled") return new RmbError(499, "the request was cancelled", mayHaveRun);
+    if (!mayHaveRun) return new RmbError(408, "no gateway took the request in time: is one running?");
+    const { trouble } = this.#receiver;
+    return new RmbError(408, `no response in time: ${trouble ? unavailable(trouble).message : "see `rmb-peer where`"}`, true);
+  }
+}
+
+export function isGroup(site: unknown): boolean {
+  return typeof site === "string" && site.startsWith("@");
+}

@@ -1,0 +1,44 @@
+"""The npm package, installed from its tarball with the commands of its README."""
+
+import re
+
+import pytest
+
+from tests.clients.behaviours import BEHAVIOURS
+from tests.clients.languages import Language
+from tests.support.ports import server_port
+from tests.support.processes import ROOT
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.asyncio(loop_scope="module")]
+
+_INSTALL = re.findall(r"(?m)^npm .*", (ROOT / "clients/node/README.md").read_text(encoding="utf-8"))
+_QUICK = "export npm_config_audit=false npm_config_prefer_offline=true"
+LANGUAGE = Language("node", probe="type node npm", build=" && ".join((_QUICK, *_INSTALL)), driver="node driver.mjs")
+
+
+@pytest.mark.parametrize("behaviour", BEHAVIOURS)
+async def test_behaviour(bench, behaviour):
+    await bench.check(behaviour)
+
+
+async def test_the_linter_passes(project):
+    await project.run('npm run --prefix "$CHECKOUT/clients/node" lint')
+
+
+async def test_commonjs_and_modules_share_the_classes_and_start_nothing(project):
+    same = "import('rmb-peer').then((module) => assert.equal(module.RmbError, require('rmb-peer').RmbError))"
+    await project.run(f'''node -e "{same}.then(() => assert(!process.listenerCount('SIGTERM')))"''')
+
+
+async def test_a_bundled_express_application_calls(bench, project):
+    await project.run("node_modules/.bin/esbuild app.mjs --bundle --platform=node --outfile=../bundle/app.js")
+    await bench.serve()
+    port = server_port()
+    server = await bench.start("node ../bundle/app.js", PORT=str(port))
+    await server.until("listening")
+    fetch = f"fetch('http://127.0.0.1:{port}/washer').then((page) => page.text()).then(console.log)"
+    assert '"washer"' in await project.run(f'node -e "{fetch}"')
+
+
+async def test_the_lock_file_names_no_registry():
+    assert '"resolved"' not in (ROOT / "clients/node/package-lock.json").read_text(encoding="utf-8")
