@@ -1,14 +1,15 @@
-"""The benchmark still fits the shipped Node worker."""
+"""The benchmark fits the Node worker of 0.6.0."""
 
 import pytest
 
 from tests.benchmarks.helper import BenchmarkFailed
+from tests.benchmarks.node_library import released_examples
 from tests.benchmarks.node_programs import echo_worker
-from tests.support.processes import ROOT
 
 
-def test_the_shipped_worker_gets_an_echo_handler_and_keeps_its_steps() -> None:
-    source = echo_worker((ROOT / "examples/node/worker.mjs").read_text())
+@pytest.mark.slow
+async def test_the_released_worker_gets_an_echo_handler_and_keeps_its_steps(tmp_path) -> None:
+    source = echo_worker((await released_examples(tmp_path) / "node/worker.mjs").read_text())
     assert "toUpperCase" not in source
     assert "rmb:worker-script" in source
 

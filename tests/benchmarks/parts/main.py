@@ -78,7 +78,7 @@ async def _networks(stack: AsyncExitStack, folder: Path, settings: Settings) -> 
 async def _warmed_up(routes: Sequence[Route], load: Load, seconds: float) -> Measure:
     for _, _, client in routes:
         await _run_load(client, *load, min(WARM_S, seconds))
-    return partial(_in_turns, [partial(_requests, *route, *load, seconds) for route in routes])
+    return partial(_in_turns, [partial(measure_requests, *route, *load, seconds) for route in routes])
 
 
 async def _beside_others(measure: Measure, port: Helper, nats: Helper, load: Load, seconds: float) -> Figures:
@@ -121,12 +121,18 @@ async def _run_load(client: Helper, in_flight: int, value: object, seconds: floa
     return seen["took_s"], seen["latencies_s"]
 
 
-async def _requests(
-    network: ReadmeNetwork, service: Helper, client: Helper, in_flight: int, value: object, seconds: float
+async def measure_requests(
+    network: ReadmeNetwork,
+    service: Helper,
+    client: Helper,
+    in_flight: int,
+    value: object,
+    seconds: float,
+    settle_s: float = SETTLE_S,
 ) -> Figures:
     before = await _totals(network, service.pid, client.pid)
     took_s, latencies_s = await _run_load(client, in_flight, value, seconds)
-    await asyncio.sleep(SETTLE_S)
+    await asyncio.sleep(settle_s)
     after = await _totals(network, service.pid, client.pid)
     return {**_speed(took_s, latencies_s), **{name: (after[name] - before[name]) / len(latencies_s) for name in after}}
 
