@@ -1,4 +1,4 @@
-<!-- `mvn` puts the libraries, and the two classes that the programs share, into target/dependency. -->
+<!-- `mvn` puts the library of clients/java, its dependencies and the classes of shared/ into target/dependency. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>rmb</groupId>
@@ -16,9 +16,16 @@
   </dependencies>
   <build>
     <defaultGoal>dependency:copy-dependencies compiler:compile jar:jar</defaultGoal>
-    <sourceDirectory>shared</sourceDirectory>
     <plugins>
-      <plugin><artifactId>maven-compiler-plugin</artifactId><version>3.13.0</version></plugin>
+      <plugin>
+        <artifactId>maven-compiler-plugin</artifactId><version>3.13.0</version>
+        <configuration>
+          <compileSourceRoots>
+            <root>${project.basedir}/shared</root>
+            <root>${project.basedir}/../../clients/java/src/main/java</root>
+          </compileSourceRoots>
+        </configuration>
+      </plugin>
       <plugin>
         <artifactId>maven-jar-plugin</artifactId><version>3.4.2</version>
         <configuration><outputDirectory>target/dependency</outputDirectory></configuration>

@@ -36,14 +36,15 @@ class Language:
     renews: bool = True
 
 
-_QUICK_START = "-XX:TieredStopAtLevel=1"
+_QUICK_START = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
 _JAVA = f"java {_QUICK_START} -XX:-UsePerfData -cp 'target:target/dependency/*'"
 LANGUAGES = {
     "node": Language(f"type npm && {OTHER_USER}node -v", "npm ci --no-audit", "node worker.mjs", "node client.mjs"),
     "go": Language("go version", "CGO_ENABLED=0 go build -trimpath -o bin/ ./...", "bin/worker", "bin/client"),
     "java": Language(
         f"type mvn javac && {OTHER_USER}java -version",
-        f"MAVEN_OPTS={_QUICK_START} mvn -q -B && javac -J{_QUICK_START} -cp 'target/dependency/*' -d target *.java",
+        f'export JAVA_TOOL_OPTIONS="$JAVA_TOOL_OPTIONS {_QUICK_START}" && mvn -q -B'
+        " && javac -cp 'target/dependency/*' -d target *.java",
         f"{_JAVA} Worker",
         f"{_JAVA} Client",
     ),
@@ -263,9 +264,7 @@ async def socket_login(client, site):
     worker = await site.start(site.worker_command, url)
     caller = await site.start(f"""{client} {site.name} upper '{{"text":"hi"}}'""", url)
     try:
-        for terminal in (worker, caller) if site.name == "java" else ():
-            assert await terminal.end() and "Unix socket" in terminal.output and url not in terminal.output
-        assert site.name == "java" or await caller.end() == 0, str(caller)
+        assert await caller.end() == 0, str(caller)
     finally:
         await kill(worker)
 

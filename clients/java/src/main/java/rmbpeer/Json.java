@@ -1,0 +1,80 @@
+package rmbpeer;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.util.Arrays;
+import java.util.Collection;
+import java.util.Map;
+import org.json.JSONArray;
+import org.json.JSONException;
+import org.json.JSONObject;
+import org.json.JSONTokener;
+
+/** Works around the gaps of org.json. */
+final class Json {
+  static final String NOT_JSON = "the payload is not JSON: use text() or bytes()";
+
+  private Json() {}
+
+  /** Parses a list entry without {@code json}, its last key: org.json rejects some valid values. */
+  static JSONObject envelope(byte[] entry) {
+    String text = new String(entry, UTF_8);
+    int end = text.indexOf(",\"json\":");
+    return new JSONObject(end < 0 ? text : text.substring(0, end) + "}");
+  }
+
+  /** Parses one value. By itself, org.json accepts bare words and ignores what follows a value. */
+  static Object read(String text) {
+    var tokens = new JSONTokener(text + "\n,");
+    Object value = tokens.nextValue();
+    boolean isBare = value instanceof String && !text.stripLeading().startsWith("\"");
+    if (isBare || tokens.nextClean() != ',' || tokens.more()) {
+      throw new JSONException(NOT_JSON);
+    }
+    return value;
+  }
+
+  static String write(Object value) {
+    try {
+      String array = new JSONArray().put(wrap(value)).toString(0); // toString() hides errors
+      return array.substring(1, array.length() - 1);
+    } catch (JSONException | ReflectiveOperationException error) {
+      throw new IllegalArgumentException("cannot encode the payload as JSON: " + error, error);
+    } catch (StackOverflowError error) {
+      throw new IllegalArgumentException("the payload contains itself, or is nested too deeply");
+    }
+  }
+
+  /** By itself, org.json writes a record as {}, and omits a map's null values. */
+  private static Object wrap(Object value) throws ReflectiveOperationException {
+    if (value instanceof JSONObject object) {
+      return wrap(object.toMap());
+    }
+    if (value instanceof Object[] array) {
+      return wrap(Arrays.asList(array));
+    }
+    if (value instanceof JSONArray || value instanceof Collection) {
+      var array = new JSONArray();
+      for (Object item : (Iterable<?>) value) {
+        array.put(wrap(item));
+      }
+      return array;
+    }
+    if (value instanceof Map<?, ?> map) {
+      var object = new JSONObject();
+      for (var entry : map.entrySet()) {
+        object.put(entry.getKey().toString(), wrap(entry.getValue()));
+      }
+      return object;
+    }
+    if (value instanceof Record) {
+      var object = new JSONObject();
+      for (var component : value.getClass().getRecordComponents()) {
+        component.getAccessor().setAccessible(true);
+        object.put(component.getName(), wrap(component.getAccessor().invoke(value)));
+      }
+      return object;
+    }
+    return value instanceof Number ? value : JSONObject.wrap(value);
+  }
+}

@@ -1,0 +1,71 @@
+package rmbpeer;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.util.Arrays;
+import redis.clients.jedis.Connection;
+import redis.clients.jedis.Protocol.Command;
+import redis.clients.jedis.exceptions.JedisConnectionException;
+import redis.clients.jedis.exceptions.JedisDataException;
+import redis.clients.jedis.exceptions.JedisException;
+import redis.clients.jedis.exceptions.JedisNoScriptException;
+import redis.clients.jedis.util.IOUtils;
+
+/** One thread's connection to Redis. It opens at the first command, and again after a failure. */
+final class Link implements AutoCloseable {
+  private final Connector connector;
+  private volatile Connection connection;
+
+  Link(Connector connector) {
+    this.connector = connector;
+  }
+
+  /** Sends a command at most once. Returns bytes, a Long, a list of those, or null. */
+  Object once(Command command, Object... arguments) {
+    Connection current = connection;
+    if (current == null) {
+      current = connector.connect();
+      connection = current;
+    }
+    try {
+      byte[][] encoded = Arrays.stream(arguments).map(Link::encode).toArray(byte[][]::new);
+      current.sendCommand(command, encoded);
+      return current.getOne();
+    } catch (JedisException error) {
+      if (!(error instanceof JedisNoScriptException || hasCode(error, "OOM"))) {
+        close(); // the primary may have changed
+      }
+      throw error;
+    }
+  }
+
+  /** Sends a command that is safe to repeat. An idle connection may have broken unnoticed. */
+  Object run(Command command, Object... arguments) {
+    boolean wasOpen = connection != null;
+    try {
+      return once(command, arguments);
+    } catch (JedisConnectionException error) {
+      if (!wasOpen) {
+        throw error;
+      }
+      return once(command, arguments);
+    }
+  }
+
+  /** Drops the connection. Another thread may call this to end a blocking command. */
+  @Override
+  public void close() {
+    Connection current = connection;
+    connection = null;
+    IOUtils.closeQuietly(current);
+  }
+
+  /** Whether Redis replied with this error code. */
+  static boolean hasCode(JedisException error, String code) {
+    return error instanceof JedisDataException && error.getMessage().startsWith(code + " ");
+  }
+
+  private static byte[] encode(Object argument) {
+    return argument instanceof byte[] bytes ? bytes : argument.toString().getBytes(UTF_8);
+  }
+}

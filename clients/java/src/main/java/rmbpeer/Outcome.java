@@ -1,0 +1,28 @@
+package rmbpeer;
+
+import org.json.JSONObject;
+
+/** How a call to one site ended. Either {@code result} or {@code error} is null. */
+public record Outcome(String site, Payload result, RmbException error) {
+  static Outcome from(JSONObject response) {
+    String site = response.optString("member", response.optString("dst"));
+    JSONObject error = response.optJSONObject("err");
+    if (error == null) {
+      return new Outcome(site, Payload.from(response), null);
+    }
+    String message = error.optString("message");
+    if (!response.isNull("explanation")) {
+      message += ": " + response.get("explanation");
+    }
+    boolean mayHaveRun = !response.optBoolean("not_run");
+    return new Outcome(site, null, new RmbException(error.optLong("code"), message, mayHaveRun));
+  }
+
+  /** Returns the result, or throws the error. */
+  public Payload orElseThrow() {
+    if (error != null) {
+      throw error;
+    }
+    return result;
+  }
+}

@@ -1,0 +1,38 @@
+package rmbpeer;
+
+import java.util.Map;
+import java.util.Objects;
+import org.json.JSONObject;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+
+/** What a handler made of a request. {@code retry} is null unless it wants another attempt. */
+record Response(String entry, RetryLaterException retry) {
+  private static final Logger LOG = LoggerFactory.getLogger(RmbWorker.class);
+
+  static Response of(Handler handler, byte[] request) {
+    var response = new JSONObject();
+    try {
+      JSONObject message = Json.envelope(request);
+      response.put("ref", message.get("ref"));
+      response.put("dst", message.get("src"));
+      Object result = handler.handle(Request.from(message));
+      return new Response(Payload.of(result).addTo(response).toString(0), null);
+    } catch (RetryLaterException retry) {
+      return new Response(failure(response, RmbException.UNAVAILABLE, retry.getMessage()), retry);
+    } catch (ServiceException error) {
+      return new Response(failure(response, error.code(), error.getMessage()), null);
+    } catch (Throwable error) { // also a StackOverflowError fails only its own request
+      LOG.error("the handler failed on request {}", response.opt("ref"), error);
+      String type = error.getClass().getName(); // without its text: errors travel unencrypted
+      return new Response(failure(response, 500, "the handler failed: " + type), null);
+    } finally {
+      Thread.interrupted(); // a flag that the handler left would fail the next request
+    }
+  }
+
+  private static String failure(JSONObject response, int code, String message) {
+    var error = Map.of("code", code, "message", Objects.toString(message, ""));
+    return new JSONObject(response, "ref", "dst").put("err", error).toString(0);
+  }
+}

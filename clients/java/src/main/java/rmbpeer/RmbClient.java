@@ -1,0 +1,214 @@
+package rmbpeer;
+
+import static rmbpeer.RmbException.CANCELLED;
+import static rmbpeer.RmbException.TIMEOUT;
+
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Collection;
+import java.util.LinkedHashMap;
+import java.util.LinkedHashSet;
+import java.util.List;
+import java.util.Objects;
+import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Executor;
+import java.util.concurrent.SynchronousQueue;
+import java.util.concurrent.ThreadPoolExecutor;
+import java.util.concurrent.TimeUnit;
+import org.json.JSONObject;
+
+/**
+ * Calls commands at other sites. Share one client between all threads.
+ *
+ * <p>A payload is any value that {@link Payload#of} accepts. A failed request throws {@link
+ * RmbException}. Interrupting a waiting thread cancels its request.
+ */
+public final class RmbClient implements AutoCloseable {
+  /** Only the gateway knows the silent members of a group. It reports them after the timeout. */
+  private static final int GROUP_GRACE_MS = 10_000;
+
+  private final Set<Call> open = ConcurrentHashMap.newKeySet();
+  // Runs the application's callbacks, which may block. Idle threads end by themselves.
+  private final Executor callbacks =
+      new ThreadPoolExecutor(
+          0, Integer.MAX_VALUE, 1, TimeUnit.SECONDS, new SynchronousQueue<>(), Threads::daemon);
+  private final Receiver receiver;
+  private final Sender sender;
+  private boolean isClosed;
+
+  /** Uses the URL in the variable RMB_REDIS. */
+  public RmbClient() {
+    this(System.getenv("RMB_REDIS"));
+  }
+
+  /** Takes the URL from {@code rmb-peer app add}. Connects at the first request. */
+  public RmbClient(String url) {
+    var connector = new Connector(url);
+    var script = new Script();
+    receiver = new Receiver(connector, script);
+    sender = new Sender(connector, script, receiver);
+  }
+
+  public Payload call(String site, String command, Object payload) {
+    return call(site, command, payload, CallOptions.DEFAULT);
+  }
+
+  /** Calls one site, and waits for the result. */
+  public Payload call(String site, String command, Object payload, CallOptions options) {
+    requireSite(site);
+    return result(await(start(site, command, payload, options.fields(), options.timeout)));
+  }
+
+  public CompletableFuture<Payload> callAsync(String site, String command, Object payload) {
+    return callAsync(site, command, payload, CallOptions.DEFAULT);
+  }
+
+  /** Calls one site without waiting. Cancelling the returned future cancels the request. */
+  public CompletableFuture<Payload> callAsync(
+      String site, String command, Object payload, CallOptions options) {
+    requireSite(site);
+    Call call = start(site, command, payload, options.fields(), options.timeout);
+    var result = call.responses.handleAsync((all, error) -> result(await(call)), callbacks);
+    result.whenComplete((value, error) -> cancel(call));
+    return result;
+  }
+
+  public List<Outcome> callMany(Collection<String> sites, String command, Object payload) {
+    return callMany(sites, command, payload, CallOptions.DEFAULT);
+  }
+
+  /** Calls the sites at once. Returns one outcome for each distinct site, in their order. */
+  public List<Outcome> callMany(
+      Collection<String> sites, String command, Object payload, CallOptions options) {
+    sites.forEach(RmbClient::requireSite);
+    Payload encoded = Payload.of(payload);
+    var calls = new LinkedHashMap<String, Call>();
+    for (String site : new LinkedHashSet<>(sites)) {
+      calls.put(site, start(site, command, encoded, options.fields(), options.timeout));
+    }
+    var outcomes = new ArrayList<Outcome>();
+    calls.forEach((site, call) -> {
+      try {
+        outcomes.add(new Outcome(site, result(await(call)), null));
+      } catch (RmbException error) {
+        outcomes.add(new Outcome(site, null, error));
+      }
+    });
+    return outcomes;
+  }
+
+  public List<Outcome> callMany(String group, String command, Object payload) {
+    return callMany(group, command, payload, CallOptions.DEFAULT);
+  }
+
+  /** Calls a group such as "@shops". Returns one outcome for each member. */
+  public List<Outcome> callMany(String group, String command, Object payload, CallOptions options) {
+    if (!isGroup(group)) {
+      return callMany(List.of(group), command, payload, options);
+    }
+    var outcomes = new ArrayList<Outcome>();
+    for (var response : await(start(group, command, payload, options.fields(), options.timeout))) {
+      Outcome outcome = Outcome.from(response);
+      if (!response.has("member")) {
+        outcome.orElseThrow(); // the error concerns the whole group
+      }
+      outcomes.add(outcome);
+    }
+    return outcomes;
+  }
+
+  public Receipt send(String site, String command, Object payload) {
+    return send(site, command, payload, SendOptions.DEFAULT);
+  }
+
+  /** Sends a durable one-way message to a site or group. Returns once the gateway has stored it. */
+  public Receipt send(String site, String command, Object payload, SendOptions options) {
+    var responses = await(start(site, command, payload, options.fields(), options.timeout));
+    for (var response : responses) {
+      RmbException error = Outcome.from(response).error();
+      if (error != null) {
+        boolean mayHaveRun = error.mayHaveRun() || responses.size() > 1;
+        throw new RmbException(error.code(), error.getMessage(), mayHaveRun);
+      }
+    }
+    JSONObject receipt = responses.get(0);
+    return new Receipt(receipt.getString("uid"), receipt.getString("receipt"));
+  }
+
+  /** Cancels the open calls, deletes the reply list and disconnects. Waits up to two seconds. */
+  @Override
+  public synchronized void close() {
+    if (!isClosed) {
+      isClosed = true;
+      open.forEach(call -> sender.abandon(call, CANCELLED, "the client is closed"));
+      receiver.close();
+      sender.close();
+    }
+  }
+
+  private Call start(
+      String site, String command, Object payload, JSONObject request, Duration timeout) {
+    long timeoutMs = timeout.toMillis();
+    if (timeoutMs <= 0) {
+      throw new IllegalArgumentException("the timeout must be positive");
+    }
+    request.put("cmd", Objects.requireNonNull(command, "command"));
+    request.put("dst", site);
+    request.put("ret", receiver.list);
+    var call = new Call(Payload.of(payload).addTo(request), timeout);
+    long graceMs = isGroup(site) && !call.isDurable ? GROUP_GRACE_MS : 0;
+    Threads.unlessDone(call.responses, timeoutMs, () -> {
+      sender.expireIfUnsent(call);
+      String message = "no response to " + command + " at " + site + " in " + timeoutMs + " ms";
+      Threads.unlessDone(call.responses, graceMs, () -> sender.abandon(call, TIMEOUT, message));
+    });
+    submit(call);
+    return call;
+  }
+
+  private synchronized void submit(Call call) {
+    if (isClosed) {
+      call.fail(CANCELLED, "the client is closed", false);
+      return;
+    }
+    open.add(call);
+    call.responses.whenComplete((responses, error) -> open.remove(call));
+    sender.add(call);
+  }
+
+  private List<JSONObject> await(Call call) {
+    try {
+      return call.responses.get();
+    } catch (ExecutionException failure) {
+      throw (RmbException) failure.getCause().fillInStackTrace(); // shows who called
+    } catch (InterruptedException interruption) {
+      cancel(call);
+      try {
+        return await(call);
+      } finally {
+        Thread.currentThread().interrupt();
+      }
+    }
+  }
+
+  private void cancel(Call call) {
+    sender.abandon(call, CANCELLED, "the call was cancelled");
+  }
+
+  private static Payload result(List<JSONObject> responses) {
+    return Outcome.from(responses.get(0)).orElseThrow();
+  }
+
+  private static boolean isGroup(String site) {
+    return site.startsWith("@");
+  }
+
+  private static void requireSite(String site) {
+    if (isGroup(site)) {
+      throw new IllegalArgumentException(site + " is a group: pass it alone to callMany");
+    }
+  }
+}

@@ -1,0 +1,185 @@
+package rmbpeer;
+
+import static rmbpeer.RmbException.UNAVAILABLE;
+
+import java.util.ArrayList;
+import java.util.Deque;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentLinkedDeque;
+import java.util.concurrent.ScheduledThreadPoolExecutor;
+import java.util.concurrent.ThreadPoolExecutor;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.stream.Stream;
+import org.json.JSONObject;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+import redis.clients.jedis.Protocol.Command;
+import redis.clients.jedis.exceptions.JedisDataException;
+import redis.clients.jedis.exceptions.JedisException;
+
+/** Pushes a client's requests in order, each at most once, and withdraws them. One thread. */
+final class Sender {
+  private static final Logger LOG = LoggerFactory.getLogger(RmbClient.class);
+  private static final String REQUESTS = "msgbus.system.local";
+  private static final int BATCH_MAX = 64;
+  private static final int PAUSE_MS = 200;
+  private static final int REPLICAS_WAIT_MS = 2000;
+  private static final int CLEANUP_WAIT_MS = 2000;
+
+  // Once the client is closed, all calls have ended, and a late task has nothing to do.
+  private final ScheduledThreadPoolExecutor thread =
+      new ScheduledThreadPoolExecutor(1, Threads::daemon, new ThreadPoolExecutor.DiscardPolicy());
+  private final Deque<Call> unsent = new ConcurrentLinkedDeque<>();
+  private final AtomicBoolean isScheduled = new AtomicBoolean();
+  private final Link link;
+  private final int replicas;
+  private final Script script;
+  private final Receiver receiver;
+  private volatile String obstacle;
+  private boolean hasPushed;
+
+  Sender(Connector connector, Script script, Receiver receiver) {
+    this.link = new Link(connector);
+    this.replicas = connector.url.replicas;
+    this.script = script;
+    this.receiver = receiver;
+  }
+
+  void add(Call call) {
+    unsent.add(call);
+    schedule(0);
+  }
+
+  void expireIfUnsent(Call call) {
+    String reason = Objects.requireNonNullElse(obstacle, "no reply within the timeout");
+    call.failIfUnsent(UNAVAILABLE, "cannot reach the gateway's Redis; is it running? " + reason);
+  }
+
+  /** Ends a call within two seconds, and takes its request back if possible. */
+  void abandon(Call call, int code, String message) {
+    call.failIfUnsent(code, message);
+    if (!call.responses.isDone()) {
+      Threads.unlessDone(call.responses, CLEANUP_WAIT_MS, () -> call.fail(code, message, true));
+      thread.execute(() -> call.fail(code, message, !withdraw(call, code)));
+    }
+  }
+
+  void close() {
+    var cleanup = CompletableFuture.runAsync(this::deleteReplyList, thread);
+    thread.shutdown();
+    cleanup.completeOnTimeout(null, CLEANUP_WAIT_MS, TimeUnit.MILLISECONDS).join();
+  }
+
+  private void schedule(int delayMs) {
+    if (!unsent.isEmpty() && isScheduled.compareAndSet(false, true)) {
+      thread.schedule(this::flush, delayMs, TimeUnit.MILLISECONDS);
+    }
+  }
+
+  private void flush() {
+    try {
+      while (!unsent.isEmpty() && unsent.peek().responses.isDone()) {
+        unsent.remove();
+      }
+      if (!unsent.isEmpty()) {
+        // This also finds a broken connection while it is still safe to try again.
+        long now = (Long) script.step(link, List.of(receiver.list), "clock");
+        obstacle = null;
+        push(takeBatch(now));
+      }
+    } catch (RmbException error) {
+      unsent.forEach(call -> call.failIfUnsent(error.code(), error.getMessage()));
+    } catch (RuntimeException error) {
+      obstacle = String.valueOf(error.getMessage());
+    } finally {
+      isScheduled.set(false);
+      schedule(obstacle == null ? 0 : PAUSE_MS);
+    }
+  }
+
+  private List<Call> takeBatch(long now) {
+    var batch = new ArrayList<Call>();
+    while (!unsent.isEmpty() && batch.size() < BATCH_MAX) {
+      Call call = unsent.remove();
+      if (call.beginPush(now)) {
+        batch.add(call);
+      }
+    }
+    return batch;
+  }
+
+  private void push(List<Call> batch) {
+    if (batch.isEmpty()) {
+      return;
+    }
+    hasPushed = true;
+    batch.forEach(receiver::expect);
+    var words = Stream.concat(Stream.of(REQUESTS), batch.stream().map(Call::entry));
+    boolean isStored = false;
+    try {
+      link.once(Command.LPUSH, words.toArray());
+      isStored = true;
+      awaitReplicas();
+      batch.forEach(Call::confirmPush);
+    } catch (JedisException error) {
+      if (!isStored && Link.hasCode(error, "READONLY")) { // wait for the new primary
+        putBack(batch);
+        throw error;
+      }
+      boolean mayHaveRun = isStored || !(error instanceof JedisDataException);
+      String what = mayHaveRun ? "the request is unconfirmed: " : "Redis rejected the request: ";
+      batch.forEach(call -> call.fail(UNAVAILABLE, what + error.getMessage(), mayHaveRun));
+    }
+  }
+
+  private void putBack(List<Call> batch) {
+    batch.forEach(Call::undoPush);
+    for (int index = batch.size() - 1; index >= 0; index--) {
+      unsent.addFirst(batch.get(index));
+    }
+  }
+
+  private void awaitReplicas() {
+    long count = replicas == 0 ? 0 : (Long) link.once(Command.WAIT, replicas, REPLICAS_WAIT_MS);
+    if (count < replicas) {
+      link.close(); // the replicas may follow a new primary
+      throw new JedisException("only " + count + " of " + replicas + " replicas have it");
+    }
+  }
+
+  /** Returns whether the request was removed before the gateway took it. */
+  private boolean withdraw(Call call, int code) {
+    if (call.entry() == null) {
+      return true;
+    }
+    if (obstacle != null) {
+      return false; // each attempt to connect could delay new calls by seconds
+    }
+    try {
+      if (link.run(Command.LREM, REQUESTS, -1, call.entry()).equals(1L)) {
+        return true;
+      }
+      if (code == RmbException.CANCELLED && !call.isDurable) {
+        var cancellation = new JSONObject(Map.of("ref", call.ref, "ret", receiver.list));
+        link.run(Command.LPUSH, "msgbus.system.cancel", cancellation);
+      }
+    } catch (JedisException error) {
+      LOG.warn("cannot withdraw a request, so it may still run: {}", error.getMessage());
+    }
+    return false;
+  }
+
+  private void deleteReplyList() {
+    try (link) {
+      if (hasPushed) {
+        link.run(Command.DEL, receiver.list);
+      }
+    } catch (JedisException error) {
+      LOG.debug("the reply list is left to expire: {}", error.getMessage());
+    }
+  }
+}

@@ -1,0 +1,157 @@
+// Lets the conformance suite drive the Java library: `Driver call` or `Driver serve`.
+import java.io.*;
+import java.nio.file.*;
+import java.time.Duration;
+import java.util.*;
+import org.json.*;
+import rmbpeer.*;
+
+public class Driver {
+  static RmbClient client;
+
+  public static void main(String[] args) {
+    if (args[0].equals("serve")) {
+      serve();
+    } else {
+      new BufferedReader(new InputStreamReader(System.in)).lines().map(Driver::respond).forEach(System.out::println);
+    }
+  }
+
+  static Payload respond(String line) {
+    try {
+      return Payload.of(perform(new JSONObject(line)));
+    } catch (RuntimeException error) {
+      error.printStackTrace();
+      return Payload.of(Map.of("error", describe(error)));
+    }
+  }
+
+  static Map<String, Object> describe(RuntimeException error) {
+    if (error instanceof RmbException known) {
+      return Map.of("code", known.code(), "message", known.getMessage(), "may_have_run", known.mayHaveRun());
+    }
+    return Map.of("code", JSONObject.NULL, "message", error.toString(), "may_have_run", JSONObject.NULL);
+  }
+
+  static Map<String, Object> perform(JSONObject order) {
+    return switch (order.getString("op")) {
+      case "open" -> {
+        client = new RmbClient(order.getString("url"));
+        yield Map.of();
+      }
+      case "close" -> {
+        Optional.ofNullable(client).ifPresent(RmbClient::close);
+        yield Map.of();
+      }
+      case "call" -> Map.of("result", call(order));
+      case "calls" -> Map.of("results", calls(order));
+      case "many" -> Map.of("outcomes", many(order).stream().map(Driver::shown).toList());
+      case "send" -> Map.of("uid", send(order).uid());
+      default -> throw new IllegalArgumentException("unknown op");
+    };
+  }
+
+  static CallOptions options(JSONObject order) {
+    return CallOptions.DEFAULT
+        .withTimeout(Duration.ofSeconds(order.getLong("timeout")))
+        .withFailFast(order.optBoolean("fail_fast"));
+  }
+
+  static Object payload(JSONObject order) {
+    return order.has("bytes") ? Base64.getDecoder().decode(order.getString("bytes")) : order.opt("json");
+  }
+
+  static Object call(JSONObject order) {
+    if (order.has("cancel_when")) {
+      Thread caller = Thread.currentThread();
+      new Thread(() -> {
+        awaitFile(order.getString("cancel_when"));
+        caller.interrupt();
+      }).start();
+    }
+    try {
+      Payload result = client.call(order.getString("site"), order.getString("command"), payload(order), options(order));
+      return switch (order.optString("as")) {
+        case "text" -> result.text();
+        case "bytes" -> Base64.getEncoder().encodeToString(result.bytes());
+        default -> result.json();
+      };
+    } finally {
+      if (Thread.interrupted() != order.has("cancel_when")) {
+        throw new IllegalStateException("the thread's interrupt flag was not kept");
+      }
+    }
+  }
+
+  static List<Object> calls(JSONObject order) {
+    var results = order.getJSONArray("values").toList().stream()
+        .map(value -> client.callAsync(order.getString("site"), order.getString("command"), value, options(order)))
+        .toList();
+    return results.stream().map(result -> result.join().json()).toList();
+  }
+
+  static List<Outcome> many(JSONObject order) {
+    if (order.get("sites") instanceof String group) {
+      return client.callMany(group, order.getString("command"), payload(order), options(order));
+    }
+    var sites = order.getJSONArray("sites").toList().stream().map(Object::toString).toList();
+    return client.callMany(sites, order.getString("command"), payload(order), options(order));
+  }
+
+  static Map<String, Object> shown(Outcome outcome) {
+    if (outcome.error() != null) {
+      return Map.of("site", outcome.site(), "error", describe(outcome.error()));
+    }
+    return Map.of("site", outcome.site(), "result", outcome.result().json());
+  }
+
+  static Receipt send(JSONObject order) {
+    var options = SendOptions.DEFAULT
+        .withTimeout(Duration.ofSeconds(order.getLong("timeout")))
+        .withKey(order.optString("key", null))
+        .withOrderingKey(order.optString("ordering_key", null));
+    if (order.has("keep")) {
+      options = options.withKeep(Duration.ofSeconds(order.getLong("keep")));
+    }
+    return client.send(order.getString("site"), order.getString("command"), payload(order), options);
+  }
+
+  static void serve() {
+    var options = WorkerOptions.DEFAULT
+        .withLease(Duration.ofSeconds(Long.parseLong(System.getenv("LEASE_SECONDS"))))
+        .withConcurrency(Integer.parseInt(System.getenv("CONCURRENCY")));
+    var worker = RmbWorker.serve("work", options, Driver::handle);
+    Runtime.getRuntime().addShutdownHook(new Thread(() -> {
+      worker.close();
+      Runtime.getRuntime().halt(0); // instead of the JVM's 143
+    }));
+  }
+
+  static Object handle(Request request) throws IOException {
+    JSONObject job = request.payload().jsonObject();
+    System.out.println("job " + job.optString("id"));
+    if (job.has("until")) {
+      awaitFile(job.getString("until"));
+    }
+    return switch (job.getString("do")) {
+      case "json" -> job.opt("value");
+      case "bytes" -> Base64.getDecoder().decode(job.getString("value"));
+      case "empty" -> null;
+      case "caller" -> request.caller();
+      case "fail" -> throw new ServiceException(422, job.getString("value"));
+      case "retry" -> {
+        if (request.attempt() == 1) {
+          throw new RetryLaterException("not yet", Duration.ofMillis((long) (1000 * job.getDouble("value"))));
+        }
+        yield request.attempt();
+      }
+      default -> throw new IOException("crashed");
+    };
+  }
+
+  static void awaitFile(String path) {
+    while (!Files.exists(Path.of(path))) {
+      java.util.concurrent.locks.LockSupport.parkNanos(20_000_000);
+    }
+  }
+}

@@ -1,0 +1,33 @@
+// Uses what only the Java library has.
+import java.time.Duration;
+import org.json.JSONException;
+import rmbpeer.*;
+
+public class Habits {
+  public static void main(String[] args) throws InterruptedException {
+    var client = new RmbClient();
+    var options = CallOptions.DEFAULT.withTimeout(Duration.ofMinutes(30));
+    try (client; var redis = Connector.pool(System.getenv("RMB_REDIS")); var echo = RmbWorker.serve("echo", Request::payload)) {
+      var unserved = client.callAsync("lisbon", "unserved", null, options);
+      while (!redis.exists("answers.habits")) {
+        Thread.sleep(20);
+      }
+      unserved.cancel(false);
+      while (redis.exists("msgbus.unserved")) {
+        Thread.sleep(20);
+      }
+      Payload result = client.callAsync("lisbon", "echo", Payload.ofText("plain words"), options)
+          .thenApply(first -> client.call("lisbon", "echo", first, options)) // a callback may block
+          .join();
+      System.out.println(result.text());
+      result.json();
+    } catch (JSONException error) {
+      System.out.println("not JSON");
+    }
+    try {
+      client.call("lisbon", "echo", 1);
+    } catch (RmbException error) {
+      System.out.println(error.code() + " " + error.mayHaveRun());
+    }
+  }
+}

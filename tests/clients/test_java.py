@@ -1,0 +1,86 @@
+"""The Java library, installed as a jar into a Maven project."""
+
+import re
+import ssl
+
+import pytest
+
+from tests.clients.behaviours import BEHAVIOURS
+from tests.clients.calling import failure
+from tests.clients.languages import Language
+from tests.support.certificates import authority_pem, issue
+from tests.support.processes import ROOT
+from tests.support.tcp_proxy import TcpProxy
+from tests.support.waiting import until
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.asyncio(loop_scope="module")]
+
+_QUICK_START = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData"
+_MAVEN = f'MAVEN_OPTS="$MAVEN_OPTS {_QUICK_START}" mvn -B -ntp'
+_JAVA = f"java {_QUICK_START} -Dfile.encoding=UTF-8 -Dstdout.encoding=UTF-8 -cp 'target/classes:target/dependency/*'"
+LANGUAGE = Language(
+    "java",
+    probe="type mvn javac",
+    build=f'(cd "$CHECKOUT" && {_MAVEN} -f clients/java install) && {_MAVEN}',
+    driver=f"{_JAVA} Driver",
+)
+
+
+async def tls_verifies_the_certificate_and_its_name(bench):
+    async def is_rejected():
+        outcome = await bench.ask("call", json=1, timeout=1)
+        return failure(outcome) == (503, False) and "SSLHandshakeException" in outcome["error"]["message"]
+
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*issue(1).write(bench.root, "redis"))
+    authority = bench.new_path()
+    authority.write_bytes(authority_pem())
+    login = bench.lisbon.url.rpartition("@")[0].replace("redis:", "rediss:")
+    target = bench.lisbon.line.target
+    async with TcpProxy(target, tls=context) as named, TcpProxy(target, host="127.0.0.2", tls=context) as other:
+        untrusted = f"{login}@127.0.0.1:{named.port}"
+        misnamed = f"{login}@127.0.0.2:{other.port}?ssl_ca_certs={authority}"
+        for url in (f"{untrusted}?ssl_ca_certs={authority}", f"{misnamed}&ssl_check_hostname=false"):
+            assert not await bench.open(url)
+            await bench.round_trip()
+        for url in (untrusted, misnamed):
+            assert not await bench.open(url)
+            await until(is_rejected)
+        await bench.close()
+
+
+async def push_to_a_replica_goes_to_the_next_primary(bench):
+    bench.lisbon.line.demoted_at = b"msgbus.system.local"
+    await bench.round_trip()
+    assert bench.lisbon.line.demoted_at is None
+    await bench.round_trip()
+
+
+@pytest.mark.parametrize(
+    "behaviour", [*BEHAVIOURS, tls_verifies_the_certificate_and_its_name, push_to_a_replica_goes_to_the_next_primary]
+)
+async def test_behaviour(bench, behaviour):
+    await bench.check(behaviour)
+
+
+async def test_the_linter_passes(project):
+    await project.run(f'{_MAVEN} -f "$CHECKOUT/clients/java" checkstyle:check')
+
+
+async def test_the_readme_works_and_a_closed_worker_lets_the_program_end(project, bench):
+    readme = (ROOT / "clients/java/README.md").read_text(encoding="utf-8")
+    (dependency,) = re.findall(r"```xml\n(.*?)```", readme, re.S)
+    assert dependency in (project.directory / "pom.xml").read_text()
+    call, serve = re.findall(r"```java\n(.*?)```", readme.replace("porto", "lisbon"), re.S)
+    main = f"public static void main(String[] args) {{ {serve} {call} worker.close(); }}"
+    (project.directory / "App.java").write_text(f"import java.util.*; import rmbpeer.*; class App {{ {main} }}")
+    terminal = await bench.start(f"{_JAVA} App.java")
+    assert await terminal.end() == 0 and "HELLO for lisbon" in terminal.output, str(terminal)
+
+
+async def test_futures_text_and_the_pool(bench):
+    terminal = await bench.start(f"{_JAVA} Habits")
+    await terminal.until(lambda: bench.lisbon.redis.llen("msgbus.unserved"))
+    await bench.lisbon.redis.lpush("answers.habits", "cancel now")
+    assert await terminal.end() == 0, str(terminal)
+    assert terminal.output.splitlines()[-3:] == ["plain words", "not JSON", "499 false"]
