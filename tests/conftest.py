@@ -25,7 +25,8 @@ _forks = Forks()  # after these, because it compares each program's variables wi
 
 # Here, because `read_a_share` imports them before any conftest.py of their folder is read.
 pytest.register_assert_rewrite(
-    *(f"tests.integration.combinations.{name}" for name in ("cells", "features", "machines"))
+    *(f"tests.integration.combinations.{name}" for name in ("cells", "features", "machines")),
+    *(f"tests.clients.{name}" for name in ("bench", "calling", "connecting", "serving")),
 )
 
 # No deadline and no complaint about slow data: a loaded machine must not turn a slow example into a failure. The blob

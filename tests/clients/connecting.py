@@ -72,13 +72,22 @@ async def url_with_sentinels_and_replicas(bench):
 
 
 async def _replicas_confirm_a_push(bench, servers, url):
+    forward = servers.primary.proxy.to_server
+    pushes = []
+
+    async def hold_at_the_push(data, connection):  # no sooner, or a library could notice and send nothing
+        if b"unreplicated" in data and not pushes:
+            pushes.append(data)
+            servers.hold()
+        return await forward(data, connection)
+
     async def send():
         return list(await bench.ask("send", site="faro", json=1))
 
+    servers.primary.proxy.to_server = hold_at_the_push
     assert not await bench.open(f"{url}&replicas=1")
     await until_slowly(send, equals=["uid"])  # on a busy machine, the replica can be late
-    servers.hold()
-    assert failure(await bench.ask("send", site="faro", json=2, timeout=30)) == (503, True)
+    assert failure(await bench.ask("send", site="faro", command="unreplicated", json=2)) == (503, True)
     servers.release()
 
 
