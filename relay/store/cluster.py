@@ -84,6 +84,9 @@ class Cluster(RedisCluster):
         self._loads[registered.sha] = ("SCRIPT", "LOAD", script)
         return registered
 
+    def publish(self, channel: Any, message: Any, **options: Any) -> Any:  # redis-py 5 lacks it
+        return self.execute_command("PUBLISH", channel, message, **options)
+
     def pipeline(self, transaction: Any = None, shard_hint: Any = None) -> Any:
         if transaction:
             raise ValueError("a transaction cannot be routed: use a script")

@@ -197,7 +197,7 @@ Later responses are then dropped instead of creating a list that has no reader.
 """
 
 LIBRARY_LIST_PREFIX = "rmb-call.lib."
-"""Prefix of the reply lists of the libraries in clients/. Each is of no use once its reader has ended."""
+"""Prefix of the reply lists of the SDK and the libraries in clients/. Each is of no use once its reader has ended."""
 
 LIBRARY_LIST_S = 3600
 """Seconds after its last response until such a list expires. It is twice the longest lifetime of a request."""

@@ -38,6 +38,16 @@ _IN_SCRIPT = re.compile(
 )
 """Pattern for the prefix that Redis 6.2 and earlier add to errors raised in a Lua script. Later versions add none."""
 
+_CLUSTER_CLASSES = {
+    "ASK": "AskError",
+    "CLUSTERDOWN": "ClusterDownError",
+    "CROSSSLOT": "ClusterCrossSlotError",
+    "MASTERDOWN": "MasterDownError",
+    "MOVED": "MovedError",
+    "TRYAGAIN": "TryAgainError",
+}
+"""The error codes that redis-py 5 knows only in its cluster client."""
+
 
 class StoreCause(Enum):
     """The cause of a Redis error that redis-py has no class for. Each value is the pattern of its texts."""
@@ -89,16 +99,24 @@ def error_of(text: str) -> "exceptions.RedisError":
         return exceptions.ConnectionError(text.removeprefix(FENCED).strip())
     parse: Any = DefaultParser.parse_error
     error = cast(exceptions.RedisError, parse(_IN_SCRIPT.sub("", text, count=1)))
-    return exceptions.NoPermissionError(str(error)) if str(error).startswith(_NOT_ALLOWED) else error
+    return exceptions.NoPermissionError(str(error)) if str(error).startswith(_NOT_ALLOWED) else _with_class(error)
+
+
+def _with_class(error: "exceptions.RedisError") -> "exceptions.RedisError":
+    reply = str(error).rpartition(" of pipeline caused error: ")[2].strip("(',\")")  # a pipeline prints a tuple
+    code, _, text = reply.partition(" ")
+    if type(error) is not exceptions.ResponseError or code not in _CLUSTER_CLASSES:
+        return error
+    return cast(exceptions.RedisError, getattr(exceptions, _CLUSTER_CLASSES[code])(text))
 
 
 def unwrapped(error: "exceptions.RedisError") -> "exceptions.RedisError":
     """Convert an error from inside a Lua script to the matching redis-py exception.
 
-    This removes the prefix that older Redis versions add to such errors. Any other error is returned unchanged.
+    This removes the prefix that older Redis versions add to such errors. It also corrects the classes of redis-py 5.
     """
     found = _IN_SCRIPT.search(str(error))  # a pipeline prepends "Command # 1 (…) of pipeline caused error: "
-    return error if found is None else error_of(str(error)[found.end() :])
+    return _with_class(error) if found is None else error_of(str(error)[found.end() :])
 
 
 def reason_of(error: BaseException) -> str:

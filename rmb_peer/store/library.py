@@ -11,7 +11,7 @@ from redis import exceptions
 from redis.asyncio import BlockingConnectionPool, Redis
 from redis.asyncio.connection import AbstractConnection
 from redis.asyncio.retry import Retry
-from redis.backoff import ExponentialWithJitterBackoff, NoBackoff
+from redis.backoff import FullJitterBackoff, NoBackoff
 from redis.commands.core import AsyncScript
 from redis.retry import Retry as SynchronousRetry
 
@@ -23,7 +23,7 @@ from rmb_peer.store.errors import demoted, unwrapped
 from rmb_peer.store.exceptions import away
 from rmb_peer.store.refusal import BlockingRefusal, Refusal
 from rmb_peer.store.replica_setting import split_replicas
-from rmb_peer.store.url import FORMS, Primary, split_primary
+from rmb_peer.store.url import FORMS, Primary, split_primary, tls_options
 
 CONNECTIONS_MAX = 50
 """Size of a client's connection pool. A command waits for a free connection."""
@@ -60,7 +60,7 @@ class _RetryPolicy(Retry):
     __hash__ = object.__hash__
 
     def __init__(self, repeats: int) -> None:
-        backoff = ExponentialWithJitterBackoff(base=REPEAT_S_FIRST, cap=REPEAT_S_MAX)
+        backoff = FullJitterBackoff(base=REPEAT_S_FIRST, cap=REPEAT_S_MAX)
         super().__init__(backoff, repeats, (exceptions.ConnectionError, exceptions.TimeoutError, *demoted()))
         self.pool: Any = None
         self.server = ""
@@ -130,6 +130,18 @@ def _guarded(kind: type[AbstractConnection]) -> type[_Connection]:
 @cache
 def _blocking(kind: type) -> type:
     return type(kind.__name__, (BlockingRefusal, kind), {})
+
+
+@cache
+def _with_handshake_hook(kind: Any) -> Any:
+    """Give a connection class of redis-py 5, asyncio or blocking, the method that our mixins override."""
+    if hasattr(kind, "on_connect_check_health"):
+        return kind
+    methods: dict[str, Any] = {
+        "on_connect": lambda self: self.on_connect_check_health(),
+        "on_connect_check_health": lambda self, check_health=True: kind.on_connect(self),
+    }
+    return type(kind.__name__, (kind,), methods)
 
 
 class _Pool(BlockingConnectionPool):
@@ -227,9 +239,11 @@ def open_redis(url: str, *, single_connection_client: bool = False, repeats: int
         "socket_connect_timeout": _connect_s_max(primary),
         "socket_timeout": None,
         **_OWN_VERSION,
+        **tls_options(url),
     }
     retry_policy.pool = _Pool.from_url(url, retry=retry_policy, **defaults | options)
     _check(retry_policy.pool)
+    retry_policy.pool.connection_class = _with_handshake_hook(retry_policy.pool.connection_class)
     if primary is not None:
         retry_policy.pool.connection_class = watched(retry_policy.pool.connection_class, primary)
     redis = _Client(connection_pool=retry_policy.pool, single_connection_client=single_connection_client)
@@ -253,8 +267,10 @@ def open_synchronous_redis(url: str, *, answer_s_max: float) -> "synchronous.Red
         socket_timeout=answer_s_max,
         retry=SynchronousRetry(NoBackoff(), 0),
         **_OWN_VERSION,
+        **tls_options(url),
     )
     _check(redis.connection_pool)
+    redis.connection_pool.connection_class = _with_handshake_hook(redis.connection_pool.connection_class)
     if primary is not None and primary.name:
         from rmb_peer.store.watched import watched
 

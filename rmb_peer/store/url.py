@@ -7,7 +7,7 @@ Here the credentials end at the first `@` that is followed by a valid server add
 import re
 from dataclasses import dataclass, field
 from pathlib import Path
-from urllib.parse import quote, unquote, unquote_plus
+from urllib.parse import parse_qsl, quote, unquote, unquote_plus, urlsplit
 
 SENTINEL_FORM = "redis+sentinel://[[USER]:PASSWORD@]HOST[:PORT],.../NAME[/DATABASE]"
 
@@ -113,6 +113,13 @@ def names_database(url: str) -> bool:
 def socket_url(path: Path) -> str:
     """Return the URL of a Unix socket. Only characters that have a meaning in a URL are percent-encoded."""
     return "unix://" + re.sub("[%?#@&]", lambda found: quote(found[0]), str(path))
+
+
+def tls_options(url: str) -> dict[str, bool]:
+    """Return the options with which redis-py checks the name in a server's certificate. Version 5 needs them."""
+    if not url.startswith("rediss://"):
+        return {}
+    return {"ssl_check_hostname": ("ssl_cert_reqs", "none") not in parse_qsl(urlsplit(url).query)}
 
 
 def public_url(url: str) -> str:

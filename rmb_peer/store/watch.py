@@ -29,7 +29,7 @@ from rmb_peer.store.errors import StoreCause, store_cause
 from rmb_peer.store.info import fields_of, info_of
 from rmb_peer.store.promotion import Pace, Replicas
 from rmb_peer.store.sentinel_choice import CURRENT_S, Choice, Place, Report
-from rmb_peer.store.url import Primary, public_url
+from rmb_peer.store.url import Primary, public_url, tls_options
 
 POLL_S = 1.0
 """Seconds between two requests to one Sentinel, or to a primary that has replicas."""
@@ -402,7 +402,12 @@ def _run(poll: Callable[[], None]) -> None:
 @contextlib.contextmanager
 def _connection(url: str) -> Iterator[Any]:
     pool: Any = ConnectionPool.from_url(
-        url, protocol=2, socket_timeout=SILENT_S, socket_connect_timeout=SILENT_S, retry=Retry(NoBackoff(), 0)
+        url,
+        protocol=2,
+        socket_timeout=SILENT_S,
+        socket_connect_timeout=SILENT_S,
+        retry=Retry(NoBackoff(), 0),
+        **tls_options(url),
     )
     connection = pool.make_connection()
     try:
