@@ -23,6 +23,7 @@ PAGES = {
     str(path.relative_to(ROOT)): path.read_text()
     for path in (ROOT / "README.md", ROOT / "SECURITY.md", *ROOT.glob("docs/**/*.md"))
 }
+LIBRARY_PAGES = sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("clients/*/README.md"))
 README = PAGES["README.md"]
 LINES_MAX = 119
 
@@ -86,7 +87,7 @@ def test_every_file_that_is_named_exists(path: str) -> None:
     assert (ROOT / path).exists()
 
 
-@pytest.mark.parametrize("page", [*PAGES, "CONTRIBUTING.md"])
+@pytest.mark.parametrize("page", [*PAGES, *LIBRARY_PAGES, "CONTRIBUTING.md"])
 def test_every_link_leads_somewhere(page: str) -> None:
     """To a file of the tree, and to a heading where one is named."""
     for link in re.findall(r"\]\(([^)\s]+)\)", prose((ROOT / page).read_text())):

@@ -1,5 +1,6 @@
 """The npm package, installed from its tarball with the commands of its README."""
 
+import json
 import re
 
 import pytest
@@ -8,6 +9,7 @@ from tests.clients.behaviours import BEHAVIOURS
 from tests.clients.languages import Language
 from tests.support.ports import server_port
 from tests.support.processes import ROOT
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.asyncio(loop_scope="module")]
 
@@ -42,3 +44,11 @@ async def test_a_bundled_express_application_calls(bench, project):
 
 async def test_the_lock_file_names_no_registry():
     assert '"resolved"' not in (ROOT / "clients/node/package-lock.json").read_text(encoding="utf-8")
+
+
+async def test_the_example_of_the_readme_calls_a_twin_id(bench):
+    twin = int(await until(lambda: bench.porto.redis.hget("rmb:status", "twin")))
+    program = await bench.start(f'cp "$CHECKOUT/examples/node/hello.mjs" . && node hello.mjs {twin}')
+    request = json.loads(await until(lambda: bench.porto.redis.rpop("msgbus.upper")))
+    await bench.respond(request, json=request["json"].upper())
+    assert (await program.end(), program.output) == (0, "HELLO\n")
