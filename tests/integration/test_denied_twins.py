@@ -49,7 +49,8 @@ async def test_a_durable_message_fails_at_once(sites, kind):
     await stranger.push(home.twin, keep=600, **fields(kind))
     error = (await stranger.pop(kind))["err"]
     assert (error["code"], "not allowed to call 'test.echo'" in error["message"]) == (403, True)
-    assert ("it was not delivered" in error["message"]) == (kind != "small")  # these were denied unread
+    if kind != "large":  # its first piece is read if the window makes it small; see tests/durable/test_pieces.py
+        assert ("it was not delivered" in error["message"]) == (kind == "compressed")  # denied unread
 
 
 @pytest.mark.parametrize("kind", PAYLOADS)
