@@ -66,6 +66,8 @@ async def main(handlers: int, rounds: int) -> int:
             programs = NodePrograms(stack, folder / name)
             await programs.install(examples)
             routes.append((network, *await programs.start(f"bench.{name}", *urls, handlers)))
+        for route in routes:  # single calls are too few for Node to compile its code
+            await measure_requests(*route, *NODE_LOADS["64 at once"], 2 * RUN_S, SETTLE_S)
         missed = []
         for name, load in NODE_LOADS.items():
             print(f"{name:<28}   0.6.0  library  ratio", flush=True)

@@ -9,6 +9,7 @@ from tests.clients.behaviours import BEHAVIOURS
 from tests.clients.languages import Language
 from tests.support.ports import server_port
 from tests.support.processes import ROOT
+from tests.support.services import valkey
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.asyncio(loop_scope="module")]
@@ -40,6 +41,24 @@ async def test_a_bundled_express_application_calls(bench, project):
     await server.until("listening")
     fetch = f"fetch('http://127.0.0.1:{port}/washer').then((page) => page.text()).then(console.log)"
     assert '"washer"' in await project.run(f'node -e "{fetch}"')
+
+
+async def test_an_older_gateway_gives_an_error_that_says_so(project, tmp_path):
+    attempts = "[new rmb.Client().call('porto', 'work'), rmb.serve('work', String)]"
+    program = f"rmb = require('rmb-peer'); Promise.any({attempts}).catch((all) => {{ throw all.errors.join() }})"
+    async with valkey(tmp_path, port=0) as (server, redis):
+        await redis.set("rmb:worker-script", 'local VERSION = "0123456789abcdef"\n')
+        output = await project.run(f'! RMB_REDIS={server.url} node -e "{program}"')
+    assert output.count("RmbError: the gateway is too old") == 2
+
+
+async def test_a_large_json_value_arrives_unchanged(bench):
+    await bench.serve()
+    rows = "Array.from({ length: 1000 }, (_, id) => ({ id, price: '5 €' }))"
+    call = "new (require('rmb-peer').Client)().call('porto', 'work', { do: 'json', value })"
+    program = f"value = {rows}; {call}.then((result) => process.exit(assert.deepStrictEqual(result, value)))"
+    terminal = await bench.start(f'node -e "{program}"')
+    assert await terminal.end() == 0, str(terminal)
 
 
 async def test_the_lock_file_names_no_registry():

@@ -97,28 +97,29 @@ class Worker {
   }
 
   async #takeUntilStopped(): Promise<void> {
-    let isRegistered = false;
+    let taken: number | undefined;
     while (!this.#isStopping) {
-      if (this.#free.length) isRegistered = await this.#take(this.#free.splice(0), isRegistered);
+      const offered = taken === 1 ? 2 : Infinity; // each slot costs time, and two are enough to notice a backlog
+      if (this.#free.length) taken = await this.#take(this.#free.splice(0, offered), taken !== undefined);
       else await once(this.#events, "free");
+      await nextTurn(); // the responses of quick handlers go first
     }
   }
 
-  /** Returns whether the step has succeeded. Redis runs it as soon as the wait ends. */
-  async #take(slots: string[], waits: boolean): Promise<boolean> {
+  /** Returns the number of requests, or `undefined` after an error. Redis runs the step as soon as the wait ends. */
+  async #take(slots: string[], waits: boolean): Promise<number | undefined> {
     const wait = waits && this.#takes.command("brpoplpush", this.#queue, slots[0], this.#waitSeconds).catch(() => sleep(FULL_PAUSE_MS));
     try {
       const entries = await this.#takes.step<Buffer[]>("work", slots, this.#seconds, 1);
       this.#tookAt = performance.now();
       slots.forEach((slot, index) => void this.#fill(slot, entries[index]));
       await wait;
-      return true;
+      return entries.filter((entry) => entry.length).length;
     } catch (error) {
       if (this.#tookAt === undefined && isPermanent(error)) throw unavailable(error);
       this.#onError(unavailable(error));
       this.#free.unshift(...slots);
       await sleep(PAUSE_MS);
-      return false;
     }
   }
 
