@@ -10,8 +10,8 @@ const (
 	defaultTimeout = 30 * time.Second
 	defaultKeep    = 7 * 24 * time.Hour
 	// Only the gateway knows the silent members of a group. It names them a few seconds after the request expires.
-	groupReportTime    = 5 * time.Second
-	groupReportTimeMax = 10 * time.Second
+	reportTime    = 5 * time.Second
+	reportTimeMax = 10 * time.Second
 )
 
 // CallOptions are the options of Call and CallMany. Nil gives the defaults.
@@ -22,6 +22,8 @@ type CallOptions struct {
 	FailFast bool
 	// NeedWorker fails the call if no worker serves the command.
 	NeedWorker bool
+	// ExplainTimeout waits up to 10 seconds after Timeout for the gateway's error 504, which names the cause.
+	ExplainTimeout bool
 }
 
 // SendOptions are the options of Send. Nil gives the defaults.
@@ -83,6 +85,9 @@ func newCall(ctx context.Context, site, command string, payload any, options *Ca
 	if tags != nil {
 		call.fields["tag"] = strings.Join(tags, ",")
 	}
+	if options.ExplainTimeout {
+		call.grace = reportTimeMax
+	}
 	if isGroup(site) {
 		call.leaveTimeForReport(ctx)
 	}
@@ -91,10 +96,10 @@ func newCall(ctx context.Context, site, command string, payload any, options *Ca
 
 // leaveTimeForReport lets a group's request expire before the context does, unless that takes over half of its time.
 func (r *request) leaveTimeForReport(ctx context.Context) {
-	r.grace = groupReportTimeMax
+	r.grace = reportTimeMax
 	deadline, hasDeadline := ctx.Deadline()
-	latest := deadline.Add(-groupReportTime)
-	if hasDeadline && latest.Before(r.expires) && time.Until(latest) > groupReportTime {
+	latest := deadline.Add(-reportTime)
+	if hasDeadline && latest.Before(r.expires) && time.Until(latest) > reportTime {
 		r.expires = latest
 	}
 }

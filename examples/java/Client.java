@@ -13,8 +13,13 @@ public class Client implements AutoCloseable {
     }
 
     public CompletableFuture<Object> call(String site, String command, Object payload, int exp) {
-        var options = CallOptions.DEFAULT.withTimeout(Duration.ofSeconds(exp));
-        return client.callAsync(site, command, Payload.ofJson(payload), options).handle((result, failure) -> {
+        var options = CallOptions.DEFAULT.withTimeout(Duration.ofSeconds(exp == 0 ? 30 : exp)).withExplainTimeout(true);
+        var json = Payload.ofJson(payload);
+        Executor ownThread = task -> new Thread(task).start();
+        var response = site.startsWith("@") // of a group, the first response
+            ? CompletableFuture.supplyAsync(() -> client.callMany(site, command, json, options).get(0).orElseThrow(), ownThread)
+            : client.callAsync(site, command, json, options);
+        return response.handle((result, failure) -> {
             if (failure == null) return result.json();
             if (failure.getCause() instanceof RmbException error) {
                 throw new RuntimeException("error " + error.code() + ": " + error.getMessage(), error);

@@ -11,10 +11,14 @@ export class Client {
   }
 
   async call(dst, cmd, json, exp = 30) {
-    const outcomes = this.#client.callMany(dst, cmd, json, { timeoutSeconds: Number(exp) });
+    const outcomes = this.#client.callMany(dst, cmd, json, { timeoutSeconds: Number(exp) || 30, explainTimeout: true, as: "text" });
     const [{ result, error }] = await outcomes.catch((error) => [{ error }]);
     if (error) throw new rmb.RmbError(error.code, `error ${error.code}: ${error.message}`, error.mayHaveRun);
-    return Buffer.isBuffer(result) ? result.toString() : (result ?? null);
+    try {
+      return JSON.parse(result); // whatever its content type
+    } catch {
+      return result || null;
+    }
   }
 
   close() {

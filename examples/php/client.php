@@ -3,7 +3,12 @@
 require_once __DIR__ . '/connect.php';
 
 function call(string $dst, string $cmd, mixed $json, int $exp = 30): mixed {
-    return (new RmbPeer\Client())->call($dst, $cmd, $json, timeout: $exp)->json(associative: false);
+    try {
+        [$first] = (new RmbPeer\Client())->callMany($dst, $cmd, $json, timeout: $exp ?: 30, explainTimeout: true);
+        return ($first->result ?? throw $first->error)->json(associative: false);
+    } catch (RmbPeer\RmbError $error) {
+        throw new RmbPeer\RmbError($error->getCode(), "error {$error->getCode()}: {$error->getMessage()}", $error->mayHaveRun);
+    }
 }
 
 if (PHP_SAPI !== 'cli' || get_included_files()[0] !== __FILE__) return; // another file requires this one
@@ -14,6 +19,6 @@ if ($argc !== 4 || !getenv('RMB_REDIS')) {
 try {
     echo json_encode(call($argv[1], $argv[2], json_decode($argv[3], flags: JSON_THROW_ON_ERROR))), "\n";
 } catch (Exception $error) {
-    error_log(($error instanceof RmbPeer\RmbError ? "error {$error->getCode()}: " : '') . $error->getMessage());
+    error_log($error->getMessage());
     exit(1);
 }

@@ -196,7 +196,7 @@ class Site:
 
     async def start_gateway(self):
         await self.redis.connection_pool.disconnect()
-        self.gateway = await _start("rmb_peer", self.home)
+        self.gateway = await _start(f"rmb_peer --group shops={self.name}", self.home)
         await self.gateway.until("now connected")
 
     async def start(self, command, url=None):

@@ -50,6 +50,9 @@ LANGUAGES = {
     ),
     "php": Language(f"{OTHER_USER}php --ri redis", "true", "php worker.php", "php client.php", renews=False),
 }
+EXPORTS = {"node": "node exports.mjs", "go": "bin/client", "java": f"{_JAVA} Exports", "php": "php exports.php"}
+"""The programs in exports/, which use each example's `call` with the timeout in `EXP`."""
+
 BAD_RESULTS = {
     "node": ("worker.mjs", 'if (job.text === "bad") return 1n;'),
     "go": ("worker/main.go", 'if job.Text == "bad" { return handle, nil }'),
@@ -123,6 +126,24 @@ async def client_reports_errors(client, site):
     assert await terminal.end() == 2 and "usage: " in terminal.output, str(terminal)
 
 
+async def exported_call(program, site, words, exp):
+    terminal = await site.start(f"env EXP={exp} {program} {words}")
+    assert await terminal.end() == 0, str(terminal)
+    return terminal.output
+
+
+async def exported_call_gets_the_gateways_timeout(program, site):
+    for exp in (2, 8, 20):  # on a slow machine, a request can expire before it is sent
+        output = await exported_call(program, site, f"{site.name} unserved", exp)
+        if "error 504: " in output:
+            break
+    assert "error 504: " in output and "rmb-peer where" in output, output
+
+
+async def exported_call_takes_a_group_and_no_timeout(program, site):
+    assert '"HI"' in await exported_call(program, site, "@shops upper", exp=0)
+
+
 async def client_logs_no_password(client, site):
     host = site.url.rpartition("@")[2]
     for url in (f"redis://shop:s3cret@{host}", f"redis+sentinel://shop:s3cret@{host},{host} "):
@@ -142,6 +163,15 @@ async def node_client_asks_the_sentinels(site):
     finally:
         await sentinel.client.aclose()
         await sentinel.kill()
+
+
+async def node_client_parses_json_of_any_content_type(site):
+    terminal = await site.start(f"node client.mjs {site.name} typed 1")
+    await terminal.until(lambda: site.redis.llen("msgbus.typed"))
+    request = json.loads(await site.redis.rpop("msgbus.typed"))
+    response = {"ver": 1, "now": 0, "ref": request["ref"], "dst": request["src"], "dat": request["dat"]}
+    await site.redis.lpush("msgbus.system.reply", json.dumps(response | {"shm": "text/plain"}))
+    assert await terminal.end() == 0 and "1" in terminal.output.splitlines(), str(terminal)
 
 
 async def client_reads_from_a_full_redis(client, site):
@@ -289,9 +319,10 @@ CLIENT_CHECKS = (
     client_reads_from_a_full_redis,
     client_sets_now_by_the_gateways_clock,
 )
+EXPORT_CHECKS = (exported_call_gets_the_gateways_timeout, exported_call_takes_a_group_and_no_timeout)
 CONCURRENT = ("node", "go", "java")
 OWN_CHECKS = {
-    "node": (slow_upload, node_client_asks_the_sentinels),
+    "node": (slow_upload, node_client_asks_the_sentinels, node_client_parses_json_of_any_content_type),
     "go": (slow_upload,),
     "java": (stalled_upload, slow_upload, record_as_result),
 }
@@ -302,11 +333,13 @@ async def examine(root, name, directory):
     source = "node" if name == "naive" else name
     language = LANGUAGES[source]
     shutil.copytree(ROOT / "examples" / source, directory)
+    shutil.copytree(Path(__file__).with_name("exports") / source, directory, dirs_exist_ok=True)
     shutil.copytree(ROOT / "clients", directory.parents[1] / "clients")
     shell = partial(Terminal.start, directory=directory, variables=download_environment(), log=root / f"{name}.log")
     if await (await shell(language.probe)).end() != 0:
         return None
     steps = {one: partial(one, language.client) for one in CLIENT_CHECKS} | {one: one for one in WORKER_CHECKS}
+    steps |= {one: partial(one, EXPORTS[source]) for one in EXPORT_CHECKS}
     if name in CONCURRENT:
         steps[slow_calls_delay_no_other] = partial(slow_calls_delay_no_other, language.client)
     steps |= {one: one for one in OWN_CHECKS.get(name, ())}
@@ -348,7 +381,7 @@ def failures(tmp_path_factory):
     return of
 
 
-@pytest.mark.parametrize("check", [*WORKER_CHECKS, *CLIENT_CHECKS])
+@pytest.mark.parametrize("check", [*WORKER_CHECKS, *CLIENT_CHECKS, *EXPORT_CHECKS])
 @pytest.mark.parametrize("language", LANGUAGES)
 def test_the_example_passes(failures, language, check):
     if failure := failures(language)[check]:

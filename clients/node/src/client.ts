@@ -13,6 +13,8 @@ export interface CallOptions extends WaitOptions {
   failFast?: boolean;
   /** Fail if the command has no worker. */
   needWorker?: boolean;
+  /** After the timeout, wait up to 10 seconds for the gateway's error 504, which names the cause. */
+  explainTimeout?: boolean;
   /** How to read the result. By default, its content type decides. */
   as?: Format;
 }
@@ -82,7 +84,8 @@ export class Client {
 
   #request(dst: Site, cmd: string, payload: unknown, options: CallOptions): Promise<Response[]> {
     const tags = [options.failFast && "fail-fast", options.needWorker && "need-worker"].filter(Boolean);
-    return this.#exchanges.run({ dst, cmd, tag: tags.join() || undefined }, payload, options);
+    const waitsForReport = isGroup(dst) || options.explainTimeout;
+    return this.#exchanges.run({ dst, cmd, tag: tags.join() || undefined }, payload, options, waitsForReport);
   }
 }
 

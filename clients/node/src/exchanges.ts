@@ -7,8 +7,8 @@ import { encode } from "./payload.js";
 import { Receiver, type Response } from "./receiver.js";
 import { type Outgoing, Sender } from "./sender.js";
 
-/** Only the gateway's own timeout errors name the silent members of a group. */
-const GROUP_SPARE_MS = 10_000;
+/** Only the gateway's own timeout errors name the cause, and the silent members of a group. */
+const REPORT_MS_MAX = 10_000;
 
 export interface WaitOptions {
   /** The default is 30. It includes the wait for a restarting gateway. */
@@ -37,7 +37,7 @@ export class Exchanges {
     this.#receiver = new Receiver(new Connection(address), this.#ret);
   }
 
-  async run(fields: Fields, payload: unknown, { timeoutSeconds = 30, signal }: WaitOptions): Promise<Response[]> {
+  async run(fields: Fields, payload: unknown, { timeoutSeconds = 30, signal }: WaitOptions, waitsForReport = false): Promise<Response[]> {
     if (this.#isClosed || signal?.aborted) throw this.#error(this.#isClosed ? "closed" : "cancelled", false);
     const timeoutMs = 1000 * inRange("timeoutSeconds", timeoutSeconds, 0.001, 86_400);
     const isCall = fields.keep === undefined;
@@ -54,9 +54,9 @@ export class Exchanges {
         const onPushed = () => {
           this.#receiver.start();
           void responses.then(resolve);
-          if (!isCall || !isGroup(fields.dst)) return;
+          if (!waitsForReport) return;
           clearTimeout(timer);
-          timer = setTimeout(interrupt, deadline + GROUP_SPARE_MS - performance.now(), "timeout");
+          timer = setTimeout(interrupt, deadline + REPORT_MS_MAX - performance.now(), "timeout");
         };
         const request = { text, deadline: isCall ? deadline : undefined, onPushed, onFailed: reject };
         this.#open.set(ref, (why) => this.#abandon(ref, request, why).then(reject));

@@ -31,6 +31,7 @@ final class Client
      * @param bool $failFast fail if the site is offline, instead of waiting for it
      * @param bool $needWorker fail if the command has no worker
      * @param ?Closure(): bool $cancelled is polled during the call, and cancels it by returning true
+     * @param bool $explainTimeout wait up to 10 seconds longer for the gateway's error 504, which names the cause
      * @throws RmbError
      */
     public function call(
@@ -41,8 +42,10 @@ final class Client
         bool $failFast = false,
         bool $needWorker = false,
         ?Closure $cancelled = null,
+        bool $explainTimeout = false,
     ): Payload {
-        [$outcome] = $this->callMany([$site], $command, $payload, $timeout, $failFast, $needWorker, $cancelled);
+        $options = [$timeout, $failFast, $needWorker, $cancelled, $explainTimeout];
+        [$outcome] = $this->callMany([$site], $command, $payload, ...$options);
         return $outcome->result ?? throw $outcome->error;
     }
 
@@ -61,6 +64,7 @@ final class Client
         bool $failFast = false,
         bool $needWorker = false,
         ?Closure $cancelled = null,
+        bool $explainTimeout = false,
     ): array {
         if (is_array($sites) && preg_grep('~^@~', $sites)) {
             throw new InvalidArgumentException("a group is not a site: use callMany('@group', ...)");
@@ -71,11 +75,12 @@ final class Client
         $names = array_map('strval', array_values(array_unique((array) $sites)));
         $tags = array_keys(array_filter(['fail-fast' => $failFast, 'need-worker' => $needWorker]));
         $fields = ['cmd' => $command, 'tag' => implode(',', $tags) ?: null];
-        $exchange = new Exchange($this->connection, $timeout, $cancelled);
+        $isGroup = str_starts_with($names[0], '@');
+        $exchange = new Exchange($this->connection, $timeout, $cancelled, waitsForReport: $isGroup || $explainTimeout);
         $outcomes = [];
         foreach ($exchange->run($names, $fields, $payload) as $index => $response) {
             $error = Entry::error($response);
-            $site = str_starts_with($names[0], '@') ? ($response['member'] ?? throw $error) : $names[$index];
+            $site = $isGroup ? ($response['member'] ?? throw $error) : $names[$index];
             $outcomes[] = new Outcome($site, $error ? null : Entry::payload($response), $error);
         }
         return $outcomes;

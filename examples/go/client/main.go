@@ -55,8 +55,12 @@ func NewClient(ctx context.Context, url string) (*Client, error) {
 	return &Client{client}, nil
 }
 
-// Call sends any payload as JSON, and waits for exp seconds.
+// Call sends any payload as JSON, and waits for exp seconds. Of a group, it returns the first response.
 func (c *Client) Call(ctx context.Context, site, command string, payload any, exp int) (json.RawMessage, error) {
-	result, err := c.Client.Call(ctx, site, command, &payload, &rmb.CallOptions{Timeout: time.Duration(exp) * time.Second})
-	return result.Data, err
+	options := &rmb.CallOptions{Timeout: time.Duration(exp) * time.Second, ExplainTimeout: true}
+	outcomes, err := c.CallMany(ctx, []string{site}, command, &payload, options)
+	if len(outcomes) == 0 {
+		return nil, err
+	}
+	return outcomes[0].Result.Data, outcomes[0].Err
 }

@@ -12,7 +12,7 @@ use RmbPeer\RmbError;
 final class Exchange
 {
     private const REQUESTS = 'msgbus.system.local';
-    private const GROUP_GRACE_SECONDS = 10; // only the gateway's timeout errors name the silent members
+    private const REPORT_SECONDS_MAX = 10; // only the gateway's timeout errors name the cause, and silent members
 
     private readonly ReplyList $replies;
     private Deadline $deadline;
@@ -23,6 +23,7 @@ final class Exchange
         private readonly Connection $connection,
         private readonly float $timeout,
         private readonly ?Closure $cancelled = null,
+        private readonly bool $waitsForReport = false,
     ) {
         if (!is_finite($timeout) || $timeout <= 0) {
             throw new InvalidArgumentException('the timeout must be more than 0 seconds');
@@ -44,8 +45,8 @@ final class Exchange
                 $this->open[$ref] = Entry::encode($fields + $timing + $address, $payload);
             }
         } while (!$this->push());
-        if (str_starts_with($destinations[0], '@') && !isset($fields['keep'])) {
-            $this->endIn($this->deadline->secondsLeft() + self::GROUP_GRACE_SECONDS);
+        if ($this->waitsForReport) {
+            $this->endIn($this->deadline->secondsLeft() + self::REPORT_SECONDS_MAX);
         }
         try {
             $this->waitForReplicas();

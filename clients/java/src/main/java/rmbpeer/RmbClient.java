@@ -27,8 +27,8 @@ import org.json.JSONObject;
  * RmbException}. Interrupting a waiting thread cancels its request.
  */
 public final class RmbClient implements AutoCloseable {
-  /** Only the gateway knows the silent members of a group. It reports them after the timeout. */
-  private static final int GROUP_GRACE_MS = 10_000;
+  /** Only the gateway's own timeout errors name the cause, and the silent members of a group. */
+  private static final int REPORT_MS_MAX = 10_000;
 
   private final Set<Call> open = ConcurrentHashMap.newKeySet();
   // Runs the application's callbacks, which may block. Idle threads end by themselves.
@@ -59,7 +59,7 @@ public final class RmbClient implements AutoCloseable {
   /** Calls one site, and waits for the result. */
   public Payload call(String site, String command, Object payload, CallOptions options) {
     requireSite(site);
-    return result(await(start(site, command, payload, options.fields(), options.timeout)));
+    return result(await(start(site, command, payload, options)));
   }
 
   public CompletableFuture<Payload> callAsync(String site, String command, Object payload) {
@@ -70,7 +70,7 @@ public final class RmbClient implements AutoCloseable {
   public CompletableFuture<Payload> callAsync(
       String site, String command, Object payload, CallOptions options) {
     requireSite(site);
-    Call call = start(site, command, payload, options.fields(), options.timeout);
+    Call call = start(site, command, payload, options);
     var result = call.responses.handleAsync((all, error) -> result(await(call)), callbacks);
     result.whenComplete((value, error) -> cancel(call));
     return result;
@@ -87,7 +87,7 @@ public final class RmbClient implements AutoCloseable {
     Payload encoded = Payload.of(payload);
     var calls = new LinkedHashMap<String, Call>();
     for (String site : new LinkedHashSet<>(sites)) {
-      calls.put(site, start(site, command, encoded, options.fields(), options.timeout));
+      calls.put(site, start(site, command, encoded, options));
     }
     var outcomes = new ArrayList<Outcome>();
     calls.forEach((site, call) -> {
@@ -110,7 +110,7 @@ public final class RmbClient implements AutoCloseable {
       return callMany(List.of(group), command, payload, options);
     }
     var outcomes = new ArrayList<Outcome>();
-    for (var response : await(start(group, command, payload, options.fields(), options.timeout))) {
+    for (var response : await(start(group, command, payload, options))) {
       Outcome outcome = Outcome.from(response);
       if (!response.has("member")) {
         outcome.orElseThrow(); // the error concerns the whole group
@@ -126,7 +126,7 @@ public final class RmbClient implements AutoCloseable {
 
   /** Sends a durable one-way message to a site or group. Returns once the gateway has stored it. */
   public Receipt send(String site, String command, Object payload, SendOptions options) {
-    var responses = await(start(site, command, payload, options.fields(), options.timeout));
+    var responses = await(start(site, command, payload, options.fields(), options.timeout, 0));
     for (var response : responses) {
       RmbException error = Outcome.from(response).error();
       if (error != null) {
@@ -149,8 +149,14 @@ public final class RmbClient implements AutoCloseable {
     }
   }
 
+  private Call start(String site, String command, Object payload, CallOptions options) {
+    int graceMs = isGroup(site) || options.explainTimeout ? REPORT_MS_MAX : 0;
+    return start(site, command, payload, options.fields(), options.timeout, graceMs);
+  }
+
   private Call start(
-      String site, String command, Object payload, JSONObject request, Duration timeout) {
+      String site, String command, Object payload, JSONObject request, Duration timeout,
+      int graceMs) {
     long timeoutMs = timeout.toMillis();
     if (timeoutMs <= 0) {
       throw new IllegalArgumentException("the timeout must be positive");
@@ -159,7 +165,6 @@ public final class RmbClient implements AutoCloseable {
     request.put("dst", site);
     request.put("ret", receiver.list);
     var call = new Call(Payload.of(payload).addTo(request), timeout);
-    long graceMs = isGroup(site) && !call.isDurable ? GROUP_GRACE_MS : 0;
     Threads.unlessDone(call.responses, timeoutMs, () -> {
       sender.expireIfUnsent(call);
       String message = "no response to " + command + " at " + site + " in " + timeoutMs + " ms";

@@ -1,0 +1,11 @@
+import java.util.Map;
+import org.json.JSONObject;
+
+public class Exports {
+    public static void main(String[] args) {
+        try (var client = new Client(System.getenv("RMB_REDIS"))) {
+            var result = client.call(args[0], args[1], Map.of("text", "hi"), Integer.parseInt(System.getenv("EXP")));
+            System.out.println(result.thenApply(JSONObject::valueToString).exceptionally(Throwable::getMessage).join());
+        }
+    }
+}
