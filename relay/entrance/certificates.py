@@ -6,10 +6,10 @@ If a changed file is invalid, the old certificate stays in use.
 import base64
 import ssl
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE
-from enum import IntEnum
 from math import inf
 from pathlib import Path
 
+from relay.monitoring.certificate_expiry import Expiry
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.protocol.tls_pins import pin_of_certificate
 
@@ -20,14 +20,6 @@ OWN_CERTIFICATE = "tls-cert.pem"
 """Name of the certificate file that `--tls own` keeps in the data directory."""
 
 EXPIRY_WARNING_S = 14 * 86_400
-
-
-class Expiry(IntEnum):
-    """How close a certificate is to its end."""
-
-    FAR = 0
-    NEAR = 1
-    PAST = 2
 
 
 class CertificateBad(LocalError):

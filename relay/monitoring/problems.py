@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum
 from typing import Any, NamedTuple
 
-from relay.entrance.certificates import Expiry
+from relay.monitoring.certificate_expiry import Expiry
 from relay.monitoring.registry_copy import copy_status
 from relay.monitoring.untrusted_proxies import ProxyState
 from rmb_peer.embedded.disk_space import disk_problems

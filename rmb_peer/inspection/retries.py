@@ -5,10 +5,11 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
+from typing import Any, Protocol
 
 from redis.exceptions import ResponseError
 
-from rmb_peer.inspection.store_reader import Queue, StoreReader
+from rmb_peer.inspection.queue_summary import Queue
 from rmb_peer.queues import keys
 from rmb_peer.queues.leases import parse_pause
 from rmb_peer.queues.program_side import UnreadableRequest, read_request
@@ -18,6 +19,12 @@ _PAGE = 16
 
 SAMPLE_MAX = 1000
 """Number of retries that a health check reads."""
+
+
+class _Store(Protocol):
+    def call(self, *command: Any) -> Any: ...
+
+    def now_s(self) -> float: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +48,7 @@ class RetryQueue(Queue):
     reason: str = ""
 
 
-def waiting_retries(store: StoreReader) -> Iterator[WaitingRetry]:
+def waiting_retries(store: _Store) -> Iterator[WaitingRetry]:
     """Yield the requests that wait for another attempt."""
     for member, due_s in _members(store):
         if (pause := parse_pause(member)) is None or not 0 <= due_s < 2**35:
@@ -63,7 +70,7 @@ def waiting_retries(store: StoreReader) -> Iterator[WaitingRetry]:
         )
 
 
-def retry_queues(store: StoreReader, count_max: int | None = None) -> list[RetryQueue]:
+def retry_queues(store: _Store, count_max: int | None = None) -> list[RetryQueue]:
     """Return a summary for each command that has waiting retries, of which it reads at most `count_max`."""
     by_command = defaultdict(set)  # a scan can repeat a member
     for retry in islice(waiting_retries(store), count_max):
@@ -78,7 +85,7 @@ def retry_queues(store: StoreReader, count_max: int | None = None) -> list[Retry
     return found
 
 
-def _members(store: StoreReader) -> Iterator[tuple[bytes, float]]:
+def _members(store: _Store) -> Iterator[tuple[bytes, float]]:
     cursor = None
     with suppress(ResponseError):  # the key is not a sorted set; the gateway logs that
         while cursor != 0:

@@ -6,7 +6,7 @@ The gateway need not be running. Any value read may be corrupt.
 import time
 from collections.abc import Coroutine, Iterator, Sequence
 from dataclasses import asdict, dataclass, field, replace
-from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from redis import Redis
 from redis.exceptions import ResponseError
@@ -16,6 +16,7 @@ from rmb_peer.durable.backlog import Backlog, WaitingMessage, find_message, read
 from rmb_peer.inspection.dead_stream import NO_TARGET, DeadStream
 from rmb_peer.inspection.durable_messages import failure_text, reason_text, site_text
 from rmb_peer.inspection.persistence import read_persistence
+from rmb_peer.inspection.queue_summary import Queue as Queue
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.ids import request_uid
 from rmb_peer.protocol.lifetime import LIFETIME_S_DEFAULT
@@ -129,33 +130,6 @@ class LeasedRequest:
     worker: str
     alive: bool
     since_s: float | None
-
-
-@dataclass(frozen=True, slots=True)
-class Queue:
-    """The depth and age of one Redis list, stream or sorted set.
-
-    Attributes:
-        name: the Redis key.
-        what: its role: "service", "answers", "outbox" and so on.
-        entries: the number of entries.
-        oldest_s: the age of the oldest entry, if known.
-        left_s: the time until the earliest known deadline.
-        used_ratio: the largest known share of an entry's lifetime that has passed.
-    """
-
-    name: str
-    what: str
-    entries: int
-    oldest_s: float | None = None
-    left_s: float | None = field(default=None, kw_only=True)
-    used_ratio: float | None = field(default=None, kw_only=True)
-
-    def with_lifetimes(self, lifetimes: Sequence[tuple[float, float]], now_s: float) -> Self:
-        """Return a copy with `left_s` and `used_ratio`, given the Unix times at which entries began and expire."""
-        left = (max(0, round(end_s - now_s)) for _, end_s in lifetimes)
-        used = (round((now_s - began_s) / max(1, end_s - began_s), 3) for began_s, end_s in lifetimes)
-        return replace(self, left_s=min(left, default=None), used_ratio=max(used, default=None))
 
 
 @dataclass(frozen=True, slots=True)
