@@ -56,6 +56,7 @@ STEPS = {
         ("rmb-peer app add", "rmb-peer app add shop --data home/a", "", "a/valkey.log"),
         ("rmb-peer backup", "rmb-peer backup own/b --data home/a", "", "a/valkey.log"),
         ("rmb-peer restore", "rmb-peer restore own/b --data home/b", "", "b/valkey.log"),
+        ("rmb-peer repair", "rmb-peer repair home/a", "", "a/lock"),
     ],
     "relay": [
         (
