@@ -173,6 +173,7 @@ async def test_what_a_removed_holder_may_have_fails_and_the_rest_waits_for_the_n
     old, shop = await network.site("hq"), await network.site("shop", follow_names=True)
     await old.stop()
     await send(shop, "hq", "1")
+    await until(lambda: shop.redis.hget(f"{keys.STATE_PREFIX}{old.id}", "error"))  # the name is resolved
     await mark_as_sent(shop, old.id)
     await send(shop, "hq", "2")
     await run(network, "remove", "hq")

@@ -102,8 +102,9 @@ async def test_parts_wait_for_the_caller_even_if_a_relay_takes_them_at_once(stor
     assert len(first.parts.parts) == 1
 
 
-@pytest.mark.parametrize(("other_twin", "other_stored", "parts"), [(7, 0, 2), (7, 1, 4), (8, 0, 4)])
+@pytest.mark.parametrize(("other_twin", "other_stored", "parts"), [(7, 0, [2]), (7, 1, range(4, 9)), (8, 0, [4])])
 async def test_only_busy_streams_to_one_twin_share_a_first_window(store_of_worker, other_twin, other_stored, parts):
+    """The window holds four parts. An acknowledgement can also widen it."""
     caller, other, frames = Address(7), Address(other_twin), asyncio.Queue()
     wire = SimpleNamespace(
         counts=Counter(), gate=lone_gate(), send=lambda _to, uid, data, _done: frames.put_nowait((uid, data))
@@ -116,7 +117,7 @@ async def test_only_busy_streams_to_one_twin_share_a_first_window(store_of_worke
         store = StreamStore(StoreAddress.of(redis))
         async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as tasks:
             side = ServiceSide(wire, store, outbox, tasks, Journal())
-            side.add("1-0", OutgoingResponse("other", b"x", other, None, 0, None, more=True))
+            side.add("1-0", OutgoingResponse("other", bytes(3 * 2**13), other, None, 0, None, more=True))
             await frames.get()
             if other_stored:
                 side.on_ack(other, "other", StreamAck(stored=other_stored, timeout_s=600))
@@ -125,7 +126,8 @@ async def test_only_busy_streams_to_one_twin_share_a_first_window(store_of_worke
                 side.add(f"2-{number}", OutgoingResponse("uid", bytes(2**13), caller, None, 0, None, more=True))
             while (sent := await frames.get())[0] != "uid":
                 pass
+            burst = [sent, *(frames.get_nowait() for _ in range(frames.qsize()))]
             side.on_ack(caller, "uid", StreamAck(closed=True))
             side.on_ack(other, "other", StreamAck(closed=True))
         await store.close()
-    assert len(StreamFrame.FromString(sent[1]).parts.parts) == parts
+    assert sum(len(StreamFrame.FromString(data).parts.parts) for uid, data in burst if uid == "uid") in parts
