@@ -86,7 +86,7 @@ def test_what_we_write_has_all_keys_in_order(name: str) -> None:
     }
     optional |= {"payload_differs", "warning", "attempt", "retry_at", "last_error"}
     optional |= {"stream", "credit", "part", "more"}
-    optional |= {"json_omitted", "expected", "received", "explanation"}
+    optional |= {"json_omitted", "expected", "received", "explanation", "not_run"}
     assert schema["required"] == [key for key in schema["properties"] if key not in optional]
     for shown in schema["examples"]:
         assert [key for key in shown if key not in optional] == schema["required"]
