@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import os
+import shutil
 import sys
 from pathlib import Path
 
@@ -25,7 +26,15 @@ DISK_MIB = 32
 async def checked(server, client) -> DiskState:
     """Run the server's check of its disk, and any compaction that it starts."""
 
+    async def is_at_rest():
+        """After a compaction, a thread of the server frees the old files."""
+        info = await client.info("persistence")
+        reserve_bytes = server._reserve.room_bytes() - (disk := shutil.disk_usage(server.folder)).free
+        unfreed_bytes = disk.used - reserve_bytes - info["aof_current_size"]
+        return not (info["aof_rewrite_in_progress"] or info["aof_buffer_length"]) and unfreed_bytes < 2**17
+
     async def has_settled():
+        await until(is_at_rest)
         await server.disk.check()
         return server.disk._compacted is None
 
