@@ -213,6 +213,16 @@ async def slow_calls_delay_no_other(client, site):
     assert len(site.line.sent) <= 2, f"the client used {len(site.line.sent)} connections"
 
 
+async def closed_client_does_not_reconnect(site):
+    """The client is closed while it reads its reply list."""
+    await site.kill_worker()
+    site.line.repair()
+    site.line.silent_at = b"\r\nread\r\n"
+    terminal = await site.start(f"{EXPORTS['java'].replace('Exports', 'Closing')} {site.name}")
+    assert await terminal.end() == 0, str(terminal)
+    assert len(site.line.sent) == 2, f"the client used {len(site.line.sent)} connections"
+
+
 async def result_that_is_not_json(site):
     await site.send("bad")
     await site.expect("bad", result=500)
@@ -324,7 +334,7 @@ CONCURRENT = ("node", "go", "java")
 OWN_CHECKS = {
     "node": (slow_upload, node_client_asks_the_sentinels, node_client_parses_json_of_any_content_type),
     "go": (slow_upload,),
-    "java": (stalled_upload, slow_upload, record_as_result),
+    "java": (stalled_upload, slow_upload, record_as_result, closed_client_does_not_reconnect),
 }
 
 

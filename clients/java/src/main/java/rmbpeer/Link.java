@@ -15,6 +15,7 @@ import redis.clients.jedis.util.IOUtils;
 final class Link implements AutoCloseable {
   private final Connector connector;
   private volatile Connection connection;
+  private volatile boolean isClosed;
 
   Link(Connector connector) {
     this.connector = connector;
@@ -24,6 +25,9 @@ final class Link implements AutoCloseable {
   Object once(Command command, Object... arguments) {
     Connection current = connection;
     if (current == null) {
+      if (isClosed) {
+        throw new JedisConnectionException("the connection is closed");
+      }
       current = connector.connect();
       connection = current;
     }
@@ -33,7 +37,7 @@ final class Link implements AutoCloseable {
       return current.getOne();
     } catch (JedisException error) {
       if (!(error instanceof JedisNoScriptException || hasCode(error, "OOM"))) {
-        close(); // the primary may have changed
+        disconnect(); // the primary may have changed
       }
       throw error;
     }
@@ -52,9 +56,15 @@ final class Link implements AutoCloseable {
     }
   }
 
-  /** Drops the connection. Another thread may call this to end a blocking command. */
+  /** Ends the link for good. Another thread may call this to end a blocking command. */
   @Override
   public void close() {
+    isClosed = true;
+    disconnect();
+  }
+
+  /** Drops the connection. The next command opens a new one. */
+  void disconnect() {
     Connection current = connection;
     connection = null;
     IOUtils.closeQuietly(current);

@@ -146,7 +146,7 @@ final class Sender {
   private void awaitReplicas() {
     long count = replicas == 0 ? 0 : (Long) link.once(Command.WAIT, replicas, REPLICAS_WAIT_MS);
     if (count < replicas) {
-      link.close(); // the replicas may follow a new primary
+      link.disconnect(); // the replicas may follow a new primary
       throw new JedisException("only " + count + " of " + replicas + " replicas have it");
     }
   }
