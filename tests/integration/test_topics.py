@@ -124,6 +124,7 @@ async def test_who_does_not_read(net: Network) -> None:
     await publish(a, "slow", "d")
     message = await b.pop(LIST)
     assert (payload(message), message["missed"]) == (b"d", None)
+    assert await heard(a, 1) == [(a.twin, 5, "d")]
 
 
 async def test_the_end_of_a_subscription(net: Network) -> None:

@@ -19,7 +19,7 @@ from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.queues import keys
 from tests.support.gateways import request_json, response_json
 from tests.support.ports import server_port
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S, until
 
 LOG_LINES_KEPT = 50
 
@@ -246,6 +246,12 @@ class Site:
             service.cancel()
         await asyncio.gather(*services, return_exceptions=True)
 
+    async def unsubscribe_all(self) -> None:
+        """End every topic subscription, so that no message in transit reaches a list afterwards."""
+        for name, topic in map(json.loads, await self.redis.hkeys(keys.TOPIC_SUBSCRIBERS)):
+            await self.redis.lpush(keys.SUBSCRIPTIONS, json.dumps({"ver": 1, "top": topic, "ret": name, "exp": 0}))
+        await until(lambda: self.redis.hlen(keys.TOPIC_SUBSCRIBERS), equals=0)
+
     async def close(self) -> None:
         await self.stop_serving()
         await self.redis.aclose()
@@ -267,6 +273,7 @@ class Network:
             if not place.gateway.runs:
                 await place.gateway.start()
                 await place.gateway.connected()
+            await place.unsubscribe_all()
         for place in self.sites:
             lists = [name async for name in place.redis.scan_iter(_type="list", count=1000)]
             waiting = [name async for name in place.redis.scan_iter(keys.BACKLOG_PREFIX + "*", count=1000)]
