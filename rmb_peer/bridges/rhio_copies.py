@@ -8,7 +8,8 @@ from contextlib import aclosing
 from rmb_peer.bridges.core.headers import Headers, value_of
 from rmb_peer.bridges.core.records import ORIGIN, PUBLIC_KEY, Record
 from rmb_peer.bridges.nats.stream import StreamFacts
-from rmb_peer.bridges.nats.target import StreamPosition, Target
+from rmb_peer.bridges.nats.target import Target
+from rmb_peer.bridges.nats.target_reader import StreamPosition
 
 
 class RhioCopies:

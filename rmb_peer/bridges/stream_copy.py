@@ -22,7 +22,8 @@ from rmb_peer.bridges.earlier_filters import Sample
 from rmb_peer.bridges.nats.late_messages import LateMessages
 from rmb_peer.bridges.nats.stamps import stamp_at
 from rmb_peer.bridges.nats.stream import StreamFacts, dated_facts, nanoseconds, removed_after, streams_with
-from rmb_peer.bridges.nats.target import NotStored, Placement, StreamPosition, Target
+from rmb_peer.bridges.nats.target import NotStored, Placement, Target
+from rmb_peer.bridges.nats.target_reader import StreamPosition
 from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.restarts import short
 from rmb_peer.bridges.rhio_copies import RhioCopies

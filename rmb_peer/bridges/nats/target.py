@@ -14,7 +14,6 @@ each rejected message twice, and a program that copies the stored header gets it
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable, Sequence
-from contextlib import aclosing
 from dataclasses import dataclass, field
 from itertools import count
 from typing import Any, NamedTuple
@@ -24,15 +23,13 @@ import orjson
 from rmb_peer.bridges.core.headers import BLOCK_BYTES_MAX, Headers
 from rmb_peer.bridges.core.limits import Limits
 from rmb_peer.bridges.core.positions import WINDOW
-from rmb_peer.bridges.core.records import Record, block_at_target, from_stored, is_unchanged
-from rmb_peer.bridges.core.signatures import Verifier
+from rmb_peer.bridges.core.records import Record, block_at_target
 from rmb_peer.bridges.core.stores import control_headers, ignored_header, is_kv_stream, is_object_info, keeps_subjects
 from rmb_peer.bridges.core.subjects import matches
 from rmb_peer.bridges.nats.connection import ANSWER_S_MAX, NO_STREAM, JetStreamRefused, NatsConnection, Raw
-from rmb_peer.bridges.nats.cursor import StreamMessage
-from rmb_peer.bridges.nats.peeker import reader
 from rmb_peer.bridges.nats.stores import free_replaced
-from rmb_peer.bridges.nats.stream import nanoseconds, stream_facts, streams_with
+from rmb_peer.bridges.nats.stream import nanoseconds, streams_with
+from rmb_peer.bridges.nats.target_reader import StreamPosition, TargetReader
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.nats_causes import NatsCause, nats_cause
@@ -86,13 +83,6 @@ class NotStored(Exception):
     def lacks_room(self) -> bool:
         """Whether the stream, its account or its server has reached a limit on stored bytes."""
         return nats_cause(self) in (NatsCause.STREAM_FULL, NatsCause.STORAGE_FULL)
-
-
-class StreamPosition(NamedTuple):
-    """The target stream and sequence at which a replicated message is stored."""
-
-    stream: str
-    sequence: int
 
 
 class Placement(NamedTuple):
@@ -176,7 +166,7 @@ class _Batch:
         return range(sent, next((at + 1 for at in range(sent, limit) if self.messages[at].may_fail), limit))
 
 
-class Target:
+class Target(TargetReader):
     """Writer of replicated messages to the local JetStream. Several calls of `store` may run concurrently."""
 
     def __init__(self, connection: NatsConnection) -> None:
@@ -458,51 +448,6 @@ class Target:
         except TimeoutError:
             return False
         return True
-
-    async def stored_since(
-        self,
-        place: StreamPosition,
-        author: bytes,
-        stream: str,
-        is_ignored: Callable[[str, str], bool] = lambda subject, stored_as: False,
-    ) -> AsyncGenerator[Record, None]:
-        """Yield the messages that were copied from `author`'s remote `stream` and are stored locally after `place`.
-
-        `place` names a local NATS stream and a sequence number in that stream. `is_ignored` gets each message's
-        original and local subject.
-
-        This finds messages that were stored just before a crash, or whose acknowledgement was lost.
-
-        Raises:
-            NatsUnavailable: the server is unreachable.
-            StreamGone: the target stream no longer exists.
-        """
-        verifier = Verifier(author)
-        async with aclosing(self.messages_since(place)) as messages:
-            async for message in messages:
-                found = from_stored(message.subject, message.headers, message.payload)
-                if found is None or (found[0].author, found[0].stream) != (author, stream):
-                    continue
-                if is_ignored(found[0].subject, message.subject):
-                    continue
-                if is_unchanged(*found, verifier):  # a program may have copied the headers
-                    yield found[0]
-
-    async def messages_since(self, place: StreamPosition) -> AsyncGenerator[StreamMessage, None]:
-        """Yield all that a local stream holds after `place`. Raise the errors of `stored_since`."""
-        facts = await stream_facts(self.connection, place.stream)
-        if facts.last <= place.sequence:
-            return
-        cursor = reader(self.connection, facts, (), place.sequence)
-        try:
-            await cursor.open()
-            while messages := await cursor.read(1024 * 1024, 0):
-                for message in messages:
-                    yield message
-                if cursor.position >= facts.last:
-                    break
-        finally:
-            await cursor.close()
 
 
 def _result(reply: Raw, message: _Message) -> StreamPosition | NotStored | None:
