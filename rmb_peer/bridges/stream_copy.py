@@ -129,6 +129,7 @@ class StreamCopy:
                     elif not progress.is_used and len(targets) == 1:
                         self._begin_at_oldest(record, facts)
                     progress.found(record)
+                    progress.written.setdefault(facts.name, facts.last)
             progress.wrote([(facts.name, facts.last)])
             progress.created[facts.name] = facts.incarnation_ns
         for facts, last_write in targets.items():
@@ -148,7 +149,7 @@ class StreamCopy:
     async def _pass_removed_end(self, target: StreamFacts, last_write_ns: int) -> None:
         """Leave out the last copies that a restored target had received and removed, which no search can find."""
         run = self.progress.run
-        is_unwritten = 0 < last_write_ns < run.newest_ns  # or others may have used these sequences since the restore
+        is_unwritten = last_write_ns < run.newest_ns  # or others may have used these sequences since the restore
         if target.last < run.first or not is_unwritten or target.retention != "limits":
             self.progress.run = Run()
             return
@@ -312,8 +313,6 @@ class StreamCopy:
         written = progress.written.get(name)
         if not written or (stamp := await stamp_at(self._target.connection, name, written)) is None:
             return bool(written) and await self._writers.was_told(name, progress)
-        if progress.created.get(name, facts.incarnation_ns) < facts.incarnation_ns <= stamp.stored_ns:
-            return True
         return progress.written_ns.setdefault(name, stamp.published_ns) != stamp.published_ns
 
     async def save(self) -> None:
