@@ -48,6 +48,7 @@ class Lane:
         self._is_due = is_due
         self._slots = asyncio.Semaphore(under_way)
         self.news = asyncio.Event()
+        notes.index_sizes(sizes[0], sizes[-1])
 
     async def run(self) -> None:
         """Fetch or delete the pending S3 objects in this scheduler's size range, until cancelled.

@@ -85,10 +85,7 @@ CREATE TRIGGER changed AFTER UPDATE OF state, size, root ON objects BEGIN
 """
 MIGRATIONS = (_VERSION_1, _VERSION_2)
 
-_WANTED_ROWS = (
-    "SELECT id, key, number, size, root, headers, signature, held_root, held_etag, upload FROM objects"
-    " WHERE subscription = ?"
-)
+_WANTED_ROWS = "SELECT id, key, number, size, root, headers, signature, held_root, held_etag, upload FROM objects"
 
 _UNCONFIRMED = 0
 """Marks an object upload or deletion that was reported by a mirror (another subscriber), but not yet by the publisher.
@@ -190,6 +187,7 @@ class SubscribedBucket:
         self._bucket = wanted.remote
         self._deletes = wanted.deletes
         self._deleted_state = WANTED if wanted.delete_limit is None else PENDING
+        self._size_indexes: dict[tuple[int, int], str] = {}
         name = author.hex() + name_after_author(wanted)
         with database.change() as rows:
             rows.execute("INSERT OR IGNORE INTO subscriptions (name) VALUES (?)", (name,))
@@ -199,6 +197,10 @@ class SubscribedBucket:
             rows.execute("CREATE TABLE IF NOT EXISTS runs (subscription INTEGER PRIMARY KEY, run INTEGER)")
             rows.execute(f"CREATE INDEX IF NOT EXISTS outdated ON objects (subscription) WHERE {_IS_OUTDATED}")
             rows.execute(f"CREATE INDEX IF NOT EXISTS kept ON objects (subscription) WHERE {IS_KEPT}")
+            rows.execute(
+                "CREATE INDEX IF NOT EXISTS wanted_by_root ON objects (subscription, root, number)"
+                f" WHERE state = {WANTED}"
+            )
             stored = rows.execute("SELECT run FROM runs WHERE subscription = ?", (self.id,)).fetchone()
             self.run: int = stored[0] if stored else 0
             self.repairs, self.repair_origin = repair_of(rows, name_after_author(wanted), wanted.repair)
@@ -330,14 +332,24 @@ class SubscribedBucket:
                 (self.id, after, count),
             ).fetchall()
 
+    def index_sizes(self, size_min: int, size_max: int) -> None:
+        """Create an index with which `wanted` finds objects of these sizes without scanning the others."""
+        name = f"wanted_{size_min}_{size_max}"
+        with self._database.change() as rows:
+            rows.execute(
+                f"CREATE INDEX IF NOT EXISTS {name} ON objects (subscription, number)"
+                f" WHERE {_is_wanted(size_min, size_max)}"
+            )
+        self._size_indexes[size_min, size_max] = f"INDEXED BY {name}"
+
     def wanted(self, after: int, count: int, size_min: int, size_max: int) -> list[PendingObject]:
         """Return up to `count` objects still to be fetched or deleted, in the order of the author's changes.
 
         Only those with a change number above `after` and a size from `size_min` to `size_max` bytes are included.
         """
         return self._select(
-            "state = ? AND number > ? AND size BETWEEN ? AND ? ORDER BY number LIMIT ?",
-            WANTED, after, size_min, size_max, count,
+            f"{_is_wanted(size_min, size_max)} AND number > ? ORDER BY number LIMIT ?", after, count,
+            index=self._size_indexes.get((size_min, size_max), ""),
         )  # fmt: skip
 
     def renamed(self, batch: Sequence[PendingObject], stuck: Sequence[int]) -> set[int]:
@@ -346,16 +358,16 @@ class SubscribedBucket:
         The rows `stuck` do not count: they may need the space or the name that the deletion frees.
         """
         deleted = [one for one in batch if one.root == GONE]
-        if not deleted:
-            return set()
-        held = json.dumps([one.held_root.hex() for one in deleted if one.held_root])
-        needing = self._select(
-            "state = ? AND number < ? AND size > 0 AND +id NOT IN (SELECT value FROM json_each(?))"
-            " AND lower(hex(root)) IN (SELECT value FROM json_each(?))",
-            WANTED, deleted[-1].number, json.dumps(stuck), held,
-        )  # fmt: skip
-        roots = {one.root for one in needing}
-        return {one.id for one in deleted if one.held_root in roots}
+        query = (
+            "SELECT 1 FROM objects INDEXED BY wanted_by_root WHERE subscription = ? AND root = ? AND number < ?"  # noqa: S608
+            f" AND state = {WANTED} AND size > 0 AND id NOT IN (SELECT value FROM json_each(?)) LIMIT 1"
+        )
+        with self._database.look() as rows:
+            return {
+                one.id
+                for one in deleted
+                if rows.execute(query, (self.id, one.held_root, deleted[-1].number, json.dumps(stuck))).fetchone()
+            }
 
     def outstanding(self, after_key: str) -> list[PendingObject]:
         """Return up to 100 objects after `after_key` that are still to be fetched or deleted, in key order.
@@ -374,7 +386,7 @@ class SubscribedBucket:
         with self._database.change() as rows:
             return bool(rows.execute(query, (WANTED if rewrite else HELD, one.id, one.number, HELD)).rowcount)
 
-    def _select(self, condition: str, *values: int | str) -> list[PendingObject]:
+    def _select(self, condition: str, *values: int | str, index: str = "") -> list[PendingObject]:
         with self._database.look() as rows:
             return [
                 PendingObject(
@@ -382,7 +394,7 @@ class SubscribedBucket:
                     signature, held_root, held_etag, upload,
                 )
                 for id_, key, number, size, root, headers, signature, held_root, held_etag, upload in rows.execute(
-                    f"{_WANTED_ROWS} AND {condition}",
+                    f"{_WANTED_ROWS} {index} WHERE subscription = ? AND {condition}",
                     (self.id, *values),
                 )
             ]  # fmt: skip
@@ -596,6 +608,11 @@ class SubscribedBucket:
                 )
             }
         return Totals(*found[WANTED], *found[HELD], found[LEFT][0])
+
+
+def _is_wanted(size_min: int, size_max: int) -> str:
+    """Return the SQL condition for queued objects of these sizes. A partial index needs literal values."""
+    return f"state = {WANTED} AND size BETWEEN {size_min} AND {size_max}"
 
 
 def name_after_author(wanted: BucketSubscription) -> str:
