@@ -9,6 +9,9 @@ from contextlib import contextmanager, suppress
 LISTING_SHARE = 4
 """Minimum pause after a bucket listing, as a multiple of its duration; limits the S3 load for large buckets."""
 
+PAGE_S_MAX = 1.0
+"""Maximum seconds that one page adds to that duration, so that a stalled server does not prolong the pause."""
+
 REQUESTED_PAUSE_S = 2.0
 """Minimum seconds between the end of a scan of a bucket's keys and a further scan that a subscriber has requested."""
 
@@ -80,7 +83,7 @@ class Listings:
             with stall_alarm(self.fail):
                 yield
         finally:
-            self._took_s += time.monotonic() - start_s
+            self._took_s += min(time.monotonic() - start_s, PAGE_S_MAX)
         self._pages += 1
         if self._pages > self._failed_page:
             self.error = ""
@@ -126,7 +129,7 @@ class Listings:
     async def pause(self) -> None:
         """Wait until the next scan of the bucket's keys is due, or a subscriber requests a scan.
 
-        Even with such requests, the pause is at least as long as the last scan took.
+        Even with such requests, the pause is at least as long as the last scan took, up to `PAGE_S_MAX` per page.
         """
         usual_s = max(self._poll_s, LISTING_SHARE * self._took_s)
         with suppress(TimeoutError):

@@ -5,6 +5,7 @@ import random
 import threading
 from contextlib import closing
 from email.utils import formatdate
+from types import SimpleNamespace
 
 import pytest
 import pytest_asyncio
@@ -320,6 +321,16 @@ async def test_requests_cannot_shorten_the_pause_below_its_minimum(monkeypatch):
     schedule.request(0)
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(schedule.pause(), 0.05)
+
+
+async def test_a_stalled_page_does_not_prolong_the_pause(monkeypatch):
+    clock = SimpleNamespace(monotonic=lambda: 0)
+    monkeypatch.setattr(listings, "time", clock)
+    monkeypatch.setattr(listings, "PAGE_S_MAX", 0.001)
+    schedule = listings.Listings(0, print)
+    with schedule.page():
+        clock.monotonic = lambda: 3600
+    await until(asyncio.create_task(schedule.pause()).done)
 
 
 async def test_a_stalled_listing_is_an_error_until_it_gets_further(monkeypatch):
