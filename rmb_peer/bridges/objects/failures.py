@@ -2,11 +2,12 @@
 
 import logging
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable
 from typing import NamedTuple
 
-from rmb_peer.bridges.core.parts import part_bytes
+from rmb_peer.bridges.core.parts import SMALL_BYTES, part_bytes
+from rmb_peer.bridges.core.refusals import Refusals
 from rmb_peer.bridges.objects.ownership import KeyInUse
 from rmb_peer.bridges.objects.subscriber_db import PendingObject
 from rmb_peer.bridges.restarts import short
@@ -70,6 +71,7 @@ class Failures:
         self.feed = STARTING
         self.sidecar = ""
         self._retries: dict[int, _Retry] = {}
+        self._refusals: defaultdict[int, Refusals] = defaultdict(Refusals)
         self._progress: Hashable = None
         self._moved_s = time.monotonic()
 
@@ -87,15 +89,34 @@ class Failures:
         if isinstance(error, KeyInUse):  # the next attempt skips the object
             return
         delay_s = RETRY_S_FIRST + RETRY_S_PER_MIB * min(one.size, part_bytes(one.size)) / 2**20
-        if (last := self._retries.get(one.id)) and last.number == one.number:
+        last = self._last_retry(one)
+        if one.size:
+            self._refusals[_lane_of(one.size)].add(time.monotonic(), delay_s, is_repeat=last is not None)
+        if last:
             delay_s = 2 * last.delay_s
         delay_s = min(delay_s, RETRY_S_MAX)
         self._retries[one.id] = _Retry(one.number, delay_s, time.monotonic() + delay_s)
 
+    def stored(self, objects: Iterable[PendingObject]) -> None:
+        """End the pause of the lanes whose `objects` the local bucket has accepted."""
+        for lane in {_lane_of(one.size) for one in objects if one.size}:
+            self._refusals.pop(lane, None)
+
+    def is_paused(self, size: int) -> bool:
+        """Return whether the lane for objects of `size` bytes may fetch only probes."""
+        return self._refusals[_lane_of(size)].is_paused
+
     def is_due(self, one: PendingObject) -> bool:
-        """Return whether `one` may be tried now. A new change of a postponed object does not wait."""
+        """Return whether `one` may be tried now. A new change of a postponed object waits only for a paused lane."""
+        now_s = time.monotonic()
+        last = self._last_retry(one)
+        if last and last.due_s > now_s:
+            return False
+        return not one.size or self._refusals[_lane_of(one.size)].allows(now_s, is_repeat=last is not None)
+
+    def _last_retry(self, one: PendingObject) -> _Retry | None:
         last = self._retries.get(one.id)
-        return last is None or last.number != one.number or last.due_s <= time.monotonic()
+        return last if last and last.number == one.number else None
 
     def superseded(self, *objects: PendingObject) -> None:
         """Record that newer versions have cut the download of these objects short."""
@@ -154,3 +175,8 @@ class Failures:
         self._counts["failed"] += 1
         if is_new:
             event(_LOG, logging.WARNING, "cannot replicate objects", bucket=self._bucket, reason=why)
+
+
+def _lane_of(size: int) -> int:
+    """Return the index of the lane for `size` bytes. A bucket that rejects large objects may accept small ones."""
+    return (size > SMALL_BYTES) + (size > part_bytes(0))

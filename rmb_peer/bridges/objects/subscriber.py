@@ -161,7 +161,7 @@ class BucketFollower:
         self._has_asked = asyncio.Event()
         medium = SMALL_BYTES + 1
         large = part_bytes(0) + 1
-        lane = partial(Lane, notes, busy=self._busy, is_due=self.failures.is_due)
+        lane = partial(Lane, notes, busy=self._busy, is_due=self.failures.is_due, is_paused=self.failures.is_paused)
         self._lanes = (
             lane(range(medium), self._small, batch=BATCH, under_way=BATCHES_UNDER_WAY),
             lane(range(medium, large), self._large, batch=1, under_way=MEDIUM_UNDER_WAY),
@@ -451,7 +451,7 @@ class BucketFollower:
                 *(self._store_small(*one, *tree, twin) for one, tree in zip(got, trees, strict=True))
             )
             await self._mark_stored([made for made in stored if made is not None], "fetched")
-            to_ask = to_ask[len(got) :]
+            to_ask = list(filter(self.failures.is_due, to_ask[len(got) :]))
 
     async def _store_small(
         self, one: PendingObject, content: bytes, root: bytes, outboard: bytes, twin: int
@@ -665,6 +665,8 @@ class BucketFollower:
         self.sidecars.wake()
         self.failures.forget(rows := [one.id for one, _ in objects])
         self.comparison.just_stored(rows)
+        if how in ("fetched", "copied"):
+            self.failures.stored(one for one, _ in objects)
 
 
 def _trees(contents: Sequence[bytes]) -> list[tuple[bytes, bytes]]:

@@ -352,6 +352,15 @@ class SubscribedBucket:
             index=self._size_indexes.get((size_min, size_max), ""),
         )  # fmt: skip
 
+    def queue_ends(self, size_min: int, size_max: int) -> tuple[int, int]:
+        """Return the first and the last change number that `wanted` has for these indexed sizes; zeros if none."""
+        index = self._size_indexes[size_min, size_max]
+        queue = f"FROM objects {index} WHERE subscription = :id AND {_is_wanted(size_min, size_max)}"
+        query = f"SELECT (SELECT min(number) {queue}), (SELECT max(number) {queue})"
+        with self._database.look() as rows:
+            first, last = rows.execute(query, {"id": self.id}).fetchone()
+        return first or 0, last or 0
+
     def renamed(self, batch: Sequence[PendingObject], stuck: Sequence[int]) -> set[int]:
         """Return the row ids of the deletions in `batch` whose content an earlier pending change can copy.
 

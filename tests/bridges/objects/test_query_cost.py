@@ -47,12 +47,14 @@ def test_a_subscriber_scans_no_table(tmp_path, state):
         (one,) = notes.wanted(0, 1, 0, 10)
         with database.change() as rows:
             rows.execute("UPDATE objects SET state = ?", (state,))
-        for sizes in (range(10), range(11, 20)):
+        for sizes in (range(10), range(10, 11), range(11, 20)):
             Lane(notes, sizes, None, set(), batch=1, under_way=1)
         calls = [
             (notes.wanted, 0, 1, 0, 9),
             (notes.wanted, 0, 1, 11, 19),
             (notes.wanted, 0, 1, 0, 2**62),
+            (notes.wanted, 0, 1, 0, 0),
+            (notes.queue_ends, 10, 10),
             (notes.renamed, [replace(one, root=GONE, number=ROWS, held_root=root(ROWS))], []),
             (lambda: notes.note([change(ROWS)], ROWS, is_all=True),),
             (notes.note_handed_on, [change(ROWS + 1)]),

@@ -9,8 +9,10 @@ from blake3 import blake3
 
 from rmb_peer.bridges.core import parts
 from rmb_peer.bridges.core.object_requests import BytesQuestion, Piece, read_bytes_answer
+from rmb_peer.bridges.core.refusals import REFUSALS_MAX
 from rmb_peer.bridges.objects import failures
 from rmb_peer.bridges.objects import publisher as publisher_module
+from rmb_peer.bridges.objects.subscriber import MEDIUM_UNDER_WAY
 from rmb_peer.bridges.s3.headers import TAGS, WriteOptions
 from tests.bridges.objects import test_verifying
 from tests.bridges.objects.test_verifying import OBJECTS, problems
@@ -131,6 +133,52 @@ async def test_other_changes_do_not_repeat_the_download_of_a_refused_object(pair
         refused.clear()
         await a.store.put("out", "new", b"a new version need not wait")
         await until(lambda: follower.is_complete)
+
+
+async def reject_backlog(pair, count, size):
+    """Put objects below `bad/` into the source, and make the target reject them. Return the list of its rejections."""
+    a, b = pair
+    rejected = []
+
+    def rule(request):
+        if request.method == "PUT" and "/into/bad/" in request.url:
+            rejected.append(request.url)
+            return rejection(403, "AccessDenied")
+        return None
+
+    intercept(b.store, rule)
+    for number in range(count):
+        await a.store.put("out", f"bad/{number}", random.Random(number).randbytes(size))
+    return rejected
+
+
+async def test_a_refusing_target_pauses_downloads_but_no_other_work(pair, monkeypatch):
+    monkeypatch.setattr(failures, "RETRY_S_FIRST", NEVER_S)
+    a, b = pair
+    async with a.publishing("out"), b.following(a, "out", "into") as follower:
+        await until(lambda: follower.is_complete)
+        rejected = await reject_backlog(pair, 20, parts.SMALL_BYTES + 1)
+        await until(lambda: len(rejected) >= REFUSALS_MAX and follower.notes.totals().wanted == 20)
+        await a.store.put("out", "small", b"another lane")
+        await until(lambda: follower.notes.totals().held > len(OBJECTS) and follower.large is None)
+        assert len(rejected) <= REFUSALS_MAX + MEDIUM_UNDER_WAY
+        await reject_backlog(pair, 20, SMALL)
+        await until(lambda: follower.failures.is_paused(SMALL))
+        await a.store.delete("out", "a")
+        await until(lambda: follower.counts["removed"])
+        assert "AccessDenied" in follower.last_error
+
+
+async def test_a_probe_gets_past_rejected_keys_and_ends_the_pause(pair, monkeypatch):
+    monkeypatch.setattr(failures, "RETRY_S_FIRST", 0.01)
+    a, b = pair
+    async with a.publishing("out"), b.following(a, "out", "into") as follower:
+        await until(lambda: follower.is_complete)
+        await reject_backlog(pair, 20, SMALL)
+        await until(lambda: follower.failures.is_paused(SMALL))
+        for number in range(10):
+            await a.store.put("out", f"good/{number}", b"good %d" % number)
+        await until(lambda: follower.notes.totals().held == len(OBJECTS) + 10)
 
 
 async def test_a_local_copy_does_not_inherit_tags(pair):
