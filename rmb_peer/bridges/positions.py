@@ -123,7 +123,8 @@ class FilePositions:
         make_directory(path.parent)
         self._path = path
         self._writing = threading.Lock()
-        self._written = False
+        self._changes = 0
+        self._written = 0
         self._all: dict[str, str] = {}
         if path.exists():
             try:
@@ -148,14 +149,18 @@ class FilePositions:
         await self.save_all({name: text})
 
     async def save_all(self, values: Mapping[str, str]) -> None:
-        """Save several values with one write."""
+        """Save several values with one write, which all saves that wait for the disk share."""
         self._all.update(values)
-        await asyncio.to_thread(self._write)  # a disk that is busy with objects can take seconds
+        self._changes += 1
+        await asyncio.to_thread(self._write, self._changes)  # a disk that is busy with objects can take seconds
 
-    def _write(self) -> None:
+    def _write(self, change: int) -> None:
         with self._writing:
+            if change <= self._written:
+                return
             if not self._written:  # not on opening: a process that only reads must not disturb one that writes
                 remove_unfinished(self._path.parent, self._path.name)
-                self._written = True
+            included = self._changes
             with replacing(self._path, 0o666) as new, new.open("w", encoding="utf-8") as file:
                 json.dump(self._all.copy(), file, indent=1, sort_keys=True)
+            self._written = included

@@ -1,5 +1,6 @@
 """Durability of the positions file."""
 
+import asyncio
 import os
 import stat
 
@@ -24,3 +25,19 @@ async def test_the_first_save_removes_the_temporary_file_of_a_killed_process(tmp
     assert unfinished.exists()
     await positions.save("a", "1")
     assert {path.name for path in tmp_path.iterdir()} == {FILE, f".{FILE}.swp"}
+
+
+async def test_saves_that_wait_for_the_disk_share_one_write(tmp_path, monkeypatch) -> None:
+    synced = []
+    monkeypatch.setattr(os, "fsync", synced.append)
+    positions = FilePositions(tmp_path / FILE)
+
+    async def save(name):
+        await positions.save(name, "1")
+        assert await FilePositions(tmp_path / FILE).load(name) == "1"
+
+    with positions._writing:
+        saving = asyncio.gather(*(save(str(number)) for number in range(20)))
+        await asyncio.sleep(0)
+    await saving
+    assert len(synced) == 2
