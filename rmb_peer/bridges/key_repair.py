@@ -62,12 +62,16 @@ class KeyRepair:
         # NATS can move the creation time of a bucket that keeps its messages.
         is_older = any(0 < revision.time_ns < position.incarnation_ns for revision in source.values())
         created_ns = 0 if is_older else position.incarnation_ns
+        max_age = (await connection.api(f"STREAM.INFO.{self.bucket}"))["config"].get("max_age")
         for key, difference in differences(source, copy, position.sequence, self.progress.floor_ns).items():
             if difference == "newer" or (
                 difference == "absent"
                 and ((copy[key].time_ns or 0) < created_ns or not await self._was_removed(key, copy[key], end, gap))
             ):
-                self.orphans[key] = copy[key].sequence
+                # A value arrives late, and so expires later than at the source.
+                expires = difference == "absent" and (max_age or copy[key].has_ttl)
+                if not expires or (copy[key].time_ns or 0) <= max(created_ns, self.progress.kept_ns):
+                    self.orphans[key] = copy[key].sequence
             elif difference == "changed here" or not await is_intact(connection, self.bucket, key, copy[key]):
                 self.differing.append(key)
             elif difference == "absent":
@@ -109,7 +113,9 @@ class KeyRepair:
         record = found[0]
         is_own = is_own and record.stream == self.stream and self._key_of(record.subject) == message.subject
         revision = record.sequence if value_of(record.headers, TTL) in (None, b"never") else 0
-        return Held(message.sequence, record.timestamp_ns if is_own else None, is_deleted, revision, record.subject)
+        time_ns = record.timestamp_ns if is_own else None
+        has_ttl = value_of(message.headers, TTL) is not None
+        return Held(message.sequence, time_ns, is_deleted, revision, record.subject, has_ttl)
 
     async def _list(self, copy: dict[str, Held]) -> tuple[dict[str, Revision], KeyPage, int]:
         """Return the latest revision of each key, the last page, and `gap` for `was_deleted`.

@@ -101,6 +101,26 @@ async def test_what_a_restore_undid_outlives_later_gaps_until_the_operator_decid
         await until(lambda: not checks.warning)
 
 
+@pytest.mark.parametrize("is_restored", [False, True])
+@pytest.mark.parametrize("setting", [{"max_age": 3600 * 10**9}, {"allow_msg_ttl": True}], ids=["bucket", "key"])
+async def test_a_key_that_will_expire_in_the_copy_is_reported_only_after_a_restore(buckets, setting, is_restored):
+    source, target = buckets
+    for side in buckets:
+        config = (await side.connection.api("STREAM.INFO.KV_b"))["config"]
+        await side.connection.api("STREAM.UPDATE.KV_b", config | setting)
+    back_up(source)
+    client = await source.connection.client()
+    await client.request("$KV.b.d", b"1", timeout=20, headers=None if "max_age" in setting else {"Nats-TTL": "1h"})
+    await copy_through(source, target, 4, KEYS, "KV_b")
+    if is_restored:
+        await restore(source)
+    else:  # like an expiry, this leaves no marker
+        await source.connection.api("STREAM.PURGE.KV_b", {} if "max_age" in setting else {"filter": "$KV.b.d"})
+    follower = await copy_through(source, target, 3 if is_restored else 4, KEYS, "KV_b")
+    assert "d" in await values(target)
+    assert bool(follower.key_checks["KV_b"].warning) == is_restored
+
+
 async def test_the_warning_stops_naming_a_key_that_the_source_has_again(buckets):
     source, target = buckets
     await source.connection.api("STREAM.PURGE.KV_b")

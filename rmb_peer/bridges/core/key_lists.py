@@ -47,6 +47,7 @@ class Held(NamedTuple):
         time_ns: its timestamp at the source; 0 for a repair's marker or rhio's object; `None` if another writer's.
         revision: its sequence at the source; 0 if it has none there, or can expire by its own TTL.
         subject: its subject at the source, if it has a revision.
+        has_ttl: the copy removes it by its own TTL.
     """
 
     sequence: int
@@ -54,6 +55,7 @@ class Held(NamedTuple):
     is_deleted: bool
     revision: int = 0
     subject: str = ""
+    has_ttl: bool = False
 
 
 def is_marker(headers: Headers) -> bool:
