@@ -31,6 +31,7 @@ def read_login(server: Fields, login: Fields, *, servers: str, user: str, file: 
         domain=server.text("domain", None),
         api_prefix=server.text("api-prefix", None),
         inbox_prefix=server.text("inbox-prefix", None),
+        handshake_first=server.switch("handshake-first", False),
     )
     try:
         made.check()

@@ -174,6 +174,14 @@ class Raw(NamedTuple):
     size_bytes: int = 0
 
 
+class Node(NamedTuple):
+    """A server that a cluster has announced, with the login of the URL in use, and the name on its certificate."""
+
+    url: str
+    tls_name: str | None
+    cluster: str
+
+
 class Denial(NamedTuple):
     """A NATS publish or subscription that the server rejected for lack of permission, with the subject concerned."""
 
@@ -261,7 +269,10 @@ class Client(SingleUseClient):
 
     Attributes:
         on_denied: callbacks for each permissions error; they must be quick and not raise.
+        expected_cluster: if set, the client logs in only to a node of the cluster with this name.
     """
+
+    expected_cluster: str | None = None
 
     def __init__(self) -> None:
         super().__init__()
@@ -269,6 +280,25 @@ class Client(SingleUseClient):
         self._handlers: dict[int, Callable[[Raw], None]] = {}
         self._releasing: TaskSet[asyncio.Task[None]] = TaskSet()
         self.on_denied: set[Callable[[Denial], None]] = set()
+
+    async def _process_info(self, info: dict[str, Any], initial_connection: bool = False) -> None:
+        if self.expected_cluster not in (None, self._server_info.get("cluster", "")):
+            raise nats.errors.Error("the server belongs to another cluster")
+        await super()._process_info(info, initial_connection)
+
+    def announced_nodes(self) -> list[Node]:
+        """Return the further nodes that the server has announced. This also works after the connection is lost."""
+        assert self._current_server is not None
+        login, at, _ = self._current_server.uri.netloc.rpartition("@")
+        return [
+            Node(
+                f"{server.uri.scheme}://{login}{at}{server.uri.netloc}",
+                server.tls_name and self.options.get("tls_hostname", server.tls_name),
+                self._server_info.get("cluster", ""),
+            )
+            for server in self._server_pool
+            if server.discovered
+        ]
 
     async def take(self, subject: str, taker: Callable[[Raw], None]) -> Subscription:
         """Subscribe to `subject` and call `taker` with each raw message. `taker` must be quick and not raise."""

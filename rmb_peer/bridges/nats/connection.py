@@ -5,7 +5,8 @@ import json
 import logging
 import random
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from itertools import cycle
 from typing import Any, TypeVar
 
 import nats.errors
@@ -15,7 +16,7 @@ from rmb_peer.bridges.nats.budget import Budget
 from rmb_peer.bridges.nats.login import NatsLogin, public
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.transport.nats_client import CONNECT_ERRORS, Client, Denial, wait_for_call
+from rmb_peer.transport.nats_client import CONNECT_ERRORS, Client, Denial, Node, wait_for_call
 from rmb_peer.transport.nats_client import Raw as Raw
 
 T = TypeVar("T")
@@ -43,6 +44,7 @@ NO_STREAM = 10059
 NO_MESSAGE = 10037
 """JetStream's error code for a message that does not exist."""
 
+_SILENT = "timed out (if the server has `handshake_first`, set `handshake-first`)"
 _LOG = get_logger("bridge")
 
 
@@ -114,19 +116,29 @@ class NatsConnection:
         self._lost.set()
 
     async def run(self) -> None:
-        """Connect, and reconnect after each failure, until cancelled."""
+        """Connect, and reconnect after each failure, until cancelled.
+
+        Attempts alternate between the configured servers and the announced nodes, which may all be unreachable.
+        """
         backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+        announced: dict[tuple[str, ...], Iterator[Node]] = {}
+        has_failed = False
         while True:
+            servers = self._login.servers
+            node = next(announced[servers], None) if has_failed and servers in announced else None
+            has_failed = False
             client = Client()
             self._lost.clear()
             self._files_digest = self._login.files_digest()
             try:
-                await self._connect(client)
+                await self._connect(client, node)
             except asyncio.CancelledError:
                 await asyncio.shield(client.close_within(CONNECT_S_MAX))
                 raise
             except CONNECT_ERRORS as error:
-                self._down(f"{self._servers}: {_describe(error)}")
+                if has_failed := node is None:
+                    is_silent = isinstance(error, TimeoutError) and not self._login.handshake_first
+                    self._down(f"{self._servers}: {_SILENT if is_silent else _describe(error)}")
                 await asyncio.shield(client.close_within(CONNECT_S_MAX))
                 await asyncio.sleep(backoff.next_s())
                 continue
@@ -138,8 +150,9 @@ class NatsConnection:
                 self.max_payload = client.max_payload
                 self.last_error = ""
                 self.up.set()
-                event(_LOG, logging.INFO, "connected to NATS", server=self._servers)
+                event(_LOG, logging.INFO, "connected to NATS", server=public(node.url) if node else self._servers)
                 await self._lost.wait()
+                announced = {servers: cycle(client.announced_nodes() + ([node] if node else []))}
                 self._down(self.last_error or "the connection was lost")
             finally:
                 self.up.clear()
@@ -155,7 +168,7 @@ class NatsConnection:
             event(_LOG, logging.WARNING, "NATS is unavailable", reason=why)
         self.last_error = why
 
-    async def _connect(self, client: Client) -> None:
+    async def _connect(self, client: Client, node: Node | None) -> None:
         reasons: deque[str] = deque(maxlen=1)
 
         def on_error(error: Exception) -> None:
@@ -169,10 +182,19 @@ class NatsConnection:
                 self._down(reasons[0] if reasons else "the connection was lost")
                 self._lost.set()
 
+        async def on_lame_duck() -> None:
+            # The node still forwards requests, and it may be the only one that this bridge can reach.
+            event(_LOG, logging.INFO, "the NATS server is in lame duck mode; reconnecting when it closes")
+
+        options = self._login.options()
+        if node is not None:
+            options |= {"servers": [node.url], "tls_hostname": node.tls_name}
+            client.expected_cluster = node.cluster  # behind NAT, the address may be that of an unrelated server
         await client.open(
             on_error,
             on_closed,
-            **self._login.options(),
+            **options,
+            lame_duck_mode_cb=on_lame_duck,
             connect_timeout=CONNECT_S_MAX,
             ping_interval=PING_EVERY_S,
             max_outstanding_pings=PINGS_OUT_MAX,

@@ -37,6 +37,7 @@ class NatsLogin:
         domain: the JetStream domain, if it is not that of the server.
         api_prefix: instead of a domain, the prefix under which the JetStream API is imported from another account.
         inbox_prefix: replaces `_INBOX` in the subjects on which responses arrive.
+        handshake_first: begin TLS before the server has sent its greeting.
     """
 
     servers: tuple[str, ...] = ("nats://localhost:4222",)
@@ -51,6 +52,7 @@ class NatsLogin:
     domain: str | None = None
     api_prefix: str | None = None
     inbox_prefix: str | None = None
+    handshake_first: bool = False
 
     @property
     def jetstream_prefix(self) -> str:
@@ -112,7 +114,11 @@ class NatsLogin:
         Raises:
             BadLogin: a credentials or certificate file cannot be read.
         """
-        options: dict[str, Any] = {"servers": [with_scheme(server) for server in self.servers], "name": NAME}
+        options: dict[str, Any] = {
+            "servers": [with_scheme(server) for server in self.servers],
+            "name": NAME,
+            "tls_handshake_first": self.handshake_first,
+        }
         if self.user is not None:
             options |= {"user": self.user, "password": self.password}
         if self.token is not None:
