@@ -317,7 +317,8 @@ class Bridge:
         has_nats = False
         while True:
             self._changed.clear()
-            self._nats.use_login(self.settings.nats)
+            if self.settings.needs_nats:  # a removed section must not lead to the default address
+                self._nats.use_login(self.settings.nats)
             if self.settings.needs_nats and not has_nats:
                 has_nats = True
                 tasks.create_task(self._nats.run())

@@ -144,6 +144,11 @@ class BridgeSettings:
         """Whether the bridge needs a NATS connection: for publications, subscriptions or S3 events."""
         return bool(self.publish or self.subscribe or (self.buckets is not None and self.buckets.events))
 
+    @property
+    def _lease_servers(self) -> tuple[str, ...]:
+        """The NATS servers that hold a standby's lease. A reload keeps them, or two processes could be active."""
+        return self.nats.servers if self.standby and self.redis is None else ()
+
     def without_entries(self) -> "BridgeSettings":
         """Return a copy with only the settings that need a restart to change.
 
@@ -153,13 +158,13 @@ class BridgeSettings:
         if buckets is not None:
             buckets = replace(buckets, publish=(), subscribe=(), login=S3Login(buckets.login.endpoint))
         return replace(
-            self, publish=(), subscribe=(), buckets=buckets, rules=Rules(), nats=NatsLogin(self.nats.servers)
+            self, publish=(), subscribe=(), buckets=buckets, rules=Rules(), nats=NatsLogin(self._lease_servers)
         )
 
     def with_entries_of(self, other: "BridgeSettings") -> "BridgeSettings":
         """Return a copy that has the publications, subscriptions, access rules and credentials of `other`.
 
-        This applies a reload. NATS and S3 credentials are taken only if the server address is unchanged.
+        This applies a reload. Credentials for S3, or for the NATS with the lease, are taken only for the same address.
         """
         buckets = self.buckets
         others = other.buckets
@@ -168,7 +173,7 @@ class BridgeSettings:
         else:
             login = others.login if others.login.endpoint == buckets.login.endpoint else buckets.login
             buckets = replace(buckets, publish=others.publish, subscribe=others.subscribe, login=login)
-        nats = other.nats if other.nats.servers == self.nats.servers else self.nats
+        nats = other.nats if self._lease_servers in ((), other.nats.servers) else self.nats
         return replace(
             self, publish=other.publish, subscribe=other.subscribe, buckets=buckets, rules=other.rules, nats=nats
         )

@@ -14,7 +14,7 @@ from rmb_peer.commands import bridge_status
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.sdk import DirectClient
 from tests.support.bridge_programs import running
-from tests.support.bridges import Side
+from tests.support.bridges import Side, sides
 from tests.support.nats import connected, make_stream, nats_server
 from tests.support.ports import CLOSED
 from tests.support.programs import new_secret
@@ -63,6 +63,33 @@ async def test_publications_and_subscriptions_come_and_go(tmp_path, relay, monke
                 with pytest.raises(BadSetting, match="own key"):
                     reader.reload(BridgeSettings(subscribe=(SubscriptionSettings("x", "B", reader.author),), **common))
         await side.say("b.x")
+
+
+@pytest.mark.slow
+async def test_a_reload_moves_a_subscriber_to_another_nats_server(tmp_path, relay, monkeypatch, caplog):
+    monkeypatch.setattr(subscriber, "RETRY_S_MAX", 0.5)
+    async with sides(tmp_path, 3) as (source, old, new):
+        for side in (source, old, new):
+            await make_stream(side.connection, "A", "a")
+        common = BridgeSettings(nats=NatsLogin((source.nats.url,)), relays=(relay.url,), register=True)
+        async with running(replace(common, data=tmp_path / "p", publish=(Publication("a", "A", None),)), 1) as author:
+            await until(lambda: author.twin is not None)
+            wants = replace(common, data=tmp_path / "s", subscribe=(SubscriptionSettings("a", "A", author.author),))
+            async with running(replace(wants, nats=NatsLogin((old.nats.url,))), 2) as reader:
+                await source.say("a", b"1")
+                await old.until_stored("A", 1)
+                reader.reload(replace(reader.settings, nats=NatsLogin((new.nats.url,))))
+                await source.say("a", b"2")
+                await new.until_stored("A", 2)
+        assert [record.payload for record in await new.records("A")] == [b"1", b"2"]
+    assert "restart for" not in caplog.text
+
+
+def test_a_reload_keeps_the_nats_server_that_holds_the_lease():
+    before = BridgeSettings(standby=True, nats=NatsLogin(("old:1",)))
+    after = replace(before, nats=NatsLogin(("new:1",), token="for the new one"))
+    assert before.with_entries_of(after).nats == before.nats
+    assert before.without_entries() != after.without_entries()
 
 
 @pytest.mark.slow
