@@ -48,6 +48,12 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
             cause = f"stream {entry['stream']} can fill the NATS account; standbys then serve only publications"
             remedy = "give it `discard: new` and a `max_bytes` below the account's limit, or set `redis`"
             yield Problem("queue_unlimited", Severity.WARNING, cause, remedy)
+    for cause in _distinct(status, "waiting"):
+        remedy = "start or add workers, or raise the queue's limit"
+        yield Problem("jobs_waiting", Severity.WARNING, f"jobs wait at their source: {cause}", remedy)
+    for cause in _distinct(status, "size_warnings"):
+        remedy = 'raise the limit with `nats stream edit`, and leave room to grow; `headers = "short"` needs less'
+        yield Problem("target_too_small", Severity.WARNING, cause, remedy)
     for entry in (*status["subscribed"], *status["buckets"]["subscribed"]):
         if isinstance(cause := entry["last_error"], Absence):
             remedy = f"unless it is off on purpose, start the bridge that publishes {_name(entry)}"
@@ -74,6 +80,11 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
                 "upgrade an older publisher"
             )
             yield Problem("keys_unequal", Severity.WARNING, cause, remedy)
+
+
+def _distinct(status: dict[str, Any], field: str) -> list[str]:
+    """Return the subscriptions' texts in `field`, each once: a hub's subscriptions share their targets."""
+    return sorted({text for entry in status["subscribed"] for text in entry.get(field, ())})
 
 
 def _name(entry: dict[str, Any]) -> str:

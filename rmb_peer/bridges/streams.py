@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rmb_peer.bridges.authors import Authors
+from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.requests import MESSAGES
 from rmb_peer.bridges.core.subjects import overlap
 from rmb_peer.bridges.core.succession import Scope
@@ -25,6 +26,7 @@ from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.bridges.stream_commands import rewind, skip
 from rmb_peer.bridges.subscriber import Ask, Follower
 from rmb_peer.bridges.subscription import Subscription, parse_start
+from rmb_peer.bridges.target_sizes import TargetSizes
 from rmb_peer.bridges.transport import BridgeTransport
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.live_sets import listed
@@ -102,7 +104,8 @@ class Streams:
         self._windows: dict[int, ReceiveWindow] = {}
         self._running: dict[_Entry, _RunningSubscription] = {}
         self._checks = PublicationChecks(nats)
-        self._publishing: list[asyncio.Task[None]] = []
+        self._sizes = TargetSizes(nats, lambda: self._server.followers)
+        self._background: list[asyncio.Task[None]] = []
 
     @property
     def counts(self) -> dict[str, int]:
@@ -125,7 +128,7 @@ class Streams:
             running = self._running[new] = _RunningSubscription(new)
             running.task = tasks.create_task(self._follow(running))
         self._serve()
-        await end_tasks(self._publishing)
+        await end_tasks(self._background)
         twin = None if self._carrier.twin is None else self._carrier.twin.id
         names = DurableNames(self._positions, self._server.author, twin, (settings.registry or "", *settings.relays))
         self._server.durables = {
@@ -142,7 +145,7 @@ class Streams:
             if one.durable
         }
         work = [self._checks.run(settings.publish), *(one.run() for one in self._server.durables.values())]
-        self._publishing = [tasks.create_task(one) for one in work]
+        self._background = [tasks.create_task(one) for one in (*work, self._sizes.run())]
 
     async def answer(self, peer: int, command: str, payload: bytes) -> bytes:
         """Answer another bridge's request for NATS stream messages (`bridge.messages`), and return the encoded
@@ -201,7 +204,7 @@ class Streams:
     async def close(self) -> None:
         """Stop all NATS subscriptions and publications, and close the cursors kept open for subscribers."""
         await end_tasks(one.task for one in self._running.values() if one.task is not None)
-        await end_tasks(self._publishing)
+        await end_tasks(self._background)
         await self._server.close()
 
     def _serve(self) -> None:
@@ -230,18 +233,26 @@ class Streams:
                 self._settings.network,
                 subscription,
                 self._ask,
-                Target(self._nats),
+                Target(self._nats, short_headers=wanted.options.short_headers),
                 self._copied,
                 time.time,
                 self._windows,
                 compression=self._settings.compression,
                 metered=self._settings.metered,
             )
+            running.follower.others_reached = partial(self._reached, author)
             running.follower.accepts_key = partial(self._authors.is_still_valid, peers[0])
             self._serve()
             await running.follower.run()
 
         await keep_running(lambda: self._authors.follow(wanted.author, wanted.twin, waits, run), waits)
+
+    def _reached(self, author: bytes, subject: str, stream: str) -> int:
+        """Return up to which sequence the subscription to `author`'s `subject` has copied `stream`."""
+        for follower in self._server.followers:
+            if (follower.subscription.author, follower.subscription.subject) == (author, subject):
+                return follower.streams.get(stream, Position()).sequence
+        return 0
 
     def status(self, now_s: float) -> dict[str, list[dict[str, Any]]]:
         """Return each publication and subscription with its position, lag and last error."""
@@ -274,6 +285,7 @@ class Streams:
         wanted = running.entry.wanted
         copies = () if follower is None else follower.copies.values()
         key_checks = () if follower is None else follower.key_checks.values()
+        targets = () if follower is None else follower.targets
         last_s = 0.0 if follower is None else follower.last_message_s
         pending = 0 if follower is None else sum(follower.pending.values())
         return {
@@ -291,6 +303,8 @@ class Streams:
             "blocked": [] if follower is None else follower.blocked(),
             "repeats": [copy.progress.repeats for copy in copies if copy.progress.repeats],
             "key_warnings": [check.warning for check in key_checks if check.warning],
+            "waiting": [] if follower is None else sorted(set(follower.waiting.values())),
+            "size_warnings": [text for name in targets if (text := self._sizes.warnings.get(name))],
             "only_mirrored": [] if follower is None else follower.only_mirrored[:3],
         }
 

@@ -33,11 +33,12 @@ from rmb_peer.bridges.mirror_reader import MirrorReader, error_of_all
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import StreamGone
 from rmb_peer.bridges.nats.stream import streams_with
-from rmb_peer.bridges.nats.target import NotStored, Target
+from rmb_peer.bridges.nats.target import MustWait, NotStored, Target
 from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.receive_window import UNKNOWN_BYTES, ReceiveWindow
 from rmb_peer.bridges.request_pipeline import RequestPipeline
 from rmb_peer.bridges.restarts import short, unexpected
+from rmb_peer.bridges.shared_jobs import Reached, own_jobs
 from rmb_peer.bridges.signing_work import in_thread_unless_small
 from rmb_peer.bridges.sources import REMOVED
 from rmb_peer.bridges.stream_copy import StreamCopy
@@ -106,11 +107,18 @@ It doubles after each consecutive timeout, so that even a very large message arr
 
 STORE_GRACE_S = 2.0
 """How long a stop or reload waits for the messages in flight, which a work queue would otherwise get again."""
+
+HOLD_S = 60.0
+"""How long a response is kept for a full queue. A new request then shows the publisher that this site is there."""
+
 STREAMS_MAX = 256
 """Maximum number of source streams per subscription."""
 
 SAMPLE_BYTES = 128 * 1024
 """Size of a response that is requested only for its subjects."""
+
+_NO_SHARE = share_digest(("no share",))
+"""Marks a request whose messages the publisher must not count as delivered."""
 
 _PEER_ERRORS = (RmbError, TimeoutError)
 _TARGET_ERRORS = (NotStored, NatsUnavailable, StreamGone, JetStreamRefused)
@@ -130,6 +138,15 @@ class _NotMirrored(NotReadable):
     """The end of a chain lacks subjects that only the publisher would serve."""
 
 
+class _Held(NotStored):
+    """The rest of a response waits for a queue. `retry` tries to store it; `has_moved` says that a part was stored."""
+
+    def __init__(self, retry: Callable[[], Awaitable[None]], *, has_moved: bool) -> None:
+        super().__init__("jobs wait for a queue")
+        self.retry = retry
+        self.has_moved = has_moved
+
+
 class Follower:
     """Copies the NATS streams that match one subscription from a remote bridge into the local JetStream.
 
@@ -140,6 +157,9 @@ class Follower:
         copies: the replication state of each of the author's streams.
         pending: the number of messages not stored yet, for each stream.
         only_mirrored: the subjects that mirrors offer, but that are not copied: the publisher serves others directly.
+        targets: the local streams that capture its subjects.
+        waiting: why a queue cannot take the next job, by source stream.
+        others_reached: returns how far the other subscriptions to this author are.
         accepts_key: returns whether an earlier key of the author is still valid for what mirrors have stored.
     """
 
@@ -178,6 +198,9 @@ class Follower:
         self._errors = {_LISTING: "not asked yet"}
         self._target_error = ""
         self.only_mirrored: list[str] = []
+        self.targets: list[str] = []
+        self.waiting: dict[str, str] = {}
+        self.others_reached: Reached = lambda subject, stream: 0
         self.key_checks: dict[str, KeyChecks] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._changing = asyncio.Lock()
@@ -313,8 +336,8 @@ class Follower:
         subject = self.subscription.target_filter
         while True:
             try:
-                names = await streams_with(self._target.connection, (subject,))
-                self._target_error = "" if names else f"no stream takes the subjects {subject}: create one"
+                self.targets = await streams_with(self._target.connection, (subject,))
+                self._target_error = "" if self.targets else f"no stream takes the subjects {subject}: create one"
             except Exception as error:  # noqa: BLE001 - must not end the subscription
                 self._target_error = _reason(error)
             await asyncio.sleep(RETRY_S_FIRST * 4 if self._target_error else CHECK_TARGET_EVERY_S)
@@ -325,13 +348,24 @@ class Follower:
     async def _sample(self, stream: str, after: int) -> tuple[int, list[str]]:
         """Return the stream's creation time and some subjects after `after`. These messages do not count as sent."""
         question = self._first_request(stream, Position(0, after))
-        question = replace(question, wait_s=0, bytes_max=SAMPLE_BYTES, share_digest=share_digest(("no share",)))
+        question = replace(question, wait_s=0, bytes_max=SAMPLE_BYTES, share_digest=_NO_SHARE)
         reply = Reply.from_bytes(await self._ask_author(question.to_bytes()))
         if reply.moved:  # the publisher adds the time to a position that has none
             question = replace(question, after=reply.through, after_time_ns=reply.through_time_ns)
             reply = Reply.from_bytes(await self._ask_author(question.to_bytes()))
         answer, _ = await asyncio.to_thread(reply.verified, question)
         return reply.incarnation_ns, [record.subject for record in answer.records]
+
+    async def count_at_source(self) -> int:
+        """Return how many matching messages the publisher holds."""
+        own = self.subscription
+        question = MessagesRequest(self._network, own.author, (own.subject,), bytes_max=1, share_digest=_NO_SHARE)
+        count = 0
+        for stream in list(self.pending):
+            payload = replace(question, stream=stream, flow=os.urandom(8)).to_bytes()
+            reply = Reply.from_bytes(await self._ask_author(payload))
+            count += reply.count + reply.pending
+        return count
 
     async def _list_streams(self, twin: int) -> Reply:
         """Ask the bridge of `twin` for its streams and subjects that match this subscription's subject filter.
@@ -413,6 +447,7 @@ class Follower:
             for name in names:
                 del self._tasks[name]
                 self.pending.pop(name, None)
+                self.waiting.pop(name, None)
                 self._response_bytes.pop(name, None)
                 self._timeouts.pop(name, None)
                 self._gave_up.discard(name)
@@ -437,10 +472,51 @@ class Follower:
                     outage = error
                 if outage is not None:
                     await self._read_during_outage(stream, outage)
+            except _Held as held:
+                await self._feed_queue(stream, held)
+                backoff.reset()
             except Exception as error:  # noqa: BLE001 - must not end other streams or subscriptions
                 self._failed(stream, error)
             outage = None
             await asyncio.sleep(backoff.next_s())
+
+    async def _store_or_hold(
+        self, stream: str, made: Step, signatures: Mapping[int, bytes], *, from_author: bool
+    ) -> None:
+        """Store a response, or raise `_Held`, which ends the requests: they would use up the peer's receive window."""
+        copy = self.copies[stream]
+        try:
+            records = await own_jobs(made.records, self.subscription, self._target, self.others_reached)
+            await _store(copy, replace(made, records=records), signatures, from_author=from_author)
+        except MustWait as wait:
+            copy.blocked = None
+            self.waiting[stream] = str(wait)
+            if from_author or copy.progress.is_chained:
+                self._report(stream, "")
+            done = made.records.index(wait.record) if wait.record else 0
+            rest = replace(made, records=made.records[done:])
+            retry = partial(self._store_or_hold, stream, rest, signatures, from_author=from_author)
+            raise _Held(retry, has_moved=done > 0) from None
+        self.waiting.pop(stream, None)
+
+    async def _feed_queue(self, stream: str, held: _Held) -> None:
+        """Store a held response as the workers make room, so that it does not cross the link again for each job."""
+        clock = asyncio.get_running_loop().time
+        until_s = clock() + HOLD_S
+        backoff = Backoff(IDLE_S, RETRY_S_MAX, random.random)
+        while clock() < until_s:
+            if held.has_moved:
+                backoff.reset()
+            await asyncio.sleep(backoff.next_s())
+            try:
+                if not await self._is_target_changed(stream):
+                    await held.retry()
+                return
+            except _Held as again:
+                held = again
+            except Exception as error:  # noqa: BLE001 - must not end other streams or subscriptions
+                self._failed(stream, error)
+                return
 
     async def _await_start(self, stream: str) -> None:
         """Wait while the configured `start` is beyond the stream's end, which the publisher would take instead."""
@@ -489,7 +565,7 @@ class Follower:
                 copy.pass_expired(made)
                 self.pending[stream] = pending + len(made.records)
                 try:
-                    await _store(copy, made, signatures, from_author=True)
+                    await self._store_or_hold(stream, made, signatures, from_author=True)
                 except NotStored as error:
                     self.pending[stream] = pending + sum(one.sequence > copy.confirmed for one in made.records)
                     if keys and error.lacks_room:
@@ -586,7 +662,7 @@ class Follower:
                                 return
                             await copy.load()
                         last_flow = steps if made.records else last_flow
-                        await _store(copy, made, signatures, from_author=False)
+                        await self._store_or_hold(stream, made, signatures, from_author=False)
                         self.pending[stream] = reply.pending
                         copy.note_pending(reply.pending)
                         copy.hops = 1 + min((other.hops for other in mirrors if not other.error), default=0)

@@ -47,6 +47,7 @@ class CopyOptions:
         skip_oversized: skip a message that is too large for the target, instead of blocking.
         max_in_flight: the maximum number of messages published to the target but not yet acknowledged.
         batch_signatures: verify one signature per response, and store a digest with each message instead.
+        short_headers: store only the headers that identify a copy.
     """
 
     start: Start = ALL
@@ -54,6 +55,7 @@ class CopyOptions:
     skip_oversized: bool = False
     max_in_flight: int = WINDOW
     batch_signatures: bool = False
+    short_headers: bool = False
 
 
 @dataclass(frozen=True)

@@ -138,6 +138,9 @@ def _wanted(entry: Fields) -> SubscriptionSettings:
         _readers(entry),
         _options(entry),
     )
+    if made.options.short_headers and (made.readers != frozenset() or not made.options.batch_signatures):
+        advice = 'remove `readers` and `signatures`, or use "full"'
+        raise entry.wrong("headers", f'"short" stores no signatures, which a mirror needs: {advice}')
     if made.options.batch_signatures and made.readers != frozenset():
         raise entry.wrong("signatures", '`readers` need a signature on each message: remove them, or use "message"')
     entry.refuse_unknown()
@@ -148,12 +151,14 @@ def _options(entry: Fields) -> CopyOptions:
     if any(isinstance(value, date) for value in entry.several("start")):
         raise entry.wrong("start", 'put the time in quotes, as in "2026-03-01T08:00:00Z"')
     mapping = partial(check_mapping, entry.needed("subject"))
+    is_short = entry.one_of("headers", ("full", "short"), "full") == "short"
     return CopyOptions(
         entry.checked("start", parse_start) if entry.text("start", None) else ALL,
         entry.checked("target-subject", mapping) if entry.text("target-subject", None) else None,
         entry.one_of("oversized", ("block", "skip"), "block") == "skip",
         entry.number("max-in-flight", WINDOW, least=1, most=WINDOW),
-        entry.one_of("signatures", ("message", "batch"), "message") == "batch",
+        entry.one_of("signatures", ("message", "batch"), "batch" if is_short else "message") == "batch",
+        is_short,
     )
 
 

@@ -1,8 +1,14 @@
-"""Prediction of which messages a target stream will reject, from its configuration and state (spec bridge 5.2)."""
+"""Prediction of what a target stream will reject or drop, from its configuration and state (spec bridge 5.2)."""
 
+import math
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Self
+
+from rmb_peer.bridges.core.stores import is_kv_stream
+
+_RECORD_BYTES = 34
+"""What a file stream counts for a message besides its subject, headers and payload. A memory stream counts less."""
 
 _OVERHEAD_BYTES = 1100
 """Upper bound on JetStream's storage overhead per message: the subject and the server's own record header."""
@@ -66,3 +72,37 @@ class Limits:
             or (self.free_messages is not None and 2 * count > self.free_messages)
             or (self.free_bytes is not None and 2 * (batch_bytes + count * _OVERHEAD_BYTES) > self.free_bytes)
         )
+
+
+def evicting_limits(config: Mapping[str, Any]) -> dict[str, int]:
+    """Return, by name, the limits at which a write to a work queue or interest stream drops an unconsumed job."""
+    names = [] if config.get("discard") == "new" else ["max_msgs", "max_bytes"]
+    if not config.get("discard_new_per_subject") and not is_kv_stream(config["name"]):  # a value replaces another
+        names.append("max_msgs_per_subject")
+    return {name: config[name] for name in names if config["retention"] != "limits" and config.get(name, 0) > 0}
+
+
+def stored_bytes(config: Mapping[str, Any], subject: str, size_bytes: int) -> int:
+    """Return at most how much of `max_bytes` a message takes whose headers and payload have `size_bytes`."""
+    pattern: str = (config.get("subject_transform") or {}).get("dest", "")
+    repeats = 1 + pattern.count("{{") + pattern.count("$")
+    return size_bytes + _RECORD_BYTES + len(pattern.encode()) + repeats * len(subject.encode())
+
+
+def is_nearly_full(info: Mapping[str, Any]) -> bool:
+    """Return whether two more average messages would bring a stream to 90 % of a limit, by its `STREAM.INFO`."""
+    return bool(_exceeded(info, (info["state"]["messages"] + 2) / 0.9))
+
+
+def why_too_small(info: Mapping[str, Any], count: int) -> str:
+    """Return which limits a stream needs for `count` messages like those that it has; empty if they fit."""
+    config = info["config"]
+    needs = [f"{name} of about {needed} instead of {config[name]}" for name, needed in _exceeded(info, count).items()]
+    text = f"stream {config['name']} cannot hold the {count} messages at its source: it needs {' and '.join(needs)}"
+    return text if needs else ""
+
+
+def _exceeded(info: Mapping[str, Any], count: float) -> dict[str, int]:
+    state = info["state"]
+    needs = {"max_msgs": count, "max_bytes": count * state["bytes"] / max(1, state["messages"])}
+    return {name: math.ceil(needed) for name, needed in needs.items() if 0 < info["config"].get(name, 0) < needed}

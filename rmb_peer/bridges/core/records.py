@@ -16,6 +16,7 @@ Lengths and counts are LEB128, times are nanoseconds since 1970.
 """
 
 import struct
+from base64 import urlsafe_b64encode
 from binascii import hexlify
 from collections.abc import Iterable
 from functools import lru_cache
@@ -63,6 +64,7 @@ SUBJECT = b"X-Rhio-Subject"
 subject.
 """
 MESSAGE_ID = b"Nats-Msg-Id"
+_SHORT_ID_BYTES = 12
 
 
 class Origin(NamedTuple):
@@ -235,6 +237,21 @@ def block_at_target(
     sequence = b"%d" % record.sequence
     time_ns = b"%d" % record.timestamp_ns
     return b"".join((head, hexlify(signature), to_origin, sequence, to_time, time_ns, to_id, sequence, tail))
+
+
+def short_block(record: Record, generation: int, *, is_mapped: bool, control: Headers) -> bytes:
+    """Return `block_at_target` for `headers = "short"`: no signature, no network, and a hash as the message id.
+
+    These are the fewest headers by which earlier releases recognise a copy. They take a missing network for an empty
+    one, so the digest covers that.
+    """
+    proof = digest(encode(record._replace(network="")))
+    headers = tuple(
+        (name, urlsafe_b64encode(digest(value)[:_SHORT_ID_BYTES]) if name == MESSAGE_ID else value)
+        for name, value in headers_at_target(record, proof, generation, is_mapped=is_mapped)
+        if name != NETWORK
+    )
+    return serialize(control + headers)
 
 
 @lru_cache(maxsize=1024)

@@ -14,6 +14,7 @@ each rejected message twice, and a program that copies the stored header gets it
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from itertools import count
 from typing import Any, NamedTuple
@@ -21,12 +22,13 @@ from typing import Any, NamedTuple
 import orjson
 
 from rmb_peer.bridges.core.headers import BLOCK_BYTES_MAX, Headers
-from rmb_peer.bridges.core.limits import Limits
+from rmb_peer.bridges.core.limits import Limits, evicting_limits, stored_bytes
 from rmb_peer.bridges.core.positions import WINDOW
-from rmb_peer.bridges.core.records import Record, block_at_target
+from rmb_peer.bridges.core.records import Record, block_at_target, short_block
 from rmb_peer.bridges.core.stores import control_headers, ignored_header, is_kv_stream, is_object_info, keeps_subjects
 from rmb_peer.bridges.core.subjects import matches
 from rmb_peer.bridges.nats.connection import ANSWER_S_MAX, NO_STREAM, JetStreamRefused, NatsConnection, Raw
+from rmb_peer.bridges.nats.queue_room import reserved_room
 from rmb_peer.bridges.nats.stores import free_replaced
 from rmb_peer.bridges.nats.stream import nanoseconds, streams_with
 from rmb_peer.bridges.nats.target_reader import StreamPosition, TargetReader
@@ -83,6 +85,10 @@ class NotStored(Exception):
     def lacks_room(self) -> bool:
         """Whether the stream, its account or its server has reached a limit on stored bytes."""
         return nats_cause(self) in (NatsCause.STREAM_FULL, NatsCause.STORAGE_FULL)
+
+
+class MustWait(NotStored):
+    """A queue cannot take the next job yet. Nothing is in flight, and nothing has failed."""
 
 
 class Placement(NamedTuple):
@@ -169,8 +175,9 @@ class _Batch:
 class Target(TargetReader):
     """Writer of replicated messages to the local JetStream. Several calls of `store` may run concurrently."""
 
-    def __init__(self, connection: NatsConnection) -> None:
+    def __init__(self, connection: NatsConnection, *, short_headers: bool = False) -> None:
         self.connection = connection
+        self._has_short_headers = short_headers
         self._client: Any = None
         self._inbox = ""
         self._subscribing = asyncio.Lock()
@@ -202,8 +209,10 @@ class Target(TargetReader):
         batch = _Batch(next(self._numbers))
         self._batches[str(batch.number)] = batch
         sent = done = 0
+        reservations = AsyncExitStack()
         try:
             failure = await self._prepare(batch, records, placement)
+            failure = await self._fit_into_queues(batch, reservations) or failure
             while done < len(batch.messages):
                 if batch.changed_stream and sent < len(batch.messages):
                     del batch.messages[sent:]
@@ -249,6 +258,31 @@ class Target(TargetReader):
             raise
         finally:
             del self._batches[str(batch.number)]
+            await reservations.aclose()
+
+    async def _fit_into_queues(self, batch: _Batch, reservations: AsyncExitStack) -> NotStored | None:
+        """End `batch` before the first message that would push a job out of a queue, and return why."""
+        configs = {stream.name: stream.config for stream in batch.streams.values()}
+        rooms = {
+            name: await reservations.enter_async_context(reserved_room(self.connection, name))
+            for name in sorted(configs)  # so that two batches cannot wait for each other
+            if evicting_limits(configs[name])
+        }
+        for index, message in enumerate(batch.messages if rooms else ()):
+            name = message.stream
+            size_bytes = len(message.block) + len(message.record.payload)
+            if name in rooms and (limit := await rooms[name].add(message.subject, size_bytes)):
+                del batch.messages[index:]
+                needed = stored_bytes(configs[name], message.subject, size_bytes)
+                if 0 < configs[name]["max_bytes"] < needed:
+                    return _rejected(message, f"it needs {needed} bytes: raise the max_bytes of stream {name}")
+                return MustWait(f"the queue {name} has reached its {limit}", message.record)
+        return None
+
+    async def work_queue_of(self, subject: str) -> str | None:
+        """Return the name of the work queue that captures `subject`, if any. Call `expire_routes` first."""
+        stream = self._cached_stream(subject) or await self._look_up_stream(subject)
+        return stream.name if stream and stream.config["retention"] == "workqueue" else None
 
     async def _drain(self, batch: _Batch, indexes: range) -> list[tuple[Record, StreamPosition]]:
         """Wait for JetStream's acknowledgements of the already published messages at `indexes` in `batch`.
@@ -270,7 +304,7 @@ class Target(TargetReader):
 
         Stop at the first message that cannot be published, and return its error; otherwise return `None`.
         """
-        await self._expire_routes(len(records))
+        await self.expire_routes(len(records))
         batch_bytes = 0
         streams = batch.streams
         keys_in_flight = set[str]()
@@ -291,7 +325,10 @@ class Target(TargetReader):
                     self._proven.add(subject)
             is_mapped = subject != record.subject or "subject_transform" in stream.config
             control = self._control(subject, record.headers, stream) if record.headers else ()
-            block = block_at_target(record, signature, placement.generation, is_mapped=is_mapped, control=control)
+            if self._has_short_headers:
+                block = short_block(record, placement.generation, is_mapped=is_mapped, control=control)
+            else:
+                block = block_at_target(record, signature, placement.generation, is_mapped=is_mapped, control=control)
             size_bytes = len(block) + len(record.payload)
             batch_bytes += size_bytes
             may_fail = is_new or len(block) > BLOCK_BYTES_MAX
@@ -333,7 +370,7 @@ class Target(TargetReader):
             return None
         return _rejected(message, f"it has {size_bytes} bytes with its headers, and {limit}", is_oversized=True)
 
-    async def _expire_routes(self, records: int) -> None:
+    async def expire_routes(self, records: int) -> None:
         """Clear the cache of the local NATS streams' subjects and limits if it may be stale.
 
         The cache may be stale if it has expired, a stream may have filled up, or the connection has changed. `records`

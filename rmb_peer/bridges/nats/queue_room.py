@@ -1,0 +1,44 @@
+"""The free room of a target queue whose limits drop the oldest jobs. NATS rejects nothing, so the bridge counts."""
+
+import asyncio
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from typing import Any
+from weakref import WeakValueDictionary
+
+from rmb_peer.bridges.core.limits import evicting_limits, stored_bytes
+from rmb_peer.bridges.nats.connection import NatsConnection
+from rmb_peer.bridges.nats.stream import subject_counts
+
+_WRITING: WeakValueDictionary[tuple[int, str], asyncio.Lock] = WeakValueDictionary()
+
+
+class QueueRoom:
+    """What a queue held at a `STREAM.INFO` response, plus the jobs that were added since."""
+
+    def __init__(self, connection: NatsConnection, info: Mapping[str, Any]) -> None:
+        self._connection = connection
+        self._config = info["config"]
+        self._limits = evicting_limits(self._config)
+        self._used = {"max_msgs": info["state"]["messages"], "max_bytes": info["state"]["bytes"]}
+        self._on_subject: dict[str, int] = {}
+
+    async def add(self, subject: str, size_bytes: int) -> str | None:
+        """Count one more job, and return the name of a limit that it exceeds."""
+        self._used["max_msgs"] += 1
+        self._used["max_bytes"] += stored_bytes(self._config, subject, size_bytes)
+        if "max_msgs_per_subject" in self._limits:
+            filter_ = ">" if self._config.get("subject_transform") else subject  # it may get any subject
+            if filter_ not in self._on_subject:
+                counts = await subject_counts(self._connection, self._config["name"], filter_)
+                self._on_subject[filter_] = max(counts.values(), default=0)
+            self._on_subject[filter_] += 1
+            self._used["max_msgs_per_subject"] = self._on_subject[filter_]
+        return next((name for name, limit in self._limits.items() if self._used[name] > limit), None)
+
+
+@asynccontextmanager
+async def reserved_room(connection: NatsConnection, queue: str) -> AsyncIterator[QueueRoom]:
+    """Measure a queue, and keep this bridge's other subscriptions from writing to it until the block ends."""
+    async with _WRITING.setdefault((id(connection), queue), asyncio.Lock()):
+        yield QueueRoom(connection, await connection.api(f"STREAM.INFO.{queue}"))

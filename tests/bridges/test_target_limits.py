@@ -1,0 +1,224 @@
+"""A bridge pushes no job out of a queue, gives it each job once, and reports a log or bucket that is too small."""
+
+import asyncio
+import re
+import time
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
+import pytest
+
+from rmb_peer.bridges import subscriber, target_sizes, toml_settings
+from rmb_peer.bridges.core.headers import serialize
+from rmb_peer.bridges.fields import BadSetting
+from rmb_peer.bridges.message_server import Publication
+from rmb_peer.bridges.nats.stamps import message_at
+from rmb_peer.bridges.nats.target import MustWait, NotStored, Target
+from rmb_peer.bridges.problems import state_problems
+from rmb_peer.bridges.sources import LOOPS
+from rmb_peer.bridges.streams import Streams
+from tests.bridges.nats.test_target import nats as nats
+from tests.bridges.nats.test_target import signed, store
+from tests.bridges.test_packed_streams import response
+from tests.support.bridges import NETWORK, sides
+from tests.support.nats import make_stream
+from tests.support.scripted_streams import SavedPositions
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+LIMITS = (
+    {"max_msgs": 5},
+    {"max_bytes": 3000},
+    {"max_bytes": 3000, "storage": "memory"},
+    {"max_bytes": 3000, "subject_transform": {"src": "plant.*", "dest": "x" * 300 + ".{{wildcard(1)}}"}},
+    {"max_msgs_per_subject": 2},
+    {"max_msgs_per_subject": 2, "discard": "new"},
+    {"max_msgs_per_subject": 2, "subject_transform": {"src": "plant.*", "dest": "all"}},
+)
+HOT = {"subject": "s.hot", "target-subject": "s.urgent"}
+
+
+def settings_with(*entries):
+    subjects = [{"twin": 1, "subject": "s.>", "stream": "T", **entry} for entry in entries]
+    return toml_settings.read({"bridge": {"network": NETWORK, "subscribe": {"subjects": subjects}}})
+
+
+async def state_of(connection, stream="T"):
+    return (await connection.api(f"STREAM.INFO.{stream}"))["state"]
+
+
+class Sites:
+    """A publisher, and a subscriber with the target T."""
+
+    def __init__(self, there, here):
+        self.there = there
+        self.here = here
+        self.saved = SavedPositions()
+        self.done = []
+
+    async def offer(self, subjects, stream="S", filter_="s.>", **config):
+        await make_stream(self.there.connection, stream, filter_, **config)
+        self.there.publish(Publication(filter_, stream, None))
+        for number, subject in enumerate(subjects):
+            await self.there.connection.request(subject, b"%0100d" % number)
+
+    @asynccontextmanager
+    async def following(self, *entries):
+        settings = settings_with(*entries)
+        carrier = SimpleNamespace(ask=self.here.ask, twin=None, links=None)
+        authors = SimpleNamespace(
+            watching=lambda ask: ask,
+            follow=lambda author, twin, waits, run: run(self.there.author, (twin,)),
+            is_still_valid=lambda twin, key: asyncio.sleep(0, False),
+        )
+        self.streams = Streams(settings, self.here.key, self.here.connection, carrier, authors, self.saved)
+        async with asyncio.TaskGroup() as tasks:
+            await self.streams.apply(settings, tasks)
+            try:
+                yield
+            finally:
+                await self.streams.close()
+
+    def problems(self):
+        rest = {"relay": None, "nats": "", "buckets": {"published": [], "subscribed": []}}
+        return {one.code: one.cause for one in state_problems(self.streams.status(time.time()) | rest)}
+
+    def each(self, field):
+        return [entry[field] for entry in self.streams.status(time.time())["subscribed"]]
+
+    async def work(self):
+        """Remove the queue's jobs, and return the numbers of all that were removed so far."""
+        connection = self.here.connection
+        while (state := await state_of(connection))["messages"]:
+            job = await message_at(connection, "T", state["first_seq"])
+            await connection.api("STREAM.MSG.DELETE.T", {"seq": job.sequence, "no_erase": True})
+            self.done.append(int(job.payload))
+        return self.done
+
+
+@pytest.fixture
+async def sites(tmp_path, monkeypatch):
+    monkeypatch.setattr(subscriber, "RETRY_S_MAX", 0.25)
+    monkeypatch.setattr(target_sizes, "CHECK_EVERY_S", 0.05)
+    async with sides(tmp_path) as both:
+        yield Sites(*both)
+
+
+@pytest.mark.parametrize("retention", ["workqueue", "interest"])
+async def test_concurrent_writers_push_no_job_out_at_any_limit(nats, retention):
+    worker = {"stream_name": "T", "config": {"durable_name": "w", "ack_policy": "explicit"}}
+    jobs = [signed(number, f"plant.{number % 2}") for number in range(1, 31)]
+    for limit in LIMITS:
+        await make_stream(nats, "T", "plant.*", retention=retention, **limit)
+        await nats.api("CONSUMER.CREATE.T.w", worker)
+        errors = await asyncio.gather(*(store(Target(nats), jobs[at::3]) for at in range(3)), return_exceptions=True)
+        assert all(isinstance(error, MustWait) and str(error).endswith(next(iter(limit))) for error in errors), limit
+        state = await state_of(nats)
+        assert state["messages"] == state["last_seq"] >= 2, limit
+        await nats.api("STREAM.DELETE.T")
+
+
+async def test_a_job_that_can_never_fit_is_an_error(nats):
+    await make_stream(nats, "T", "plant.*", retention="workqueue", max_bytes=2000)
+    with pytest.raises(NotStored, match=r"it needs 2\d{3} bytes: raise the max_bytes"):
+        await store(Target(nats), [signed(1), signed(2, payload=bytes(1900))])
+    assert (await state_of(nats))["messages"] == 1
+
+
+async def test_jobs_wait_for_the_worker_across_a_restart_and_cross_the_link_once(sites):
+    await sites.offer(["s.a"] * 30)
+    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue", max_msgs=5)
+    waiting = {"jobs_waiting": "jobs wait at their source: the queue T has reached its max_msgs"}
+    async with sites.following({}):
+        await until(sites.problems, equals=waiting)
+    sites.there.server.counts.clear()
+    async with sites.following({}):
+        await until(sites.problems, equals=waiting)
+        await until(sites.work, equals=list(range(30)))
+        await until(sites.problems, equals={})
+        assert sites.each("counts") == [{"stored": 25}]
+        assert sites.there.server.counts["messages sent"] == 25
+
+
+async def test_a_work_queue_gets_a_job_once_also_after_a_subscription_is_removed(sites):
+    await sites.offer(["s.hot", "s.cold", "s.hot"])
+    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue", max_msgs=3)
+    async with sites.following({}, HOT):
+        await until(lambda: sites.each("positions"), equals=[{"S": 3}] * 2)
+        await sites.there.connection.request("s.hot", b"3")
+        await until(lambda: all(sites.each("waiting")))
+    async with sites.following(HOT):
+        await until(sites.work, equals=[0, 1, 2, 3])
+        await until(sites.problems, equals={})
+
+
+@pytest.mark.parametrize(
+    "config",
+    [{"max_bytes": 20_000}, {"max_msgs": 60}, {"max_bytes": 20_000, "discard": "new", "max_msgs_per_subject": 1}],
+)
+async def test_a_small_target_is_reported_with_the_size_for_all_its_sources(sites, config):
+    limit = next(iter(config))
+    connection = sites.here.connection
+    await sites.offer([f"s.{half}.{number}" for half in "abc" for number in range(50)])
+    await make_stream(connection, "T", "s.>", **config)
+    async with sites.following({"subject": "s.a.*"}, {"subject": "s.b.*"}):
+        await until(lambda: "the 100 messages" in sites.problems().get("target_too_small", ""))
+        needed = int(re.search(rf"{limit} of about (\d+)", sites.problems()["target_too_small"])[1])
+        await connection.api("STREAM.UPDATE.T", {"name": "T", "subjects": ["s.>"], **config, limit: int(needed * 1.1)})
+        await until(sites.problems, equals={})
+
+
+async def test_a_full_log_that_holds_as_much_as_its_source_is_not_reported(sites):
+    await sites.offer(["s.a"] * 20, max_msgs=10)
+    await make_stream(sites.here.connection, "T", "s.>", max_msgs=10)
+    async with sites.following({}):
+        await until(lambda: sites.streams._sizes._counted)
+        await until(sites.problems, equals={})
+
+
+async def test_short_copies_are_found_again_and_do_not_loop(sites):
+    here = sites.here
+    await sites.offer(["s.a"] * 3)
+    await make_stream(here.connection, "S", "s.>")
+    async with sites.following({"headers": "short"}):
+        await here.until_stored("S", 3)
+    assert all(len(serialize(one.headers)) < 240 for one in await here.stored("S"))
+    sites.saved.clear()
+    await sites.there.connection.request("s.a", b"3")
+    async with sites.following({}):
+        await until(lambda: sites.each("positions"), equals=[{"S": 4}])
+    assert [int(one.payload) for one in await here.stored("S")] == [0, 1, 2, 3]
+    here.publish(Publication("s.>", "S", None))
+    assert (await response(here.server, here.author)).count == 0
+    assert here.server.counts[LOOPS] == 4
+
+
+async def test_short_copies_are_deduplicated(nats):
+    await make_stream(nats, "T", "plant.*")
+    await store(Target(nats, short_headers=True), [signed(1), signed(2), signed(1)])
+    assert (await state_of(nats))["messages"] == 2
+
+
+async def test_a_missed_deletion_of_a_short_copy_is_repaired(sites):
+    entry = {"subject": "$KV.b.>", "headers": "short"}
+    source = sites.there.connection
+    await sites.offer(["$KV.b.stays", "$KV.b.gone"], "KV_b", "$KV.b.>", max_msgs_per_subject=1)
+    await make_stream(sites.here.connection, "KV_b", "$KV.b.>", max_msgs_per_subject=1)
+    async with sites.following(entry):
+        await sites.here.until_stored("KV_b", 2)
+    await source.request("$KV.b.gone", b"")
+    await source.api("STREAM.PURGE.KV_b", {"filter": "$KV.b.gone"})
+
+    async def values():
+        return [one.subject for one in await sites.here.stored("KV_b") if one.payload]
+
+    async with sites.following(entry):
+        await until(values, equals=["$KV.b.stays"])
+        await until(sites.problems, equals={})
+
+
+@pytest.mark.parametrize("other", [{"readers": [2]}, {"readers": "*"}, {"signatures": "message"}])
+def test_short_headers_have_no_signature_for_a_mirror(other):
+    with pytest.raises(BadSetting, match="stores no signatures"):
+        settings_with({"headers": "short", **other})
