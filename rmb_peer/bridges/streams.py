@@ -145,7 +145,8 @@ class Streams:
             if one.durable
         }
         work = [self._checks.run(settings.publish), *(one.run() for one in self._server.durables.values())]
-        self._background = [tasks.create_task(one) for one in (*work, self._sizes.run())]
+        work.append(keep_running(self._sizes.run, lambda reason: None))
+        self._background = [tasks.create_task(one) for one in work]
 
     async def answer(self, peer: int, command: str, payload: bytes) -> bytes:
         """Answer another bridge's request for NATS stream messages (`bridge.messages`), and return the encoded

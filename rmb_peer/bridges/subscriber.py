@@ -494,10 +494,18 @@ class Follower:
             if from_author or copy.progress.is_chained:
                 self._report(stream, "")
             done = made.records.index(wait.record) if wait.record else 0
-            rest = replace(made, records=made.records[done:])
-            retry = partial(self._store_or_hold, stream, rest, signatures, from_author=from_author)
+            if done:  # no later response reports what the position has passed
+                self._list_removed(copy, made)
+                made = replace(made, records=made.records[done:], removed=0)
+            retry = partial(self._store_or_hold, stream, made, signatures, from_author=from_author)
             raise _Held(retry, has_moved=done > 0) from None
         self.waiting.pop(stream, None)
+        self._list_removed(copy, made)
+
+    def _list_removed(self, copy: StreamCopy, made: Step) -> None:
+        if made.removed:
+            self.counts[REMOVED] += made.removed
+            copy.list_missed(made.start.sequence + 1, made.removed, "were removed")
 
     async def _feed_queue(self, stream: str, held: _Held) -> None:
         """Store a held response as the workers make room, so that it does not cross the link again for each job."""
@@ -774,10 +782,7 @@ class Follower:
                 if (made := checked_step(cursor, answer, peer, stream)) is None:
                     return
                 removed = copy.progress.coverage.unread(reply.removed, made.end)
-                yield made, signatures, answer.pending
-                if removed:
-                    self.counts[REMOVED] += removed
-                    copy.list_missed(made.start.sequence + 1, removed, "were removed")
+                yield replace(made, removed=removed), signatures, answer.pending
                 cursor = made.end
                 is_idle = not made.records
                 del reply, answer, signatures, made

@@ -55,6 +55,14 @@ def keys_unequal(bridge, patch):
     subscribed_with(bridge, patch, key_warnings=["2 keys were changed here"])
 
 
+def jobs_waiting(bridge, patch):
+    subscribed_with(bridge, patch, waiting=["the queue A has reached its max_msgs"])
+
+
+def target_too_small(bridge, patch):
+    subscribed_with(bridge, patch, size_warnings=["stream A cannot hold the 9 messages at its source"])
+
+
 def share_partial(bridge, patch):
     subscribed_with(bridge, patch, only_mirrored=["a.b"])
 
@@ -154,6 +162,8 @@ SEVERITIES = {
     reload_rejected: "error",
     partner_call_denied: "warning",
     keys_unequal: "warning",
+    jobs_waiting: "warning",
+    target_too_small: "warning",
     share_partial: "warning",
     reader_absent: "warning",
     consumer_unused: "warning",

@@ -85,6 +85,7 @@ class Step:
         missed: upper bound on the messages that the source stream no longer has; fewer may match the filter.
         share: the subjects that a mirror serves; empty in a response of the author.
         bookmarks: a mirror's twin and bookmark, to be saved with the messages once all of them are stored.
+        removed: upper bound on the messages between these that the source removed before they were read.
     """
 
     start: Position
@@ -93,6 +94,7 @@ class Step:
     missed: int = 0
     share: tuple[str, ...] = ()
     bookmarks: tuple[tuple[str, str], ...] = ()
+    removed: int = 0
 
 
 def step(position: Position, answer: VerifiedResponse) -> Step | None:
